@@ -33,12 +33,14 @@ def format_keys(keys: Iterable[str]) -> str:
     return ", ".join(_KEY_LABELS.get(key, key) for key in keys)
 
 
-def explain_held_controls(controls: Sequence[str]) -> tuple[str, str]:
-    """Return why the access controls with these keys still apply, and how to release them."""
+def explain_held_controls(
+    controls: Sequence[str], version: int = 0, service: str = ""
+) -> tuple[str, Message]:
+    """Return why these access controls apply although the version lacks them, and the remedy."""
+    command = Command("rollback", [str(version or "VERSION"), "--restore-access"], service)
     return (
-        f"the running version keeps {', '.join(controls)}, which it last served with and the configuration "
-        "has dropped",
-        "to release that, deploy other code, or apply the configuration once with it and once without",
+        f"a rollback has kept {format_keys(controls)}, because the version's own settings admit more clients",
+        Message("to restore those settings too, run `", command, "`"),
     )
 
 

@@ -44,6 +44,7 @@ from loadbalancer.admin.routes.processes import add_process_routes
 from loadbalancer.admin.routes.projects import ProjectCommands, add_project_routes
 from loadbalancer.admin.routes.replicas import add_replica_routes
 from loadbalancer.admin.routes.ring import add_ring_routes
+from loadbalancer.admin.routes.rollback import RollbackRoutes, add_rollback_route
 from loadbalancer.admin.routes.services import (
     SERVICE_PATH_PREFIX,
     add_owner_hint,
@@ -91,6 +92,7 @@ class AdminContext:
         startup_problems: Returns the problems that the start of the control plane has found.
         describe_change: Returns the state of a configuration change of the addressed service.
         projects: Carries out `up` and `down`.
+        rollbacks: Carries out `rollback`.
         backups: Carries out `backup` and `restore`.
         backend: The name of the backend that runs the replicas.
     """
@@ -112,6 +114,7 @@ class AdminContext:
     recovery: Callable[[], str] = str
     startup_problems: Callable[[], Sequence[StatusProblem]] = tuple
     backend: str = ""
+    rollbacks: RollbackRoutes | None = None
 
 
 def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool) -> Quart:
@@ -156,7 +159,9 @@ def create_admin_app(context: AdminContext, role: str = "", *, needs_token: bool
     add_status_route(app, lambda: _collect_status_inputs(context))
     add_metrics_route(app, context.collect_metrics)
     add_replica_routes(app)
-    add_deployment_routes(app)
+    add_deployment_routes(app, context.rollbacks.make_request if context.rollbacks else None)
+    if context.rollbacks is not None:
+        add_rollback_route(app, context.rollbacks)
     add_job_routes(app, lambda: context.auth.identify_sender().client)
     add_upload_routes(app)
     add_pause_routes(app)

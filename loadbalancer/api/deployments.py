@@ -189,7 +189,46 @@ class VersionList(TypedDict):
     drift: list[str]
     project: str | None
     held_controls: list[str]
+    """The access controls that a rollback has kept, although the current version lacks them."""
     unversioned_keys: list[str]
+    """Always empty. Clients of release 1.2.0 list these keys as not restored by a rollback."""
+
+
+class ServiceRollback(TypedDict):
+    """What a rollback does to one service.
+
+    Args:
+        to_version: None if the service has no version afterwards.
+        undone: The deployment that is undone, or None if the user has named a version.
+        stricter_controls: The keys of the access controls in which the version admits more than is admitted
+            now. They keep their present values, unless the request has `restore_access`.
+        left_out_routes: The version's routes that it does not get back, because another service has them.
+        deployment: The rollback's progress. A dry run has none, and neither has a rollback that only restores
+            the settings of the current version.
+    """
+
+    service: str
+    from_version: int | None
+    to_version: int | None
+    undone: DeploymentSummary | None
+    stricter_controls: list[str]
+    left_out_routes: list[str]
+    deployment: NotRequired[DeploymentSchema]
+
+
+class RollbackResult(TypedDict):
+    """What a rollback does.
+
+    Args:
+        has_failed: Whether the last change has failed, so that there is nothing to undo.
+        removed: The services that the change has added to a project. They are removed, as by `down`.
+        kept: The other services of the change that stay as they are.
+    """
+
+    has_failed: bool
+    services: list[ServiceRollback]
+    removed: list[str]
+    kept: list[str]
 
 
 class Variable(TypedDict):

@@ -13,7 +13,13 @@ DataNoteCode = Literal["detaches_data", "shares_data", "leaves_files", "seeds_da
 DATA_NOTE_CODES = get_args(DataNoteCode)
 
 NoteCode = Literal[
-    DataNoteCode, "no_version", "redeploys_rollback", "changes_owner", "keeps_variables", "notice"
+    DataNoteCode,
+    "no_version",
+    "redeploys_rollback",
+    "changes_owner",
+    "keeps_variables",
+    "switches_replicas",
+    "notice",
 ]
 
 _ADDED = "comes"
@@ -98,12 +104,14 @@ class ProjectResult(ApplyResult):
 
 
 class ChangeState(TypedDict):
-    """A service's configuration change. It is `done` once its version, routes and access controls serve."""
+    """A service's configuration change. It is `done` once all of it is in effect."""
 
     id: int
     stage: Literal["running", "done", "failed", "aborted"]
     reason: str | None
     deployment: int | None
+    warning: NotRequired[str]
+    """Which access controls of a change that has not succeeded are not in effect."""
 
 
 def list_keys(fields: Iterable[str]) -> list[str]:

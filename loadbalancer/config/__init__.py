@@ -10,8 +10,8 @@ The modules, in reading order:
 - `option_types`: validated types for option values.
 - `option_traits`: the traits with which a declaration says how its option is treated.
 - `key_kinds`: sorts the options by what a rollback does to them.
-- `access_rules`: the traits of access controls, which say how two values combine.
-- `access_controls`: extracts, combines and compares the access controls of a service.
+- `access_rules`: the traits of access controls, which say which of two values is stricter.
+- `access_controls`: extracts and compares the access controls of a service.
 - `services`: the complete configuration: global options, services and their routes.
 - `dependencies`: checks and orders the dependencies between services.
 - `rollout_options`: the options that control how a new version is rolled out.
@@ -19,6 +19,7 @@ The modules, in reading order:
 - `mounts`: tells which data a volume mount refers to.
 - `admin_paths`: recognizes the paths of the admin API.
 - `service_spec`: `ServiceSpec` and `ServiceVersion`, which describe what a replica runs.
+- `request_settings`: the routes and options with which the proxy treats a version's requests.
 - `image_record`: the ID, content digest and origin of a version's image.
 - `replica_options`: the options from which a `ServiceSpec` is built.
 - `version_options`: the options that a `ServiceSpec` stores as they were given.

@@ -1,15 +1,14 @@
-"""Extracts, combines and compares the access controls of a service, by the traits of its options. No I/O.
+"""Extracts and compares the access controls of a service, by the traits of its options. No I/O.
 
 The functions take options or controls as mappings from field name to value, such as the desired state stores
 them. They return *controls*: a JSON-serializable mapping that has only the controls that are on. It may hold
 password hashes, so it must not appear in a message.
 """
 
-from collections.abc import Mapping
 from typing import Any
 
-from loadbalancer.config.access_rules import AccessControl, Options
-from loadbalancer.config.option_traits import collect_traits
+from loadbalancer.config.access_rules import AccessControl, DenyList, Exemption, HiddenEndpoint, Options
+from loadbalancer.config.option_traits import HoldsPath, collect_traits
 from loadbalancer.config.service_options import ServiceOptions
 
 Controls = dict[str, Any]
@@ -18,6 +17,13 @@ ACCESS_CONTROLS = collect_traits(ServiceOptions, AccessControl)
 """The rule of each option that is an access control, by field name."""
 
 _HELD_CONTROLS = {name: rule for name, rule in ACCESS_CONTROLS.items() if rule.is_held}
+
+_SOURCE_FILES = {
+    name: path.read_into
+    for name, path in collect_traits(ServiceOptions, HoldsPath).items()
+    if name in ACCESS_CONTROLS
+}
+"""Maps each option that names the file of a control to that control. Only the file's contents count."""
 
 
 def select_access(options: Options) -> Controls:
@@ -34,56 +40,69 @@ def replace_access(options: Options, controls: Options) -> dict[str, Any]:
     return {name: value for name, value in options.items() if name not in _HELD_CONTROLS} | dict(controls)
 
 
-def merge_access(active: Options, desired: Options) -> Controls:
-    """Return the access controls to enforce while a service moves from the `active` to the `desired` options.
+def list_stricter_controls(new: Options, old: Options) -> list[str]:
+    """Return the names of the controls that may reject a request under `new` which `old` admits."""
+    return [
+        name
+        for name, rule in _HELD_CONTROLS.items()
+        if name not in _SOURCE_FILES and rule.is_stricter(name, new, old)
+    ]
 
-    A change that restricts access applies immediately: a new or stricter control, or a removed exemption. A
-    change that widens access is postponed: a removed control, or an added exemption, user or address. The old
-    version of the application may depend on the stricter rule. Where a request cannot satisfy both values, as
-    with a user's password or the URL of `forward-auth`, the desired one applies.
+
+def keep_stricter_access(present: Options, restored: Options) -> Controls:
+    """Return the `restored` access controls, except for those that would admit more than the `present` ones.
+
+    If two lists of users or addresses each admit somebody whom the other rejects, the present list stays.
+    Their intersection might lock everybody out.
     """
-    active, desired = select_access(active), select_access(desired)
-    return _join({name: rule.combine(name, active, desired) for name, rule in _HELD_CONTROLS.items()})
+    stricter = list_stricter_controls(present, restored)
+    controls = select_access(restored)
+    for name in stricter:
+        controls |= _HELD_CONTROLS[name].keep(name, present, controls)
+
+    # A control that stays also keeps its file, so that an edit of that file still revokes a user.
+    for name, control in _SOURCE_FILES.items():
+        if control in stricter:
+            controls[name] = present.get(name)
+
+    # An exemption weakens several controls at once. It applies only if each of them had it.
+    for name, rule in _HELD_CONTROLS.items():
+        if isinstance(rule, Exemption) and name not in stricter:
+            active = [control for control in rule.controls if controls.get(control)]
+            sources = [present if control in stricter else restored for control in active]
+            controls[name] = all(source.get(name) for source in sources or [restored])
+
+    return select_access(controls)
 
 
-def hold_dropped_access(current: Options, remembered: Options) -> Controls:
-    """Return the `current` access controls, and those of `remembered` that they have dropped entirely.
+def select_dropped_access(current: Options, earlier: Options) -> Controls:
+    """Return the `earlier` access controls that `current` lacks entirely.
 
-    A control that is still on keeps its current value, so a revoked password or address never returns. Each
-    private path and each header of `forward-auth-header` counts as a control of its own.
+    A control that is still on with another value does not count. Each private path and each header of
+    `forward-auth-header` counts as a control of its own.
     """
-    current, remembered = select_access(current), select_access(remembered)
-    return _join({name: rule.hold(name, current, remembered) for name, rule in _HELD_CONTROLS.items()})
-
-
-def select_dropped_access(current: Options, remembered: Options) -> Controls:
-    """Return what `hold_dropped_access` would add to the `current` access controls."""
-    current = select_access(current)
-    dropped = {}
-    for name, value in hold_dropped_access(current, remembered).items():
-        if name not in current:
+    dropped: Controls = {}
+    for name, value in select_access(earlier).items():
+        rule = _HELD_CONTROLS[name]
+        if isinstance(rule, HiddenEndpoint):
+            if rule.is_stricter(name, earlier, current):
+                dropped |= rule.keep(name, earlier, dropped)
+        elif isinstance(rule, DenyList):
+            missing = [entry for entry in value if entry not in current.get(name, ())]
+            dropped[name] = [*dropped.get(name, ()), *missing]
+        elif rule.protects_content and not current.get(_SOURCE_FILES.get(name, name)):
             dropped[name] = value
-        elif isinstance(value, list) and (entries := [item for item in value if item not in current[name]]):
-            dropped[name] = entries
-    return dropped
+    return select_access(dropped)
 
 
-def refresh_access(current: Options, remembered: Options) -> Controls:
-    """Return the `remembered` access controls, each with its `current` value if it has one. Holding the
-    result later therefore restores no password or address that has been revoked in the meantime.
-    """
-    held = hold_dropped_access(current, remembered)
-    refreshed = {
-        name: value if _HELD_CONTROLS[name].describes_code else held.get(name)
-        for name, value in select_access(remembered).items()
-    }
-    return select_access(refreshed)
-
-
-def is_stricter(new: Options, old: Options) -> bool:
-    """Return whether the new options may reject a request that the old ones admit."""
-    new, old = select_access(new), select_access(old)
-    return any(rule.is_stricter(name, new, old) for name, rule in _HELD_CONTROLS.items())
+def add_dropped_access(current: Options, dropped: Options) -> Controls:
+    """Return the `current` access controls together with a result of `select_dropped_access`."""
+    controls = select_access(current)
+    for name, value in select_dropped_access(current, dropped).items():
+        if name in controls:
+            value = [*controls[name], *value]
+        controls[name] = value
+    return controls
 
 
 def list_requirements(options: Options) -> tuple[object, ...]:
@@ -102,14 +121,3 @@ def restricts_clients(options: Options) -> bool:
         for name, rule in ACCESS_CONTROLS.items()
         if rule.protects_content and not rule.hides_paths
     )
-
-
-def _join(contributions: Mapping[str, Options]) -> Controls:
-    """Merge what each control's rule has returned. Entries that a rule adds to another control's list come
-    last, so that repeating an operation does not reorder the list.
-    """
-    controls = {name: contribution[name] for name, contribution in contributions.items()}
-    for name, contribution in contributions.items():
-        for other in contribution.keys() - {name}:
-            controls[other] = [*dict.fromkeys((*controls[other], *contribution[other]))]
-    return select_access(controls)

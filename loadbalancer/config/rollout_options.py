@@ -22,7 +22,7 @@ CheckPaths = Annotated[tuple[UrlPath, ...], Field(max_length=MAX_CHECK_PATHS), B
 
 
 class RolloutOptions(BaseModel):
-    """These options are not part of a version, so a change to them deploys nothing."""
+    """A deployment runs with its own values of these options, but stores them only if it succeeds."""
 
     check_paths: Annotated[CheckPaths | None, Operation()] = Field(
         None,

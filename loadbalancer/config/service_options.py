@@ -233,7 +233,7 @@ class ServiceOptions(
         "while it is in rotation; "
         "header:NAME uses the session ID that replicas return in that header",
     )
-    private: Annotated[Prefixes, DenyList(holds_entries=True, hides_paths=True), RequestSetting()] = Field(
+    private: Annotated[Prefixes, DenyList(hides_paths=True), RequestSetting()] = Field(
         (), description="path prefix to hide from clients, who get 404"
     )
     connect_timeout: Annotated[Seconds, RequestSetting()] = Field(

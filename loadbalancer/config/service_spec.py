@@ -325,6 +325,8 @@ class ServiceVersion(BaseModel):
     """The names of the variables whose values came from the configuration, and not from `deploy`."""
     replicas_of: int | None = None
     """The number of the earlier version whose replicas this one keeps, because no difference affects them."""
+    static_key: str | None = None
+    """The name under which the static files of that version are stored, which this one serves too."""
 
     @model_validator(mode="before")
     @classmethod

@@ -12,9 +12,8 @@ from typing import Any, Protocol, Self
 from loadbalancer.config.admin_paths import AdminTokenMatcher
 from loadbalancer.config.defaults import DEFAULT_SERVICE as DEFAULT_SERVICE
 from loadbalancer.config.global_options import GlobalOptions
-from loadbalancer.config.middleware_options import to_key
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.config.settings import GLOBAL_OPTIONS, RENAMED_OPTIONS, VERSION_OPTIONS, Settings
+from loadbalancer.config.settings import GLOBAL_OPTIONS, Settings
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 
@@ -203,19 +202,6 @@ def list_restart_options(before: GlobalOptions, after: GlobalOptions) -> list[st
         for name in GlobalOptions.model_fields
         if getattr(before, name) != getattr(after, name)
     ]
-
-
-def list_unversioned_keys(service: ServiceSettings) -> list[str]:
-    """Return the keys that differ from their defaults and that a rollback does not restore."""
-    settings = service.settings
-    routing = {"host": service.hosts, "path": service.paths, "strip-path": service.strip_path}
-    keys = [key for key, value in routing.items() if value]
-    # The variables of `env-file` are part of the version.
-    for name in settings.model_dump(exclude={*GLOBAL_OPTIONS, "env_file"}, exclude_defaults=True):
-        trait = VERSION_OPTIONS.get(name)
-        if trait is None or (trait.belongs_to and not getattr(settings, trait.belongs_to)):
-            keys.append(to_key(RENAMED_OPTIONS.get(name, name)))
-    return keys
 
 
 def format_route(route: RouteKey) -> str:

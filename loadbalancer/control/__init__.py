@@ -5,15 +5,18 @@ The modules, in reading order:
 - `desired_state`: the immutable desired state of all services, and its updates. No I/O.
 - `htpasswd_reload`: reloads the htpasswd files of applied services.
 - `change_status`: derives the status of a service's change from the stored state. No I/O.
-- `route_cutover`: decides which routes and access controls are active during a change. No I/O.
+- `routes`: decides which service has each route. No I/O.
+- `change_groups`: makes a change to several services succeed or fail as one. No I/O.
 - `data_checks`: looks at a service's folders for the facts that `data_notes` needs.
 - `data_notes`: finds the steps of a plan that would detach or share data.
 - `projects`: decides which services are wanted when a project changes its own. No I/O.
 - `change_plan`: turns the stored state and a change request into a plan. No I/O.
 - `config_commands`: carries out `apply`, `up` and `down`.
+- `rollback_commands`: carries out `rollback`.
 - `control_plane`: reloads configurations and serves the admin API for one leadership term.
 - `former_fleet`: finds the state that a sample service saved before it had a fleet of its own.
 - `service_manager`: the loop that runs a controller for each service and assigns the routes.
+- `route_publisher`: gives the proxy the routes and the settings in effect.
 - `service_controller`: manages one service's replicas, and applies option changes to them.
 - `dependencies`: what a service waits for, and which services it must outlive.
 - `service_settings`: turns a stored entry into the settings of the proxy and the fleet.

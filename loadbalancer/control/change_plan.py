@@ -14,8 +14,10 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.control import data_notes, projects
 from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, index_by_name
+from loadbalancer.fleet.model.options import ServiceConfig
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.reconfiguration import ConfigRequest, plan_deployment
+from loadbalancer.fleet.state.shared_replicas import restarts_replicas
 from loadbalancer.fleet.state.version_plan import VersionPlan
 
 
@@ -75,6 +77,10 @@ class ChangePlan:
     notes: list[PlanNote]
     uploads: list[str]
 
+    @property
+    def changed_services(self) -> list[str]:
+        return [change["service"] for change in self.changes]
+
 
 def plan_change(
     state: DesiredServices, observed: Mapping[str, ObservedService], request: ChangeRequest
@@ -103,8 +109,8 @@ def plan_change(
                 notes += data_notes.check_removed_service(name, observed[name].data)
         elif name in request.specs:
             service = observed.get(name, ObservedService())
-            # What a settled service still lacks, such as the removal of a held access control, is not
-            # something that this request changes.
+            # What a settled service still lacks, because a user has rolled it back, is not something that
+            # this request changes.
             before = previous.get(name) if service.is_settled else active.get(name)
             keys = before.diff(entry) if before else []
             notes += data_notes.check_shared_volumes(entry, previous.get(name), writers, owners, dropped)
@@ -120,6 +126,7 @@ def plan_change(
             spec = request.specs[name]
             config = ConfigRequest(
                 spec=spec,
+                config=ServiceConfig(settings=entry.request_settings, operation=entry.operation),
                 fingerprint=entry.compute_fingerprint(),
                 project=entry.project,
                 force=request.force,
@@ -137,10 +144,14 @@ def plan_change(
                 notes += data_notes.check_detached_volumes(
                     name, running.spec, planned.version.spec, configured
                 )
+            if planned is not None and _needs_switch(service.desired, planned):
+                notes.append(
+                    PlanNote(service=name, code="switches_replicas", message=_describe_switch(planned))
+                )
             if change["keys"]:
                 changes.append(change)
             if request.project:
-                found = _list_notes(change, spec, previous.get(name), service.desired, service.image)
+                found = _list_notes(change, entry, spec, previous.get(name), service.desired, service.image)
                 notes += [PlanNote(service=name, code=code, message=message) for code, message in found]
         yield
     uploads = [name for name, spec in request.specs.items() if spec.awaits_upload]
@@ -191,8 +202,27 @@ def _describe_update(name: str, edited: Sequence[str], plan: VersionPlan | None)
     )
 
 
+def _needs_switch(desired: DesiredFleet, plan: VersionPlan) -> bool:
+    """Return whether a version replaces running web replicas that have other request settings."""
+    base = desired.baseline[1]
+    if base is None or not desired.members or plan.version.spec.upstream:
+        return False
+    has_new_code = (
+        "code" in plan.fields or "image" in plan.fields or restarts_replicas(base.spec, plan.version.spec)
+    )
+    return has_new_code and bool(desired.get_settings(base.number).diff(plan.settings))
+
+
+def _describe_switch(plan: VersionPlan) -> str:
+    problem = "the new replicas need other request settings than the old ones, so all are replaced at once"
+    if plan.version.spec.update_order == "stop-first":
+        return f"{problem}, and requests wait meanwhile"
+    return f"{problem}, and twice as many run meanwhile"
+
+
 def _list_notes(
     change: ServiceChange,
+    entry: ServiceEntry,
     spec: ServiceSpec,
     previous: ServiceEntry | None,
     desired: DesiredFleet,
@@ -201,9 +231,13 @@ def _list_notes(
     if change["creates_version"]:
         if number := projects.find_redeployed(desired, spec, image):
             yield "redeploys_rollback", f"this deploys again what was rolled back in version {number}"
-    elif desired.in_progress is None and projects.has_unversioned_edit(desired, spec, change["keys"]):
+    elif desired.in_progress is None and _edits_operation(desired, entry):
         yield "no_version", "this change creates no version, so `rollback` will not undo it"
     if previous is not None and not previous.project:
         yield "changes_owner", "moves from the server's own configuration to this project"
     if kept := projects.list_kept_variables(desired, dict(spec.env)):
         yield "keeps_variables", f"keeps the variables that deploy has set: {', '.join(kept)}"
+
+
+def _edits_operation(desired: DesiredFleet, entry: ServiceEntry) -> bool:
+    return desired.config is not None and desired.config.operation != entry.operation

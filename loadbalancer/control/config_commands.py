@@ -32,6 +32,7 @@ from loadbalancer.config.published_directories import identify_directory, is_in_
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_restart_options
 from loadbalancer.control import projects
+from loadbalancer.control.change_groups import MemberStage
 from loadbalancer.control.change_plan import ChangePlan, ChangeRequest, ObservedService, plan_change
 from loadbalancer.control.data_checks import compare_folders
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
@@ -108,7 +109,7 @@ class ConfigCommands:
                 await self._check_together(plan.wanted)
             plan = _add_notices(plan, [warning.message for warning in configuration.warnings])
             result = _build_result(plan)
-            result["drift"] = await self._predict_drift(specs, force=force)
+            result["drift"] = await self._predict_drift(loaded.services, specs, force=force)
             result["after_restart"] = list_restart_options(
                 context.configuration.settings, configuration.settings
             )
@@ -126,7 +127,8 @@ class ConfigCommands:
             context.withheld_files.update(configuration.private_files)
             # If this is the --config file, record it as loaded, so that the next start compares against it.
             is_config_file = await self._is_config_file(loaded)
-            await self._manager.update(plan.wanted, loaded if is_config_file else self._desired.given)
+            given = loaded if is_config_file else self._desired.given
+            await self._manager.update(plan.wanted, given, "", plan.changed_services)
             self.reload_errors = []
         await self._follow(result, loaded.services, "", force=force)
         return result
@@ -178,7 +180,8 @@ class ConfigCommands:
                     project=project,
                     changes=result["changes"],
                 )
-            await self._manager.update(wanted, self._desired.given)
+            changed = None if plan.uploads else plan.changed_services
+            await self._manager.update(wanted, self._desired.given, project, changed)
         if plan.uploads:
             await self.wait_until_applied(entries, project)
         else:
@@ -201,7 +204,7 @@ class ConfigCommands:
                 project=project,
                 changes=result["changes"],
             )
-            await self._manager.update(plan.wanted, self._desired.given)
+            await self._manager.remove(project, plan.wanted)
         await self._follow(result, (), project)
         for name in names:
             controller = self._manager.controllers.get(name)
@@ -209,9 +212,14 @@ class ConfigCommands:
                 add_failure(result, name, "keeps running until another service can take over its route")
         return result
 
+    async def remove(self, project: str, names: list[str]) -> None:
+        """Like `down`, but without waiting. Each service stops once no other one needs it for a route."""
+        async with self.lock:
+            await self._manager.remove(project, projects.remove_from_project(self._desired, project, names))
+
     async def describe_change(self, name: str, id: int | None) -> ChangeState:
         """Return the state of the named service's change `id`, or of its latest change."""
-        await self._manager.cut_over()
+        await self._manager.follow_services()
         controller = self._manager.controllers.get(name)
         replaced = ChangeState(id=id or 0, stage="failed", reason=REPLACED_MESSAGE, deployment=None)
         if controller is None or controller.wanted is None:
@@ -220,12 +228,15 @@ class ConfigCommands:
         if id is not None and controller.is_open and (change is None or change.id != id):
             return replaced
         status = controller.status
-        return ChangeState(
+        state = ChangeState(
             id=change.id if change else id or 0,
             stage=status.stage.value,
             reason=status.message or None,
             deployment=change.deployment if change else None,
         )
+        if status.warning:
+            state["warning"] = status.warning
+        return state
 
     async def plan_reload(self, wanted: Sequence[ServiceEntry]) -> ChangePlan:
         """Return the plan of a reload that has merged the server's own configuration into `wanted`."""
@@ -251,10 +262,9 @@ class ConfigCommands:
             add_failure(result, None, SHUTDOWN_MESSAGE)
             return
         controllers = self._manager.controllers
-        for name, controller in controllers.items():
-            if controller.is_removed_by(project) and (message := controller.status.message):
-                add_failure(result, name, message)
-        for entry in services:
+
+        # The service that has caused a failure comes before those that have only followed it.
+        for entry in sorted(services, key=self._has_returned):
             await yield_if_needed()
             name = entry.name
             if name not in controllers or controllers[name].fingerprint != entry.compute_fingerprint():
@@ -264,6 +274,8 @@ class ConfigCommands:
             change = controllers[name].change
             if status.message:
                 add_failure(result, name, status.message, status.deployment)
+                if status.warning:
+                    add_failure(result, name, status.warning)
                 # A Compose project has a load balancer of its own, so its routes are in nobody's way.
                 if (
                     project
@@ -279,6 +291,23 @@ class ConfigCommands:
                 if deployment is not None and not deployment.is_manual_rollback:
                     result["deploying"].append(name)
                     result["deployments"][name] = deployment.id
+
+        for name, controller in controllers.items():
+            if controller.is_removed_by(project) and (message := controller.status.message):
+                add_failure(result, name, message)
+            elif (
+                controller.is_removed_by(project) and controller.group and self._has_failed(controller.group)
+            ):
+                add_failure(result, name, "keeps running, because the change has failed in another service")
+
+    def _has_returned(self, entry: ServiceEntry) -> bool:
+        controller = self._manager.controllers.get(entry.name)
+        return bool(
+            controller and controller.group and controller.describe_member().stage is MemberStage.RETURNED
+        )
+
+    def _has_failed(self, group: str) -> bool:
+        return any(one.group == group and one.status.message for one in self._manager.controllers.values())
 
     async def _check_published_directories(
         self, services: Sequence[ServiceSettings], loaded: LoadedConfig
@@ -350,11 +379,14 @@ class ConfigCommands:
                 await yield_if_needed()
         return await run_in_steps(plan_change(self._desired, observed, request))
 
-    async def _predict_drift(self, specs: Mapping[str, ServiceSpec], *, force: bool) -> dict[str, list[str]]:
+    async def _predict_drift(
+        self, entries: Sequence[ServiceEntry], specs: Mapping[str, ServiceSpec], *, force: bool
+    ) -> dict[str, list[str]]:
         fleets = {name: one.fleet for name, one in self._manager.controllers.items() if name in specs}
+        settings = {entry.name: entry.request_settings for entry in entries}
         drift = {}
         for name, fleet in fleets.items():
-            if fields := await fleet.history.predict_drift(specs[name], force=force):
+            if fields := await fleet.history.predict_drift(specs[name], force=force, settings=settings[name]):
                 drift[name] = fields
             await yield_if_needed()
         return drift

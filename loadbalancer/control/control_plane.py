@@ -17,6 +17,7 @@ from loadbalancer.admin.app import AdminContext, create_admin_app
 from loadbalancer.admin.auth.token_auth import AdminAuth
 from loadbalancer.admin.common.service_context import bind_service, current_service
 from loadbalancer.admin.routes.backup import BackupCommands
+from loadbalancer.admin.routes.rollback import RollbackRoutes
 from loadbalancer.admin.routes.services import GLOBAL_PATH_PREFIXES, split_service_path
 from loadbalancer.api.plan import (
     ApplyResult,
@@ -26,17 +27,19 @@ from loadbalancer.api.plan import (
 from loadbalancer.config.loader.project_tables import ProjectRequest
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, is_sample
 from loadbalancer.control.backup import BackupExporter
+from loadbalancer.control.change_groups import form_group
 from loadbalancer.control.change_plan import list_edits
 from loadbalancer.control.config_commands import ConfigCommands
 from loadbalancer.control.dependencies import observe_dependencies
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
 from loadbalancer.control.failure_causes import ConfigFailureCause, log_config_failure
 from loadbalancer.control.former_fleet import find_former_fleet
-from loadbalancer.control.htpasswd_reload import reload_users
+from loadbalancer.control.htpasswd_reload import reload_stored_users, reload_users
 from loadbalancer.control.process_context import (
     BalancerProcessContext,
 )
 from loadbalancer.control.restore import BackupImporter
+from loadbalancer.control.rollback_commands import RollbackCommands
 from loadbalancer.control.service_controller import ServiceController, StartupContext
 from loadbalancer.control.service_manager import ServiceManager, bind_service_name
 from loadbalancer.error_codes import ErrorCode
@@ -118,6 +121,7 @@ class ControlPlane:
         self._startup_problems: list[StatusProblem] = []
         self._manager = ServiceManager(context, self._create_controller)
         self._config = ConfigCommands(context, self._manager, find_platform)
+        rollbacks = RollbackCommands(self._manager, self._config)
         identify = TrustedProxies(settings.trusted_proxies).identify_for_admin
         auth = AdminAuth(settings.admin_token, identify)
         admin_context = AdminContext(
@@ -140,6 +144,10 @@ class ControlPlane:
             owners=lambda: self._desired.owners,
             describe_change=lambda id: self._config.describe_change(current_service().service.name, id),
             projects=self,
+            rollbacks=RollbackRoutes(
+                rollbacks.make_request,
+                lambda name, options, key: self._run_to_completion(rollbacks.roll_back(name, options, key)),
+            ),
             backups=self._create_backup_commands(),
         )
         self._admin = create_admin_app(admin_context, role, needs_token=bool(settings.admin_token))
@@ -189,16 +197,25 @@ class ControlPlane:
             desired, is_local = self._desired, loaded is self._context.loaded_config
             if loaded and not is_local and loaded.read_at <= desired.given.read_at:
                 return
+            if loaded is None or is_local:  # A standby's htpasswd files are on another machine.
+                await self._reload_stored_users()
             merged = await self._merge(desired, loaded)
+            changed = None
             is_new_config = loaded is not None and (is_local or loaded.services != desired.given.services)
             if has_changes := is_new_config or merged.wanted != desired.wanted:
                 plan = await self._config.plan_reload(merged.wanted)
                 log.info(
                     "configuration applied", code=LogCode.CONFIG_APPLIED, changes=format_changes(plan.changes)
                 )
-            await self._manager.update(merged.wanted, merged.given)
+                changed = plan.changed_services
+            await self._manager.update(merged.wanted, merged.given, "", changed)
         if has_changes:
             await self._config.wait_until_applied([entry for entry in merged.wanted if not entry.project], "")
+
+    async def _reload_stored_users(self) -> None:
+        for controller in list(self._manager.controllers.values()):
+            if controller.is_open:
+                await reload_stored_users(controller.fleet)
 
     async def _merge(self, desired: DesiredServices, loaded: LoadedConfig | None) -> DesiredServices:
         """Return `desired` with the changes in the configuration and in the htpasswd files."""
@@ -249,6 +266,8 @@ class ControlPlane:
             raise BackendError(context.config_error, code=ErrorCode.INVALID_OPTION)
         if desired is None or (loaded and not context.has_started and self._awaits_sample(desired)):
             desired = DesiredServices()
+        stored = desired
+
         # A standby's configuration and htpasswd files may predate the last change, and must not revert it.
         if not context.has_started:
             desired = await self._merge(desired, loaded)
@@ -267,7 +286,9 @@ class ControlPlane:
             )
         if not own and not context.has_started and self._is_sample_configured():
             _log_replaced_sample(desired)
-        await self._manager.start(desired, StartupContext(serving, fresh), storage)
+        await self._manager.start(_group_edits(stored, desired), StartupContext(serving, fresh), storage)
+        if not context.has_started:
+            await self._reload_stored_users()
         for name in desired.retired if fresh else ():  # Last, so that a failed start removes nothing.
             if name in self._desired.retired:
                 await self._manager.forget(name)
@@ -398,7 +419,7 @@ class ControlPlane:
             self._make_backend,
             self._standby_demand,
             lambda: self._manager.list_neighbors(entry.name),
-            lambda: self._manager.cut_over(force=True),
+            self._manager.follow_switch,
             lambda: observe_dependencies(self._manager.controllers, entry.name),
         )
         if (webhook := self._webhook) is not None:
@@ -415,6 +436,23 @@ class ControlPlane:
     def _force_shutdown(self) -> None:
         for controller in self._manager.controllers.values():
             controller.fleet.force_shutdown()
+
+
+def _group_edits(stored: DesiredServices, merged: DesiredServices) -> DesiredServices:
+    """Return `merged` with a group for the services whose options differ from those of the last run."""
+    edits = list_edits(stored.wanted, merged.wanted)
+    if not edits:
+        return merged
+
+    own = [entry for entry in stored.services if not entry.project]
+    samples = {entry.name for entry in own if entry.name == DEFAULT_SERVICE and entry.is_sample}
+    is_first = all(entry.is_new or entry.name in samples for entry in own)
+
+    # A change that has failed or was interrupted is tried again, so it joins the new one.
+    previous = stored.groups.get("")
+    changed = [edit["service"] for edit in edits if edit["service"] not in samples]
+    group = form_group(new_token(4), changed, previous.services if previous else (), is_first=is_first)
+    return merged.with_group("", group)
 
 
 def _log_replaced_sample(desired: DesiredServices) -> None:

@@ -81,12 +81,15 @@ def _observe(name: str, controller: ServiceController) -> DependencyState:
 
 def _is_changing(controller: ServiceController) -> bool:
     fleet = controller.fleet
+
+    # A service that waits for the others in its change must not make them wait in turn.
     if fleet.is_deploying:
         deployment = fleet.desired.running
-        return deployment is None or deployment.stage is not DeploymentStage.BAKING
+        is_baking = deployment is not None and deployment.stage is DeploymentStage.BAKING
+        return not (is_baking or fleet.is_waiting_for_group)
+
     # One `apply` changes all services at once, and this one may not have had its turn yet.
-    is_outdated = controller.wanted is not None and controller.wanted.options != controller.active.options
-    return is_outdated and controller.change is None and controller.failure is None
+    return controller.wanted is not None and controller.change is None and controller.failure is None
 
 
 def _is_healthy(replica: Replica) -> bool:

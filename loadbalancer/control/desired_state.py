@@ -6,17 +6,18 @@ are stored separately (`fleet.state.desired`), so that `/add` writes only one se
 
 import hashlib
 import json
-from collections.abc import Iterable, Mapping, Sequence
-from pathlib import Path
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from pathlib import Path, PurePosixPath
 from typing import Any, Self
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
 from loadbalancer.api.status import ProjectOrigin, ServiceOwner
-from loadbalancer.config.access_controls import replace_access, select_access
 from loadbalancer.config.global_options import GlobalOptions
+from loadbalancer.config.key_kinds import REQUEST_OPTIONS, UNVERSIONED_OPTIONS
 from loadbalancer.config.middleware_options import to_key
 from loadbalancer.config.mounts import list_data_mounts
+from loadbalancer.config.request_settings import ROUTE_KEYS, RequestSettings
 from loadbalancer.config.secret_paths import SECRET_PATH_OPTIONS
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.services import (
@@ -31,13 +32,11 @@ from loadbalancer.config.services import (
 from loadbalancer.config.settings import GLOBAL_OPTIONS, PATH_OPTIONS, Settings, to_option_name
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError
+from loadbalancer.fleet.model.options import ServiceConfig
 from loadbalancer.fleet.state.store import StoredState
 
 SERVICE_FIELDS = tuple(ServiceOptions.model_fields)
 """The field names of all per-service options."""
-
-_ROUTE_FIELDS = {"hosts": "host", "paths": "path", "strip_path": "strip-path"}
-"""Maps the fields that define a service's routes to their configuration file keys."""
 
 
 class ServiceEntry(BaseModel):
@@ -53,12 +52,6 @@ class ServiceEntry(BaseModel):
     paths: tuple[str, ...] = ()
     strip_path: bool = False
     without: tuple[RouteKey, ...] = ()
-    gates: dict[str, Any] = Field(default={}, repr=False)
-    """Access control options that override those in `options` until a configuration change is done, or while
-    a version holds them. See `route_cutover`.
-    """
-    held_paths: tuple[str, ...] = ()
-    """The persistent paths that `options` lack, but whose removal is not done. See `route_cutover`."""
     files: dict[str, FileSource] = Field(default={}, repr=False)
     """For each option whose value was read from a file, where it was read from. State saved by earlier
     releases lacks this field.
@@ -72,10 +65,33 @@ class ServiceEntry(BaseModel):
     is_new: bool = False
     """Whether a configuration change has added this active service, and it has not served yet."""
 
+    @model_validator(mode="before")
+    @classmethod
+    def _read_earlier_format(cls, data: Any) -> Any:
+        """Releases up to 1.2.0 stored two kinds of values beside the options that they overrode: the access
+        controls in effect as `gates`, and the persistent paths of a failed change as `held_paths`.
+        """
+        if not isinstance(data, dict) or not (data.get("gates") or data.get("held_paths")):
+            return data
+
+        gates = data.get("gates", {})
+        options = {**data.get("options", {}), **gates}
+        options = {name: value for name, value in options.items() if value or name not in gates}
+
+        # A directory covers the paths inside it, and `persist` must not name both.
+        paths = {
+            PurePosixPath(path): path for path in (*data.get("held_paths", ()), *options.get("persist", ()))
+        }
+        if paths:
+            options["persist"] = [
+                text for path, text in paths.items() if paths.keys().isdisjoint(path.parents)
+            ]
+        return {**data, "options": options}
+
     @classmethod
     def from_service(cls, service: ServiceSettings) -> Self:
         options = service.settings.model_dump(mode="json", exclude=set(GLOBAL_OPTIONS), exclude_defaults=True)
-        routing = {name: getattr(service, name) for name in _ROUTE_FIELDS}
+        routing = {name: getattr(service, name) for name in ROUTE_KEYS}
         routing["without"] = service.excluded_routes
         return cls(name=service.name, options=options, files=dict(service.files), **routing)
 
@@ -111,31 +127,53 @@ class ServiceEntry(BaseModel):
         described = [self.options, self.hosts, self.paths, self.strip_path, self.without]
         return hashlib.sha256(json.dumps(described, sort_keys=True).encode()).hexdigest()[:32]
 
-    def has_routes_of(self, other: "ServiceEntry") -> bool:
-        """Return whether this entry has all routes of `other`, and the same `strip_path`."""
-        is_same = (self.hosts, self.paths, self.without) == (other.hosts, other.paths, other.without)
-        return self.strip_path == other.strip_path and (is_same or {*other.routes} <= {*self.routes})
+    @property
+    def request_settings(self) -> RequestSettings:
+        """The part of the entry that a version stores beside its spec."""
+        return RequestSettings(
+            hosts=self.hosts,
+            paths=self.paths,
+            strip_path=self.strip_path,
+            without=self.without,
+            options={name: value for name, value in self.options.items() if name in REQUEST_OPTIONS},
+            users_file=self.files.get("basic_auth"),
+        )
 
     @property
-    def access(self) -> dict[str, Any]:
-        """The access control options in effect: those in `options`, overridden by those in `gates`."""
-        return select_access(self.options | self.gates)
+    def operation(self) -> dict[str, Any]:
+        """The options of operation and of data."""
+        return {name: value for name, value in self.options.items() if name in UNVERSIONED_OPTIONS}
 
-    def with_options(self, options: dict[str, Any], access: Mapping[str, Any]) -> Self:
-        """Return a copy of this entry that has the given `options` but enforces the access controls in
-        `access`.
-
-        Each access control whose value in `access` differs from its value in `options` is stored in `gates`.
-        """
-        configured = select_access(options)
-        overrides = {
+    def with_config(self, config: ServiceConfig) -> Self:
+        """Return a copy of this entry with the request settings and the options of operation in `config`."""
+        settings = config.settings
+        options = {
             name: value
-            for name, value in (dict.fromkeys(configured) | dict(access)).items()
-            if configured.get(name) != value
+            for name, value in self.options.items()
+            if name not in REQUEST_OPTIONS and name not in UNVERSIONED_OPTIONS
         }
-        if options == self.options and overrides == self.gates:
+        routing = {name: getattr(settings, name) for name in (*ROUTE_KEYS, "without")}
+        return self.model_copy(update={"options": options | settings.options | config.operation, **routing})
+
+    def with_routes(self, routes: Sequence[RouteKey]) -> Self:
+        """Return a copy of this entry that has exactly these routes."""
+        if set(self.routes) == set(routes):
             return self
-        return self.model_copy(update={"options": options, "gates": overrides})
+
+        # The first host is the one to which others redirect, so the entry's own keep their order.
+        hosts = self.hosts
+        paths = self.paths
+        if routes:
+            ordered = [route for route in self.routes if route in routes] + list(routes)
+            hosts = tuple(dict.fromkeys(host for host, _ in ordered))
+            paths = tuple(dict.fromkeys(path or "/" for _, path in ordered))
+        if hosts == ("",):
+            hosts = ()
+        if paths == ("/",):
+            paths = ()
+
+        excluded = tuple(route for route in expand_routes(hosts, paths) if route not in routes)
+        return self.model_copy(update={"hosts": hosts, "paths": paths, "without": excluded})
 
     def build_service(self, global_settings: GlobalOptions) -> ServiceSettings:
         """Return the service with its routes, its stored options and the global options. Stored options that
@@ -162,7 +200,7 @@ class ServiceEntry(BaseModel):
         """Return the configuration file keys of the routes and options in which `other` differs from this
         entry.
         """
-        moved = [key for name, key in _ROUTE_FIELDS.items() if getattr(self, name) != getattr(other, name)]
+        moved = [key for name, key in ROUTE_KEYS.items() if getattr(self, name) != getattr(other, name)]
         if not moved and self.without != other.without:
             moved = ["host" if self.hosts else "path"]
         return [*moved, *dict.fromkeys(map(to_key, _diff_options(self, other)))]
@@ -184,7 +222,7 @@ class ServiceEntry(BaseModel):
         files |= {name: source for name, source in after.files.items() if name in changed}
         moved = {
             name: getattr(after, name)
-            for name in (*_ROUTE_FIELDS, "without")
+            for name in (*ROUTE_KEYS, "without")
             if getattr(before, name) != getattr(after, name)
         }
         return self.model_copy(update={"options": options, "files": files, **moved})
@@ -192,7 +230,8 @@ class ServiceEntry(BaseModel):
 
 def _diff_options(before: ServiceEntry, after: ServiceEntry) -> list[str]:
     """Return the names of the options that differ, in the field order of `Settings`."""
-    old, new = (replace_access(entry.options, entry.access) for entry in (before, after))
+    old = before.options
+    new = after.options
     return sorted(
         (name for name in {*old, *new} if old.get(name) != new.get(name) and name in SERVICE_FIELDS),
         key=SERVICE_FIELDS.index,
@@ -213,14 +252,25 @@ class LoadedConfig(BaseModel):
     read_at: float = 0.0
 
 
+class ChangeGroup(BaseModel):
+    """The services that one command adds, changes and removes together. See `change_groups`."""
+
+    model_config = ConfigDict(frozen=True)
+
+    id: str
+    services: tuple[str, ...]
+
+
 class DesiredServices(StoredState):
     """The desired state of all services, together with the options and routes that are active so far.
 
     Args:
         given: The configuration that was last merged into this state. The next one is compared with it to
             find what changed.
-        wanted: The services as they should be once the latest configuration change is complete.
-        services: The services that exist now, with their active options and routes. See `route_cutover`.
+        wanted: The services as their owners have last configured them.
+        services: The services that exist now, with the routes that they have. The options are only a copy of
+            what each fleet has in effect, for the time until that fleet has started.
+        groups: The unfinished or failed change of each project that has changed several services at once.
         retired: The names of removed services whose versions are still stored.
         retired_projects: The project of each retired service that had one. Its versions hold that project's
             secrets.
@@ -232,6 +282,7 @@ class DesiredServices(StoredState):
     given: LoadedConfig = LoadedConfig()
     wanted: tuple[ServiceEntry, ...] = ()
     services: tuple[ServiceEntry, ...] = ()
+    groups: dict[str, ChangeGroup] = {}  # noqa: RUF012 (pydantic copies it)
     retired: tuple[str, ...] = ()
     retired_projects: dict[str, str] = {}  # noqa: RUF012 (pydantic copies it)
     retired_origins: dict[str, ProjectOrigin] = {}  # noqa: RUF012
@@ -258,13 +309,16 @@ class DesiredServices(StoredState):
     @property
     def persistent_paths(self) -> dict[str, list[str]]:
         """The persistent paths of each service that is wanted, is being removed or is retired, by name."""
-        entries = (*self.services, *self.wanted)
-        held = {entry.name: entry.held_paths for entry in self.services}
+        entries = (*self.wanted, *self.services)
         return self.retired_paths | {
-            entry.name: paths
-            for entry in entries
-            if (paths := [*entry.persistent_paths, *held.get(entry.name, ())])
+            entry.name: entry.persistent_paths for entry in entries if entry.persistent_paths
         }
+
+    def list_route_holders(self, names: Collection[str]) -> list[ServiceEntry]:
+        """Return the entries whose routes are reserved for the named services. After a rollback or a failed
+        change, a service may have other routes than its configuration names.
+        """
+        return [entry for entry in (*self.wanted, *self.services) if entry.name in names]
 
     def find_volume_owners(self) -> dict[str, str]:
         """Return the owner of each volume, by source. A volume without a stored owner belongs to the first
@@ -309,17 +363,12 @@ class DesiredServices(StoredState):
             }
         )
 
-    def with_accepted(self, accepted: Mapping[str, ServiceEntry]) -> Self:
-        """Return a copy of this state in which each named service has the options of the given entry, which
-        its `Fleet` has accepted. Its routes and access controls stay.
-        """
-        services = tuple(
-            entry.with_options(accepted[entry.name].options, entry.access)
-            if entry.name in accepted
-            else entry
-            for entry in self.services
-        )
-        return self.model_copy(update={"services": services})
+    def with_group(self, project: str, group: ChangeGroup | None) -> Self:
+        """Return a copy of this state in which `group` is the project's latest change."""
+        groups = {other: stored for other, stored in self.groups.items() if other != project}
+        if group is not None:
+            groups[project] = group
+        return self.model_copy(update={"groups": groups})
 
     def merge_config(self, loaded: LoadedConfig) -> Self:
         """Return a copy of this state that includes the differences between the previously merged
@@ -348,6 +397,12 @@ class DesiredServices(StoredState):
                 continue
             elif name not in before or before[name].diff(entry):
                 desired[name] = entry
+
+        # A rollback may have given a project a route that its configuration no longer names.
+        projects = [entry for entry in self.services if entry.name in desired and desired[entry.name].project]
+        edited = [entry for name, entry in desired.items() if not entry.project and entry not in self.wanted]
+        check_routes(edited, projects)
+
         # `down` may have removed the last service, which an unchanged configuration does not undo.
         if (desired or before == after) and not find_route_conflict(desired.values()):
             return self.with_services([*desired.values()], loaded)

@@ -2,12 +2,14 @@
 `apply`.
 """
 
+from contextlib import suppress
 from pathlib import Path
 
 from loadbalancer.config.htpasswd import LOCKED_ENTRY, parse_htpasswd
 from loadbalancer.config.services import FileSource
 from loadbalancer.config.text_file import decode_text, detect_encoding
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig
+from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.status.summary import ServiceConfigProblem
 from loadbalancer.util.time_slicing import yield_if_needed
 
@@ -43,6 +45,16 @@ async def reload_users(
                 reloaded = entry.model_copy(update={"options": entry.options | {"basic_auth": users}})
         services.append(reloaded)
     return desired.model_copy(update={"wanted": tuple(services)}), errors
+
+
+async def reload_stored_users(fleet: Fleet) -> None:
+    """Reread the htpasswd files of a service's versions. `reload_users` reports the errors in them."""
+    stored = fleet.desired.settings.values()
+    for source in {settings.effective.users_file for settings in stored}:
+        if source is not None:
+            await yield_if_needed()
+            with suppress(OSError):
+                await fleet.replace_users(source, _read_valid_users(source)[0])
 
 
 def _read_valid_users(source: FileSource) -> tuple[list[str], list[str]]:

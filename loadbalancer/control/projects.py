@@ -7,7 +7,6 @@ configuration, which `apply`, SIGHUP and a start change. Its project is then the
 from collections.abc import Collection, Sequence
 
 from loadbalancer.api.commands import Command, Message
-from loadbalancer.api.plan import list_keys
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import HEARTBEAT_FIELDS, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import DEFAULT_SERVICE, format_route
@@ -27,7 +26,7 @@ def replace_own_services(state: DesiredServices, services: Sequence[ServiceEntry
     """
     named = index_by_name(services)
     others = [entry for entry in state.wanted if entry.project and entry.name not in named]
-    check_routes(services, others)
+    check_routes(services, state.list_route_holders(index_by_name(others)))
     return [*services, *others]
 
 
@@ -60,7 +59,11 @@ def update_project(
     if sample is not None and not (sample.options and routes.isdisjoint(sample.routes)):
         del wanted[DEFAULT_SERVICE]
     named = index_by_name(services)
-    check_routes(services, [entry for entry in wanted.values() if entry.name not in named])
+    others = {name: entry for name, entry in wanted.items() if name not in named}
+    foreign = {
+        name for name, entry in others.items() if any(entry.project != own.project for own in services)
+    }
+    check_routes(services, [*others.values(), *state.list_route_holders(foreign)])
     return [*(wanted | named).values()]
 
 
@@ -177,12 +180,6 @@ def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image: ImageRecord
         if restored or (has_same_code(version) and not has_same_code(before) and not has_same_code(running)):
             return version.number
     return None
-
-
-def has_unversioned_edit(desired: DesiredFleet, spec: ServiceSpec, keys: Collection[str]) -> bool:
-    """Return whether any of the edited `keys` is not part of a version."""
-    fields = config_merge.diff_fields(desired.applied or spec, spec)
-    return bool({*keys} - {*list_keys(fields)})
 
 
 def describe_reserved_routes(entry: ServiceEntry) -> str:

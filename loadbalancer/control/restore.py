@@ -148,7 +148,7 @@ class BackupImporter:
     async def _starts_serving(self, controller: ServiceController) -> bool:
         """Wait until a replica serves, or until all have failed, which `start-timeout` guarantees."""
         while controller.has_version and not self._context.shutdown.requested.is_set():
-            progress = controller.get_progress(controller.fingerprint)
+            progress = controller.progress
             if progress.is_serving or progress.replica_error:
                 return progress.is_serving
             await asyncio.sleep(POLL_SECONDS)

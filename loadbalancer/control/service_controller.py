@@ -2,26 +2,28 @@
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 
 import structlog
 
 from loadbalancer.api.plan import PlanNote
-from loadbalancer.config.access_controls import Controls, select_access
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, is_sample
+from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey, ServiceSettings, is_sample
+from loadbalancer.control.change_groups import GroupMember, MemberStage
 from loadbalancer.control.change_status import ChangeStatus, ServiceProgress, evaluate_change
 from loadbalancer.control.data_checks import check_switch
 from loadbalancer.control.desired_state import ServiceEntry
 from loadbalancer.control.failure_causes import log_config_failure
 from loadbalancer.control.process_context import BalancerProcessContext
+from loadbalancer.control.routes import RouteClaim
 from loadbalancer.control.service_settings import (
-    build_fleet_options,
+    build_active_service,
+    build_entry_options,
     build_health_check,
-    build_page_requests,
+    build_stored_options,
     describe_affinity_risk,
     resolve_service,
 )
@@ -34,10 +36,11 @@ from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
 from loadbalancer.fleet.member_list_announcer import MemberListAnnouncer, MemberListClient
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.dependencies import ListDependencies
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import FleetOptions, ServiceConfig
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.model.shared_secret import FleetToken
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
+from loadbalancer.fleet.state.desired import RollbackCause
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.static.pages import has_static_page
 from loadbalancer.status.traffic_sampler import TrafficSampler
@@ -85,7 +88,7 @@ class ServiceController:
         context: The process-wide state, which outlives the leadership term.
         make_backend: Creates the backend that runs the replicas.
         standby_demand: Returns the counts of the requests that standbys send to the named service.
-        cut_over: Makes the routes and access controls of all services follow their present progress.
+        on_config_change: See `Fleet`.
     """
 
     def __init__(
@@ -96,18 +99,30 @@ class ServiceController:
         make_backend: Callable[[ServiceSettings], Backend],
         standby_demand: Callable[[str], RequestDemand],
         list_neighbors: Callable[[], Mapping[str, ServiceSpec]],
-        cut_over: Callable[[], Awaitable[None]],
+        on_config_change: Callable[[bool], None],
         list_dependencies: ListDependencies,
     ) -> None:
         self.active = entry
-        """The entry whose routes and access controls the proxy enforces."""
+        """The entry with which the proxy serves the service."""
         self.wanted: ServiceEntry | None = None
         """The entry that the service should reach, or None if the configuration no longer has the service."""
         self.fingerprint = ""
         """The fingerprint of `wanted`, or "" if there is none."""
+        self.group = ""
+        """The ID of the change that the service shares with others, or ""."""
+        self._attempted: tuple[str, str] | None = None
+        """The values of `fingerprint` and `group` that the fleet was last given."""
+        self._last_applied = entry
+        """The last wanted entry that has taken effect. It supplies the options that a `ServiceSpec` holds."""
+        self._live: tuple[ServiceEntry, ServiceConfig | None, ServiceEntry] = entry, None, entry
+        """The last result of `live_entry`, after the two values from which it was made."""
+        self._published: ServiceEntry | None = None
+        """The value of `live_entry` from which `active` was made."""
+        self._built: tuple[ServiceEntry, ServiceSettings] | None = None
+        self._followed_options: FleetOptions | None = None
         self._startup = startup
         self._context = context
-        self._cut_over = cut_over
+        self._on_config_change = on_config_change
         service = resolve_service(entry, context.settings)
         self._registered = context.registry.get_or_create(service)
         metrics = self._registered.metrics
@@ -121,8 +136,6 @@ class ServiceController:
         self._backoff = backoff_delays(INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS)
         self._logged_error = ""
         self._logged_affinity_risk = ""
-        self._returning: list[Collection[int]] = []
-        """The versions that each rollback is about to bring back, until the fleet has stored it."""
         self._token = FleetToken()
         self._announcer_stack = AsyncExitStack()
         self._announcer_options = "", 0.0
@@ -136,12 +149,7 @@ class ServiceController:
             backend,
             self._prober,
             EventRecorder(self.events, metrics),
-            replace(
-                build_fleet_options(service.settings, context.rng),
-                controls=entry.access,
-                page_requests=build_page_requests(service),
-                project=entry.project,
-            ),
+            build_entry_options(entry, service, context.rng),
             rng=context.rng,
             demand=lambda: _add_demands(
                 standby_demand(entry.name), RequestDemand(metrics.in_flight, metrics.response_count)
@@ -152,16 +160,95 @@ class ServiceController:
             has_static_page=has_static_page,
             list_neighbors=list_neighbors,
             list_dependencies=list_dependencies,
-            hold_controls=self._hold_controls,
+            build_options=lambda spec, config: build_stored_options(
+                entry.name, spec, config, context.settings, context.rng
+            ),
+            on_config_change=self._follow_config,
         )
         metrics.attach_fleet(self.fleet)
         self.sampler = TrafficSampler(self.fleet, metrics)
 
-    def set_entries(self, active: ServiceEntry, wanted: ServiceEntry | None) -> None:
+    def set_wanted(self, wanted: ServiceEntry | None, group: str) -> None:
         if wanted is not self.wanted:
             self.fingerprint = wanted.compute_fingerprint() if wanted else ""
-        self.active = active
         self.wanted = wanted
+        self.group = group
+
+    # What the proxy gets
+
+    @property
+    def live_entry(self) -> ServiceEntry:
+        """The service's entry with the configuration that its fleet has in effect."""
+        # Until its fleet has started, a service keeps what was stored. A new one has nothing to keep.
+        if not self.is_open:
+            is_new = self.active.is_new or not self.active.routes
+            return self.wanted if self.wanted is not None and is_new else self.active
+
+        change = self.change
+        if self.wanted is not None and (
+            not self.has_version or (change and change.stage is ChangeStage.DONE)
+        ):
+            self._last_applied = self.wanted
+
+        base, config, entry = self._live
+        if base is not self._last_applied or config is not self.fleet.config:
+            entry = self._last_applied.with_config(self.fleet.config)
+            self._live = self._last_applied, self.fleet.config, entry
+        return entry
+
+    @property
+    def is_published(self) -> bool:
+        """Whether the proxy has the live entry with all its routes, so that there is nothing to follow."""
+        return self.wanted is not None and self.active is self.live_entry and not self.active.is_new
+
+    def describe_claim(self) -> RouteClaim:
+        held = self.active.routes
+
+        # A removed service keeps its routes until the change has succeeded in the other services.
+        is_leaving = self.wanted is None
+        claimed = [] if is_leaving and not self.group else self.live_entry.routes
+        return RouteClaim(
+            held=held,
+            claimed=claimed,
+            configured=self.wanted.routes if self.wanted else (),
+            awaited=self._list_awaited_routes(),
+            is_serving=claimed == held or (self.is_open and self._observe_replicas()[0]),
+            has_version=self.has_version or not self.is_open,
+            is_leaving=is_leaving,
+        )
+
+    def _list_awaited_routes(self) -> list[RouteKey]:
+        if self.wanted is None:
+            return []
+        if self.change is None and self.failure is None:
+            return self.wanted.routes
+
+        desired = self.fleet.desired
+        deployment = desired.in_progress
+        return desired.get_settings(deployment.target).routes if deployment and deployment.target else []
+
+    def make_entry(self, routes: Sequence[RouteKey]) -> ServiceEntry:
+        """Return the value that `active` gets with these routes."""
+        entry = self.live_entry.with_routes(routes)
+        is_new = self.active.is_new and not (self.is_open and self._observe_replicas()[0])
+        if entry.is_new != is_new:
+            entry = entry.model_copy(update={"is_new": is_new})
+        return entry
+
+    def build_service(self, entry: ServiceEntry) -> ServiceSettings:
+        """Return what the proxy needs to serve a result of `make_entry`."""
+        if self._built is None or (self._built[0] is not entry and self._built[0] != entry):
+            self._built = entry, build_active_service(entry, self._context.settings)
+        return self._built[1]
+
+    def set_active(self, entry: ServiceEntry) -> None:
+        """Record that the proxy has got a result of `make_entry`."""
+        self._published = self.live_entry
+        self.active = entry
+
+    def _follow_config(self, has_other_code: bool) -> None:
+        if self.is_open:
+            self._on_config_change(has_other_code)
 
     # Observed state
 
@@ -198,8 +285,8 @@ class ServiceController:
 
     @property
     def is_leaving(self) -> bool:
-        """Whether the service is to be removed: it has left the configuration, and has no routes left."""
-        return self.wanted is None and not self.active.routes
+        """Whether the service is to be removed: it has left the configuration, and nothing needs it."""
+        return self.wanted is None and not self.active.routes and not self.group
 
     @property
     def is_open(self) -> bool:
@@ -209,7 +296,7 @@ class ServiceController:
     @property
     def has_version(self) -> bool:
         """Whether the service has started and is not waiting for its first version."""
-        return self.is_open and bool(self.fleet.desired.current)
+        return self.is_open and self.fleet.desired.active is not None
 
     @property
     def runs_sample(self) -> bool:
@@ -226,38 +313,92 @@ class ServiceController:
     @property
     def change(self) -> ConfigChange | None:
         """The stored record of the change to `wanted`, or None if the service has not started on it."""
-        return self.get_progress(self.fingerprint).change
+        change = self.fleet.desired.change if self.is_open else None
+        if change is None or not self.fingerprint or change.fingerprint != self.fingerprint:
+            return None
+        return change
+
+    @property
+    def is_attempted(self) -> bool:
+        """Whether the fleet has been given `wanted`, as a part of the present group."""
+        return self._attempted == (self.fingerprint, self.group)
+
+    @property
+    def awaits_engine(self) -> bool:
+        """Whether the last attempt has failed for a reason outside the service, and will be repeated."""
+        return isinstance(self.failure, EngineUnavailableError)
 
     @property
     def status(self) -> ChangeStatus:
         """The status of the change to `wanted`."""
-        return evaluate_change(self.active, self.wanted, self.get_progress(self.fingerprint))
+        return evaluate_change(self.active, self.wanted, self.progress)
 
-    def get_progress(self, fingerprint: str) -> ServiceProgress:
-        """Return how far the service has got with the entry that has this fingerprint."""
+    @property
+    def progress(self) -> ServiceProgress:
         if not self.is_open:
             # The error cannot be stored, because the saved state itself may be what has failed.
             return ServiceProgress(error=str(self.failure or ""))
+
+        change = self.change
         desired = self.fleet.desired
-        change = desired.change if desired.change and desired.change.fingerprint == fingerprint else None
-        is_undone = change is not None and change.stage is not ChangeStage.DONE
+        has_ended_undone = change is not None and change.stage in (ChangeStage.FAILED, ChangeStage.ABORTED)
         is_serving, replica_error = self._observe_replicas()
         return ServiceProgress(
             change,
-            tuple(change.list_missing_fields(desired.current_version)) if change and is_undone else (),
-            self._list_held_controls(),
-            is_serving,
+            tuple(desired.list_missing_fields(desired.current)) if has_ended_undone else (),
+            is_in_effect=self._published is self.live_entry and not self.fleet.is_count_pending,
+            awaits_replica=self.active.is_new or self._lacks_live_route,
+            is_serving=is_serving,
             replica_error=replica_error,
         )
 
-    def _list_held_controls(self) -> tuple[Controls, ...]:
-        desired = self.fleet.desired
-        if not desired.controls.by_version:
-            return ()
-        # A replaced version still gets the requests that the new one answers with 404 (skew protection).
-        fallbacks = {upstream.version for upstream in self.fleet.snapshot.fallbacks}
-        reachable = desired.serving_versions.union(fallbacks, *self._returning)
-        return tuple(filter(None, map(desired.controls.get_held, sorted(reachable, reverse=True))))
+    @property
+    def _lacks_live_route(self) -> bool:
+        if self.wanted is None or self.active is self.live_entry:
+            return False
+        expected = set(self.live_entry.routes).intersection(self.wanted.routes)
+        return not expected.issubset(self.active.routes)
+
+    def describe_member(self) -> GroupMember:
+        """Return the service's part in the change that it shares with others."""
+        stage = self._find_member_stage()
+        if self.wanted is None or stage is MemberStage.DONE:
+            return GroupMember(stage)
+
+        before = set(self.active.routes)
+        after = set(self.wanted.routes)
+        return GroupMember(stage, gained=after - before, lost=before - after)
+
+    def _find_member_stage(self) -> MemberStage:
+        if self.wanted is None:  # It is removed when the others have finished.
+            return MemberStage.DONE
+        if not self.is_attempted or self.awaits_engine:
+            return MemberStage.WORKING
+
+        change = self.change
+        if change is None:
+            return MemberStage.FAILED if self.failure else MemberStage.WORKING
+        if change.stage is ChangeStage.DONE:
+            return MemberStage.DONE
+
+        # A change that a user has aborted earlier is not deployed again, and must not stop the others.
+        if change.stage is ChangeStage.ABORTED:
+            return MemberStage.ABORTED if change.group == self.group else MemberStage.DONE
+
+        deployment = self.fleet.desired.follow("", change.deployment)
+        if deployment is None:
+            if change.stage is ChangeStage.RUNNING:
+                return MemberStage.COMPLETE
+            return MemberStage.FAILED if self.failure else MemberStage.RETURNED
+
+        # The others return as soon as this rollback begins, not only when it has ended.
+        if deployment.cause == RollbackCause.OTHER_SERVICE_FAILED:
+            return MemberStage.RETURNED
+        if deployment.has_failed or change.stage is ChangeStage.FAILED:
+            return MemberStage.FAILED
+        if self.fleet.is_rollout_complete:
+            return MemberStage.COMPLETE
+        return MemberStage.PREPARED if self.fleet.is_rollout_prepared else MemberStage.WORKING
 
     def _observe_replicas(self) -> tuple[bool, str]:
         """Return whether the service is serving, and the reason if it is not and waiting would not help."""
@@ -278,17 +419,14 @@ class ServiceController:
         """Whether the service manager should now retry a failed step, or remove the service."""
         if self._retry_at != math.inf:
             return asyncio.get_running_loop().time() >= self._retry_at
-        if self.wanted is None:
-            return self.is_leaving
-        # A `deploy` has supplied the version that a change lacked, so its other options can follow.
-        return self.active.options != self.wanted.options and self.get_progress(self.fingerprint).is_done
+        return self.is_leaving
 
     def log_new_failure(self) -> None:
         """Log why the service could not apply its configuration, unless it logged the same error last."""
         status = self.status
-        if status.cause is not None and status.message != self._logged_error:
-            log_config_failure(f"{self.active.name}: {status.message}", status.cause)
-        self._logged_error = status.message
+        if status.cause is not None and status.full_message != self._logged_error:
+            log_config_failure(f"{self.active.name}: {status.full_message}", status.cause)
+        self._logged_error = status.full_message
 
     def _log_new_affinity_risk(self, settings: ServiceOptions) -> None:
         reason = describe_affinity_risk(settings)
@@ -306,45 +444,54 @@ class ServiceController:
 
     # Reconciliation steps
 
-    async def apply(self, *, force: bool = False) -> ServiceEntry:
-        """Start the service with the wanted options, or switch the running service to those options. A
-        service that is no longer wanted keeps its active options.
-
-        Returns:
-            The entry whose options the fleet has now. After an error, which is stored in `failure` instead of
-            being raised, that is still the active entry.
+    async def apply(self, *, force: bool = False) -> None:
+        """Start the service with the wanted options, or begin the change to those options. A service that is
+        no longer wanted keeps what it has. An error is stored in `failure` instead of being raised.
         """
         entry = self.wanted or self.active
+        attempt = self.fingerprint, self.group
         service = resolve_service(entry, self._context.settings)
-        settings = service.settings
         options = replace(
-            build_fleet_options(settings, self._context.rng),
-            controls=select_access(entry.options),
-            page_requests=build_page_requests(service),
+            build_entry_options(entry, service, self._context.rng),
             fingerprint=entry.compute_fingerprint(),
             is_leaving=self.wanted is None,
-            project=entry.project,
+            group=self.group if self.wanted else "",
         )
-        self._log_new_affinity_risk(settings)
-        await self._configure_components(settings)
+        self._log_new_affinity_risk(service.settings)
+        await self._configure_components(service.settings)
+        self._followed_options = None
+
         try:
             if self.is_open:
                 await self.fleet.configure(options, force=force)
             else:
-                await self._open(options)
+                await self._open(options, force=force)
         except LoadBalancerError as error:
             # No user is present to retry a failed startup. A failed migration during `apply` is left to the
-            # user.
-            is_unattended = self._startup is not None and not self.has_version
+            # user, and so is a failed `up`.
+            is_awaiting_user = bool(entry.project) and self.is_open
+            is_unattended = self._startup is not None and not self.has_version and not is_awaiting_user
             self.record_result(error, should_retry=is_unattended or isinstance(error, EngineUnavailableError))
         else:
             self.record_result(None)
-            if self.fleet.options is options:
-                return entry
-        # A service that waits for its first version keeps the new settings, because `deploy` builds on them.
-        if self.has_version or not self.is_open:
-            await self._configure_components(resolve_service(self.active, self._context.settings).settings)
-        return self.active
+        self._attempted = attempt
+
+    async def follow_options(self) -> None:
+        """Give the prober, the backend and the announcer the options that the fleet now runs with: those of
+        its deployment in progress, or else those in effect.
+        """
+        options = self.fleet.options
+        if not self.is_open or options is self._followed_options:
+            return
+
+        self._followed_options = options
+        entry = self.live_entry.with_config(options.config)
+        service = (
+            self.build_service(entry)
+            if entry == self.active
+            else resolve_service(entry, self._context.settings)
+        )
+        await self._configure_components(service.settings)
 
     def record_result(self, error: LoadBalancerError | None, *, should_retry: bool = False) -> None:
         """Store the outcome of an attempt to start, reconfigure or remove the service. If there is an `error`
@@ -361,7 +508,7 @@ class ServiceController:
         """Continue the work of a closed controller of the same service, without resetting its backoff or
         logging its error again.
         """
-        self.set_entries(self.active, retired.wanted)
+        self.set_wanted(retired.wanted, retired.group)
         self._backoff = retired._backoff
         self._logged_error = retired._logged_error
 
@@ -370,15 +517,6 @@ class ServiceController:
         self._registered.switch.select(self.fleet.publisher)
         if self.is_open and not self.fleet.size:  # Replace a previous fleet's last snapshot.
             self.fleet.publish()
-
-    @asynccontextmanager
-    async def _hold_controls(self, versions: Collection[int]) -> AsyncIterator[None]:
-        self._returning.append(versions)
-        try:
-            await self._cut_over()
-            yield
-        finally:
-            self._returning.remove(versions)
 
     async def retire(self, *, forget: bool = False) -> bool:
         """Remove the service's replicas, and close the controller. Return whether the version history was
@@ -390,14 +528,14 @@ class ServiceController:
         finally:
             await self.close()
 
-    async def _open(self, options: FleetOptions) -> None:
+    async def _open(self, options: FleetOptions, *, force: bool) -> None:
         startup = self._startup or StartupContext()
         # A load balancer must not start if none of its services can, so the first attempt does not wait.
         # Nor does a failure that may be transient, because nobody is present to try again.
         is_permanent = self.failure is not None and self.failure.code not in _POSSIBLY_TRANSIENT_CODES
         may_wait = self._startup is None or is_permanent
         if failure := await self.fleet.open(
-            startup.serving, options, fresh=startup.is_fresh, may_wait=may_wait
+            startup.serving, options, fresh=startup.is_fresh, may_wait=may_wait, force=force
         ):
             raise failure
 

@@ -7,30 +7,37 @@ completes it.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterable, Sequence
 from contextlib import AbstractContextManager, AsyncExitStack, suppress
 from typing import Any
 
 import structlog
 
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
-from loadbalancer.control.change_status import ServiceProgress, is_awaited
+from loadbalancer.config.services import DEFAULT_SERVICE
+from loadbalancer.control import change_groups
+from loadbalancer.control.change_groups import GroupMember, MemberStage
 from loadbalancer.control.dependencies import collect_needed, list_dependents, order_for_stop
-from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
+from loadbalancer.control.desired_state import (
+    ChangeGroup,
+    DesiredServices,
+    LoadedConfig,
+    ServiceEntry,
+    index_by_name,
+)
 from loadbalancer.control.process_context import BalancerProcessContext
-from loadbalancer.control.route_cutover import compute_cutover
+from loadbalancer.control.route_publisher import RoutePublisher
 from loadbalancer.control.service_controller import ServiceController, StartupContext
-from loadbalancer.control.service_settings import build_active_service
 from loadbalancer.errors import BackendError, EngineUnavailableError, NotLeaderError
 from loadbalancer.fleet.model.storage import StateStorage
 from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.log_codes import LogCode
 from loadbalancer.status.summary import ServiceConfigProblem
+from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.fifo_lock import FifoReadWriteLock
 from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask, get_task_result
-from loadbalancer.util.time_slicing import run_in_steps, yield_if_needed
+from loadbalancer.util.time_slicing import yield_if_needed
 
 FAST_POLL_SECONDS = 0.05
 """The interval between checks of the services' progress while a configuration change is waiting for a
@@ -67,8 +74,7 @@ class ServiceManager:
         self.controllers: dict[str, ServiceController] = {}
         """The controller of each existing service, in the order of the desired state."""
         self.store = StateStore(DesiredServices(), FifoReadWriteLock(), self._apply_state)
-        self._accepted: dict[str, ServiceEntry] = {}
-        """The entries whose options the next state update will store as active, by service name."""
+        self._publisher = RoutePublisher(context, self.controllers)
         self._removed: dict[str, bool] = {}
         """Maps each service that the next state update will drop to whether its versions remain stored."""
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -85,7 +91,7 @@ class ServiceManager:
         return [
             ServiceConfigProblem.of(name, message)
             for name, controller in self.controllers.items()
-            if (message := controller.status.message)
+            if (message := controller.status.full_message)
         ]
 
     @property
@@ -121,7 +127,7 @@ class ServiceManager:
             BackendError: No service can start, or the Docker Engine is unreachable.
         """
         self._startup, is_stopping = startup, self._context.shutdown.requested.is_set
-        await self.store.update(lambda _: self._compute_first_cutover(state))
+        await self.store.update(lambda _: self._copy_active(state, is_new=False))
         starting = {name: other for name, other in self.controllers.items() if not other.is_leaving}
         pending = {*await self._start_for_each(starting, self._reconcile_service)}
         while pending:
@@ -141,7 +147,7 @@ class ServiceManager:
                     str(error) if name == DEFAULT_SERVICE else f"service {name}: {error}",
                     code=error.code if error else None,
                 )
-        await self.cut_over()
+        await self.follow_services()
         await self.store.open(storage)
         self._startup = None
         for name, controller in self.controllers.items():
@@ -161,22 +167,45 @@ class ServiceManager:
         await self.update((), self.store.desired.given)
         await self._reconcile_service(DEFAULT_SERVICE)
 
-    async def update(self, services: Sequence[ServiceEntry], given: LoadedConfig) -> None:
+    async def update(
+        self,
+        services: Sequence[ServiceEntry],
+        given: LoadedConfig,
+        project: str = "",
+        changed: Collection[str] | None = None,
+    ) -> None:
         """Store the wanted services (see `DesiredServices.with_services`). Call `wait_until_applied`
         afterwards to reconcile them.
+
+        Args:
+            project: The project that asks, or "" for the server's own configuration.
+            changed: Its services that must change as one, or None if this update begins no change.
         """
 
-        async def change(state: DesiredServices) -> DesiredServices:
+        def change(state: DesiredServices) -> DesiredServices:
+            if changed is not None:
+                state = state.with_group(project, self._form_group(state, project, changed))
             state = state.with_services(services, given).model_copy(update={"recovery": ""})
-            return await self._compute_cutover(state)
+            return self._copy_active(state)
+
+        await self.store.update(change)
+
+    async def remove(self, project: str, services: Sequence[ServiceEntry]) -> None:
+        """Like `update`, for `down`. The services that `services` lack no longer wait for any other."""
+
+        def change(state: DesiredServices) -> DesiredServices:
+            if (group := state.groups.get(project)) is not None:
+                remaining = tuple(name for name in group.services if name in index_by_name(services))
+                state = state.with_group(project, group.model_copy(update={"services": remaining}))
+            return state.with_services(services, state.given).model_copy(update={"recovery": ""})
 
         await self.store.update(change)
 
     async def restore(
         self, wanted: Sequence[ServiceEntry], active: Sequence[ServiceEntry], volume_owners: dict[str, str]
     ) -> None:
-        """Like `update`, for the services of a backup. They keep the routes and access controls that were
-        `active`, because a change may have been incomplete. If the state cannot be saved, nothing changes.
+        """Like `update`, for the services of a backup. They keep the routes that were `active`, because a
+        change may have been incomplete. If the state cannot be saved, nothing changes.
         """
         services = tuple(entry.model_copy(update={"is_new": True}) for entry in active)
 
@@ -194,37 +223,76 @@ class ServiceManager:
         """Reconcile `services`, and those that `project` has removed. Return when each has its routes, has
         failed, or has been given another entry. A deployment that moves no route may still be running.
         """
-        changing = {
-            entry.name: entry.compute_fingerprint()
-            for entry in services
-            if (controller := self.controllers.get(entry.name)) is not None
-            and (force or self._locks[entry.name].locked() or controller.status.stage is not ChangeStage.DONE)
-        }
+        group = self.store.desired.groups.get(project)
+        members = group.services if group else ()
+        changing = {}
+        for entry in services:
+            if (controller := self.controllers.get(entry.name)) is None:
+                continue
+            is_done = controller.status.stage is ChangeStage.DONE and not self._locks[entry.name].locked()
+            if force or not is_done or entry.name in members:
+                changing[entry.name] = entry.compute_fingerprint()
         await self._run_for_each(changing, lambda name: self._reconcile_service(name, force=force))
+
+        # These services of an earlier command have joined the group.
+        joined = [
+            name for name in members if name in self.controllers and not self.controllers[name].is_attempted
+        ]
+        await self._run_for_each(joined, self._reconcile_service)
+
         while True:
-            await self.cut_over()
-            controllers = filter(None, map(self.controllers.get, changing))
-            if not any(
-                _is_pending(one) and one.fingerprint == changing[one.active.name] for one in controllers
-            ):
+            await self.follow_services()
+            if not self._is_awaited(changing, project):
                 break
             await asyncio.sleep(FAST_POLL_SECONDS)
+
         leaving = {
             name for name, one in self.controllers.items() if one.is_leaving and one.is_removed_by(project)
         }
-        for group in order_for_stop(self.controllers):
-            await self._run_for_each([name for name in group if name in leaving], self._reconcile_service)
+        for names in order_for_stop(self.controllers):
+            await self._run_for_each([name for name in names if name in leaving], self._reconcile_service)
         await self._log_errors()
 
-    async def cut_over(self, *, force: bool = False) -> None:
-        """Make the active options, routes and access controls follow the services' progress.
-
-        Args:
-            force: Compute them even if they are the wanted ones, because a version may hold a control.
+    def _is_awaited(self, changing: dict[str, str], project: str) -> bool:
+        """Return whether a command must still wait for the services in `changing`, which maps each name to
+        the fingerprint of the command's entry.
         """
-        state = self.store.desired
-        if force or self._accepted or state.services != state.wanted or self.store.is_updating:
-            await self.store.update(self._compute_cutover)
+        controllers = [
+            controller
+            for name, fingerprint in changing.items()
+            if (controller := self.controllers.get(name)) is not None
+            and controller.fingerprint == fingerprint
+        ]
+        running = [controller for controller in controllers if controller.status.stage is ChangeStage.RUNNING]
+
+        # A group cannot go on without a service whose engine is unreachable, and that may last.
+        members = [
+            controller
+            for controller in self.controllers.values()
+            if controller.group and controller.project == project
+        ]
+        if any(member.awaits_engine for member in members):
+            running = [controller for controller in running if not controller.group]
+
+        # The client follows a deployment itself. The command waits only if something else comes after it.
+        is_deploying = any(controller.fleet.is_replacing_replicas for controller in (*running, *members))
+        has_removal = any(member.wanted is None for member in members)
+        return any(has_removal or not is_deploying or _awaits_route(controller) for controller in running)
+
+    def follow_switch(self, has_other_code: bool) -> None:
+        """React to a fleet that has other options in effect. See `Fleet` for the argument."""
+        if has_other_code:
+            self._publisher.publish()
+        self._changed.set()
+
+    async def follow_services(self) -> None:
+        """Follow the progress of the services: decide their shared changes, publish their routes and
+        settings, and store the result.
+        """
+        self._decide_groups()
+        await self._publisher.publish_gradually()
+        if self.store.is_updating or self._record_progress(self.store.desired) != self.store.desired:
+            await self.store.update(self._record_progress)
 
     async def forget(self, name: str) -> None:
         """Delete the stored versions of a service that has been removed. See `DesiredServices.check_retired`
@@ -270,59 +338,97 @@ class ServiceManager:
             await yield_if_needed()
             controller.log_new_failure()
 
-    async def _compute_cutover(self, state: DesiredServices) -> DesiredServices:
-        if self._accepted:
-            state = state.with_accepted(self._accepted)
-            self._accepted = {}
-        wanted = index_by_name(state.wanted)
+    def _observe_group(self, group: ChangeGroup) -> dict[str, GroupMember]:
+        # A service that another owner has taken over is no longer a member.
+        controllers = [self.controllers.get(name) for name in group.services]
+        return {
+            one.active.name: one.describe_member() for one in controllers if one and one.group == group.id
+        }
 
-        def get_progress(name: str) -> ServiceProgress:
-            if (controller := self.controllers.get(name)) is None:
-                return ServiceProgress()
-            if (entry := wanted.get(name)) is None or entry is controller.wanted:
-                return controller.get_progress(controller.fingerprint)
-            return controller.get_progress(entry.compute_fingerprint())  # This update brings the entry.
+    def _decide_groups(self) -> None:
+        for group in self.store.desired.groups.values():
+            for name, decision in change_groups.decide(self._observe_group(group)).items():
+                if self.controllers[name].is_attempted:
+                    self.controllers[name].fleet.follow_group(group.id, decision)
 
-        return await run_in_steps(compute_cutover(state, get_progress))
+    def _form_group(
+        self, state: DesiredServices, project: str, changed: Collection[str]
+    ) -> ChangeGroup | None:
+        """Return the group that replaces the project's previous one."""
+        unfinished = []
+        if (previous := state.groups.get(project)) is not None:
+            self._decide_groups()  # Its members must learn of a failure while the group still exists.
+            members = self._observe_group(previous)
+            if not any(decision.failure for decision in change_groups.decide(members).values()):
+                unfinished = [
+                    name for name, member in members.items() if member.stage is not MemberStage.DONE
+                ]
 
-    async def _compute_first_cutover(self, state: DesiredServices) -> DesiredServices:
-        """Like `_compute_cutover`, but no command waits for the services that a start adds."""
-        awaited = {entry.name for entry in state.services if entry.is_new}
-        state = await self._compute_cutover(state)
-        services = [entry.model_copy(update={"is_new": entry.name in awaited}) for entry in state.services]
+        # The sample is nobody's application, so there is no reason to return to it.
+        existing = [
+            one for one in self.controllers.values() if one.project == project and not _is_sample(one)
+        ]
+        has_served = any(one.fleet.desired.served for one in existing)
+        has_retired = any(state.retired_projects.get(name, "") == project for name in state.retired)
+        names = [
+            name for name in changed if name not in self.controllers or not _is_sample(self.controllers[name])
+        ]
+        return change_groups.form_group(
+            new_token(4), names, unfinished, is_first=not (has_served or has_retired)
+        )
+
+    def _record_progress(self, state: DesiredServices) -> DesiredServices:
+        """Return `state` with the entries that the proxy has, and without the groups that have succeeded."""
+        for project, group in state.groups.items():
+            if change_groups.has_succeeded(self._observe_group(group)):
+                state = state.with_group(project, None)
+        return self._copy_active(state)
+
+    def _copy_active(self, state: DesiredServices, *, is_new: bool = True) -> DesiredServices:
+        """Return `state` with an active entry for each service. One that is added has no route at first.
+
+        Args:
+            is_new: Whether a command waits for the added services to serve. Nobody does at a start.
+        """
+        stored = index_by_name(state.services)
+        services = []
+        for name, entry in (index_by_name(state.wanted) | stored).items():
+            if name in self.controllers:
+                services.append(self.controllers[name].active)
+            elif name in stored:
+                services.append(entry)
+            else:
+                services.append(entry.with_routes(()).model_copy(update={"is_new": is_new}))
         return state.model_copy(update={"services": tuple(services)})
 
-    async def _store_accepted(self, state: DesiredServices) -> DesiredServices:
-        # When many services finish at once, the first update covers them all.
-        return await self._compute_cutover(state) if self._accepted else state
-
     async def _apply_state(self) -> None:
-        """React to a change of the desired state: create controllers for new services, give the proxy the
-        active routes, and then give the controllers their entries. Because of this order, a service is never
-        removed while the proxy still routes to it.
+        """React to a change of the desired state: create the controllers of new services, drop those of
+        removed ones, give each its wanted entry, and publish the routes that result.
         """
-        state, context = self.store.desired, self._context
-        services = {DEFAULT_SERVICE: ServiceSettings(DEFAULT_SERVICE, context.settings, has_replicas=False)}
-        created = {}
+        state = self.store.desired
+
         # After a restart, only the stored entries know which files `apply` has read.
-        context.withheld_files.update(path for entry in state.wanted for path in entry.secret_files)
+        self._context.withheld_files.update(path for entry in state.wanted for path in entry.secret_files)
+
+        created = {}
         for entry in state.services:
-            await yield_if_needed()
-            if (controller := self.controllers.get(entry.name)) is None:
+            if entry.name not in self.controllers:
+                await yield_if_needed()
                 created[entry.name] = self._create_controller(entry, self._startup)
-            if controller is not None and controller.active == entry:
-                services[entry.name] = controller.service
-            else:
-                services[entry.name] = build_active_service(entry, context.settings)
-        published = [registered.service for registered in context.registry.services.values()]
-        # Avoid notifying proxy processes and standbys needlessly.
-        if created or [*services.values()] != published:
-            await context.registry.set_services_gradually(services.values())
-        controllers, wanted = {**self.controllers, **created}, index_by_name(state.wanted)
+
+        previous = dict(self.controllers)
+        wanted = index_by_name(state.wanted)
+        groups = {
+            (project, name): group.id for project, group in state.groups.items() for name in group.services
+        }
         self.controllers.clear()
         for entry in state.services:
-            controller = self.controllers[entry.name] = controllers[entry.name]
-            controller.set_entries(entry, wanted.get(entry.name))
+            controller = self.controllers[entry.name] = previous.get(entry.name) or created[entry.name]
+            project = wanted.get(entry.name, entry).project
+            controller.set_wanted(wanted.get(entry.name), groups.get((project, entry.name), ""))
+
+        has_other_services = list(previous) != list(self.controllers) or self._startup is not None
+        await self._publisher.publish_gradually(force=has_other_services)
         self._changed.set()
 
     async def _run(self) -> None:
@@ -331,17 +437,31 @@ class ServiceManager:
         """
         while True:
             self._changed.clear()
-            await self.cut_over()
+            await self.follow_services()
+            await self._follow_options()
             due = [name for name, controller in self.controllers.items() if controller.is_due]
             await self._start_for_each(
                 [name for name in due if not self._locks[name].locked()], self._reconcile_service
             )
             await self._log_errors()
             await self.store.maintain()
-            has_pending = any(map(_is_pending, self.controllers.values()))
+            has_pending = self._has_pending_change()
             with suppress(TimeoutError):
                 async with asyncio.timeout(FAST_POLL_SECONDS if has_pending else SLOW_POLL_SECONDS):
                     await self._changed.wait()
+
+    async def _follow_options(self) -> None:
+        for name, controller in list(self.controllers.items()):
+            if not self._locks[name].locked():  # A service that is being reconfigured has the new ones.
+                await controller.follow_options()
+                await yield_if_needed()
+
+    def _has_pending_change(self) -> bool:
+        groups = self.store.desired.groups.values()
+        if not all(change_groups.has_ended(self._observe_group(group)) for group in groups):
+            return True
+        unpublished = [controller for controller in self.controllers.values() if not controller.is_published]
+        return any(one.wanted is not None and one.status.stage is ChangeStage.RUNNING for one in unpublished)
 
     async def _reconcile_service(self, name: str, *, force: bool = False) -> None:
         """Apply a service's desired options, or remove the service if it is marked for removal."""
@@ -355,13 +475,18 @@ class ServiceManager:
                 return
             if not controller.is_leaving:
                 # Cancelling a start may leak resources, so it gets a grace period to finish first.
+                was_open = controller.is_open
                 await shutdown.run_with_grace(
-                    self._apply(controller, force), self._context.settings.stop_timeout
+                    controller.apply(force=force), self._context.settings.stop_timeout
                 )
+                await controller.follow_options()
                 if self._startup is None:
-                    # The replicas get requests only once the controls that their versions hold are active.
-                    await self.store.update(self._store_accepted)
+                    # The replicas of a service that has just started get requests only under their own
+                    # settings.
+                    if not was_open:
+                        await self._publisher.publish_gradually()
                     controller.attach_publisher()
+                    self._changed.set()
                 return
             if list_dependents(self.controllers, name):
                 return  # The loop tries again, because the service is still due.
@@ -376,10 +501,6 @@ class ServiceManager:
                 successor = self.controllers[name] = self._create_controller(controller.active, None)
                 successor.inherit_state(controller)
                 successor.record_result(error, should_retry=True)
-
-    async def _apply(self, controller: ServiceController, force: bool) -> None:
-        entry = await controller.apply(force=force)
-        self._accepted[entry.name] = entry
 
     def _drop_removed(self, state: DesiredServices) -> DesiredServices:
         removed, self._removed = self._removed, {}
@@ -407,11 +528,16 @@ class ServiceManager:
             get_task_result(task)
 
 
-def _is_pending(controller: ServiceController) -> bool:
+def _awaits_route(controller: ServiceController) -> bool:
     """Return whether a service is about to begin serving or to get a route."""
     wanted = controller.wanted
-    is_waiting = wanted is not None and is_awaited(controller.active, wanted)
-    return is_waiting and controller.status.stage is ChangeStage.RUNNING
+    if wanted is None:
+        return False
+    return controller.active.is_new or not set(wanted.routes) <= set(controller.active.routes)
+
+
+def _is_sample(controller: ServiceController) -> bool:
+    return controller.active.name == DEFAULT_SERVICE and controller.runs_sample
 
 
 def bind_service_name(service: str) -> AbstractContextManager[None]:

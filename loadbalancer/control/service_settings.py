@@ -7,18 +7,18 @@ from dataclasses import replace
 import structlog
 
 from loadbalancer.admin.auth.exposure_warning import STRONG_TOKEN_LENGTH
-from loadbalancer.config.access_controls import replace_access
 from loadbalancer.config.admin_paths import AdminTokenMatcher
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.option_types import parse_weights
 from loadbalancer.config.service_options import ServiceOptions
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.config.validators import parse_size
 from loadbalancer.control.desired_state import ServiceEntry
 from loadbalancer.fleet.health.probe import HeartbeatConfig
 from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import FleetOptions, ServiceConfig
 from loadbalancer.fleet.model.page_check import PageRequest
 from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.log_codes import LogCode
@@ -29,11 +29,8 @@ log = structlog.get_logger(__name__)
 
 
 def build_active_service(entry: ServiceEntry, global_settings: GlobalOptions) -> ServiceSettings:
-    """Return what the proxy needs to serve `entry`: its routes, and its options with the access controls that
-    are in effect.
-    """
-    enforced = entry.with_options(replace_access(entry.options, entry.access), entry.access)
-    service = resolve_service(enforced, global_settings)
+    """Return what the proxy needs to serve `entry`."""
+    service = resolve_service(entry, global_settings)
     if entry.project and entry.hosts:
         return replace(service, admin_matcher=_build_admin_matcher(global_settings))
     return service
@@ -44,6 +41,37 @@ def _build_admin_matcher(settings: GlobalOptions) -> AdminTokenMatcher:
     if len(token) < STRONG_TOKEN_LENGTH:
         return AdminTokenMatcher(matches_any=bool(token))
     return AdminTokenMatcher(hashlib.sha256(token.encode()).hexdigest())
+
+
+def build_entry_options(entry: ServiceEntry, service: ServiceSettings, rng: random.Random) -> FleetOptions:
+    """Return the options of a fleet for `entry`, whose resolved form is `service`."""
+    settings = service.settings
+    config = ServiceConfig(
+        settings=entry.request_settings,
+        operation=entry.operation,
+        start_first=tuple(sorted(settings.start_first_types)),
+    )
+    return replace(
+        build_fleet_options(settings, rng),
+        config=config,
+        page_requests=build_page_requests(service),
+        project=entry.project,
+    )
+
+
+def build_stored_options(
+    name: str, spec: ServiceSpec, config: ServiceConfig, global_settings: GlobalOptions, rng: random.Random
+) -> FleetOptions:
+    """Return the options of a fleet for a configuration that it has stored. See `BuildOptions`."""
+    entry = ServiceEntry(name=name, options={"heartbeat_host": spec.heartbeat_host}).with_config(config)
+    options = build_entry_options(entry, resolve_service(entry, global_settings), rng)
+    return replace(
+        options,
+        service=spec,
+        config=config,
+        replicas=len(spec.upstream) or options.replicas,
+        start_first=frozenset(config.start_first),
+    )
 
 
 def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
@@ -59,6 +87,7 @@ def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
         build_command=settings.build_command or "",
         release_command=settings.release_command or "",
         persist=settings.persist,
+        shared_volumes=settings.shared_volume,
         canary=settings.canary,
         bake=settings.bake,
         batch=settings.batch,

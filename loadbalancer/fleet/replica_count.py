@@ -38,9 +38,22 @@ class ReplicaCountUpdater:
         async with self._replica_manager.scale_lock if is_changed else nullcontext():
             await self.update()
 
+    @property
+    def is_pending(self) -> bool:
+        """Whether the configured count has yet to be applied, as right after its deployment."""
+        spec = get_spec(self._deployer.version)
+        options = self._replica_set.options
+        has_own_replicas = WEB in self._deployer.process_versions and not (
+            spec.upstream or options.service.upstream
+        )
+        is_changed = self._store.desired.applied_replicas != options.size
+        return has_own_replicas and is_changed and not self._deployer.is_running
+
     async def follow_rollout(self) -> None:
         """Add or remove members if the progress of a deployment requires it."""
-        if self._is_web_count_outdated or self._has_stale_external_members:
+        # The control loop must not wait for a running `scale`, whose end wakes it again.
+        is_count_due = self.is_pending and not self._replica_manager.scale_lock.locked()
+        if is_count_due or self._is_web_count_outdated or self._has_stale_external_members:
             await self.update()
 
     @property
@@ -69,10 +82,8 @@ class ReplicaCountUpdater:
             return fitted
         if options.service.upstream and has_web and self._replica_set.size:
             return desired  # Our own replicas serve, because the external servers are not rolled out.
-        desired = self._replica_manager.set_member_count(
-            desired.apply_worker_counts(options.service),
-            compute_replica_count(desired, options) if has_web else 0,
-        )
+        count = compute_replica_count(desired, options) if has_web else 0
+        desired = self._replica_manager.set_member_count(desired, count)
         return desired.model_copy(update={"applied_replicas": options.size if has_web else 0})
 
 

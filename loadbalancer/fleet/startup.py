@@ -21,8 +21,9 @@ from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.reconfiguration import ConfigRequest
 from loadbalancer.fleet.state.shared_replicas import restore_inherited_version
-from loadbalancer.fleet.state.upgrade import SavedFleet, complete_change, complete_version, upgrade_state
+from loadbalancer.fleet.state.upgrade import SavedFleet, complete_version, upgrade_state
 from loadbalancer.fleet.state.version_plan import plan_version
+from loadbalancer.fleet.state.version_settings import VersionSettings
 from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
 
@@ -80,6 +81,14 @@ class FleetStartup:
     def describe_problem(self, desired: DesiredFleet) -> str:
         """Return why the fleet has not opened, or has no version yet."""
         latest = desired.latest
+        change = desired.change
+        if (
+            change is not None
+            and change.reason
+            and change.deployment is None
+            and self._problem is NOT_STARTED_REASON
+        ):
+            return Reason(Reason.from_source(change.reason).summary, ReasonCode.AWAITING_DEPLOYMENT)
         if self._replica_set.phase is FleetPhase.OPENING or latest is None:
             return self._problem
         if latest is desired.in_progress and not latest.has_failed:
@@ -102,12 +111,10 @@ class FleetStartup:
             return None
         saved = saved or SavedFleet()
         self._recovery = saved.recovery
-        stored = upgrade_state(saved, options, now, found, serving)
-        stored = complete_change(stored, new_options)
-        if not saved.is_partial and _has_nothing_to_resume(stored, new_options.service, found):
+        stored = upgrade_state(saved, options, now, found, serving, new_options)
+        if not saved.is_partial and _has_nothing_to_resume(stored, new_options, found):
             self._was_waiting = not stored.current
             return None
-        self._replica_set.restore_replica_headers(stored.replica_headers)
         for instance in found:
             instance.complete_version(restore_inherited_version(instance, stored))
             instance.complete_version(adoption.restore_process_types(instance, stored))
@@ -135,11 +142,20 @@ class FleetStartup:
         failure = None
         now = to_datetime(self._wall_clock())
         request = ConfigRequest.from_options(options)
-        version = plan_version(desired, request.to_version_request()).version
-        version = version.model_copy(update={"created_at": now})
+
+        # Such a first version must be able to return if another service fails, so `Fleet.configure` deploys
+        # it.
+        if options.group:
+            await self.remove_instances()
+            return desired, None
+
+        plan = plan_version(desired, request.to_version_request())
+        version = plan.version.model_copy(update={"created_at": now})
+        self._replica_set.options = options
         try:
             version = await self._make_preparation().run(version, desired, options)
             desired = desired.copy_with([version], current=version.number, applied=options.service)
+            desired = desired.with_settings(version.number, VersionSettings(effective=plan.settings))
         except BackendError as error:
             failure = explain_missing_version(
                 error, options.service, self._replica_set.name, is_project=bool(options.project)
@@ -148,8 +164,8 @@ class FleetStartup:
                 raise
         await self.remove_instances()
         if failure is not None:
-            return reconfiguration.record_refusal(desired, request, str(failure)), failure
-        return reconfiguration.record_without_deployment(desired, request), None
+            return reconfiguration.record_refusal(desired, request, str(failure), now), failure
+        return reconfiguration.record_without_deployment(desired, request, now), None
 
     async def _find_instances(self, *, was_watched: bool = False) -> Sequence[Instance]:
         """Open the backend, and return the instances that the previous load balancer process left behind.
@@ -213,7 +229,7 @@ def explain_missing_version(
     return BackendError(reason, code=error.code)
 
 
-def _has_nothing_to_resume(stored: DesiredFleet, spec: ServiceSpec, found: Sequence[Instance]) -> bool:
+def _has_nothing_to_resume(stored: DesiredFleet, options: FleetOptions, found: Sequence[Instance]) -> bool:
     """Return whether the saved state can be discarded because none of its versions has ever served.
 
     The service then starts over with a first version built from the current, possibly corrected, options and
@@ -221,7 +237,12 @@ def _has_nothing_to_resume(stored: DesiredFleet, spec: ServiceSpec, found: Seque
     """
     if stored.served or stored.running:
         return False
-    if not stored.current:  # Starting over would deploy a first version that a user has aborted.
-        return stored.change is None or stored.change.stage is not ChangeStage.ABORTED
+
+    # Starting over would deploy a first version that a user has aborted, or repeat a failed `up` unattended.
+    if not stored.current:
+        stage = stored.change.stage if stored.change else None
+        return stage is not ChangeStage.ABORTED and not (stage is ChangeStage.FAILED and options.project)
+
+    spec = options.service
     is_changed = bool(spec.folder) or stored.applied != spec
     return is_changed and not stored.deployments and all(instance.exited.done() for instance in found)

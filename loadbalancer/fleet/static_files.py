@@ -10,6 +10,7 @@ import structlog
 from loadbalancer.advice import cli_hint
 from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager, get_image_record
 from loadbalancer.artifacts.static_store import StaticManifest
+from loadbalancer.config.access_controls import select_dropped_access
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.error_codes import ErrorCode
@@ -17,6 +18,7 @@ from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.page_check import PageRequest
 from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.version_settings import VersionSettings
 from loadbalancer.log_codes import LogCode
 from loadbalancer.routing.static_plan import StaticPlan, StaticVersion
 from loadbalancer.snapshot_publisher import SnapshotPublisher
@@ -30,7 +32,9 @@ HasStaticPage = Callable[[StaticPlan, StaticManifest, str], bool]
 log = structlog.get_logger(__name__)
 
 
-def order_versions(desired: DesiredFleet) -> tuple[int | None, int | None, list[int]]:
+def order_versions(
+    desired: DesiredFleet, live: int | None = None
+) -> tuple[int | None, int | None, list[int]]:
     """Return the version numbers (current, other, retained) in the order in which files are looked up.
 
     `current` is the version whose files are served, and `other` is the second version of a running rollout,
@@ -38,12 +42,23 @@ def order_versions(desired: DesiredFleet) -> tuple[int | None, int | None, list[
 
     A new version's files take over when its deployment is done, because it may still fail until then. A
     rollback switches them as soon as it starts.
+
+    Args:
+        live: The version whose request settings are in effect.
     """
+    if desired.is_removed and desired.running is None:
+        return None, None, []
+
     current = desired.current
     other = None
     if (running := desired.running) is not None:
         is_new_served = running.is_rolling_forward and (running.is_manual_rollback or not running.old)
         current, other = (running.new, running.old) if is_new_served else (running.old, running.new)
+
+    # Files are served only under their own version's settings, so they move with a switch.
+    if live is not None and any(desired.diff_settings(live, number) for number in (current, other) if number):
+        current, other = live, None
+
     return current, other, [number for number in reversed(desired.served) if number not in (current, other)]
 
 
@@ -155,16 +170,21 @@ class StaticFilePublisher:
         except LoadBalancerError as error:
             log.warning("cannot copy static files", code=LogCode.STATIC_FILES_UNAVAILABLE, reason=str(error))
 
-    def apply_state(self, desired: DesiredFleet) -> None:
-        """Publish the plan for a desired state."""
+    def share_files(self, version: ServiceVersion, base: ServiceVersion) -> ServiceVersion:
+        """Return `version` with the stored static files of `base`, whose replicas it keeps."""
+        files = self._describe(base)
+        return version if files is None else version.model_copy(update={"static_key": files.key})
+
+    def apply_state(self, desired: DesiredFleet, live: int | None = None) -> None:
+        """Publish the plan for a desired state. See `order_versions` for `live`."""
         if self._manager is None:
             return
         plan = None
         if any(version.spec.static for version in desired.versions):
-            current, other, retained = order_versions(desired)
+            current, other, retained = order_versions(desired, live)
             spec = get_spec(desired.find_version(current))
             other_spec = get_spec(desired.find_version(other))
-            protected = [self._describe_retained(desired, number) for number in retained]
+            protected = [self._describe_retained(desired, number, current) for number in retained]
             plan = StaticPlan(
                 str(self._manager.store.root),
                 current=self._describe(desired.find_version(current)),
@@ -194,16 +214,19 @@ class StaticFilePublisher:
         created_at = version.created_at and version.created_at.timestamp()
         image = version.image_content_digest or version.image_id
         build = image or (spec.image, spec.files, version.number, created_at)
-        key = hashlib.sha256(repr((build, spec.static)).encode()).hexdigest()[:32]
+        key = version.static_key or hashlib.sha256(repr((build, spec.static)).encode()).hexdigest()[:32]
         folder = str(self._backend.folders().root / spec.files) if spec.files else ""
         return StaticVersion(
             key, spec.static, spec.image, version.image_id, folder, image_origin=version.image_origin
         )
 
-    def _describe_retained(self, desired: DesiredFleet, number: int) -> StaticVersion | None:
+    def _describe_retained(
+        self, desired: DesiredFleet, number: int, current: int | None
+    ) -> StaticVersion | None:
         """Describe the files of a version that is not serving, as far as its access controls permit."""
         files = self._describe(desired.get_version(number))
-        held = desired.controls.get_held(number)
+        stored = desired.settings.get(number) or VersionSettings()
+        held = select_dropped_access(desired.get_settings(current).options, stored.effective.options)
         if files is None or not held:
             return files
         # Asking for the old password would tell that the file exists, so such a version gives no file at all.

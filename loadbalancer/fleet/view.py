@@ -19,16 +19,18 @@ from loadbalancer.fleet.autoscaler import Autoscaler
 from loadbalancer.fleet.cron import CronJobView, CronScheduler
 from loadbalancer.fleet.deploy.deployer import Deployer
 from loadbalancer.fleet.deploy.history import VersionHistory
+from loadbalancer.fleet.deploy.runner import RolloutRunner
 from loadbalancer.fleet.jobs import JobRunner
 from loadbalancer.fleet.logs.job_history import JobHistory
 from loadbalancer.fleet.logs.reader import ReplicaLogReader
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.exit_reasons import strip_log_tail
 from loadbalancer.fleet.model.member_list_delivery import MemberListEntry
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import FleetOptions, ServiceConfig
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaObserver, ReplicaSet
 from loadbalancer.fleet.pause import PauseController
+from loadbalancer.fleet.replica_count import ReplicaCountUpdater
 from loadbalancer.fleet.replica_manager import ReplicaManager
 from loadbalancer.fleet.resource_usage import ResourceSampler, ResourceUsage
 from loadbalancer.fleet.startup import FleetStartup
@@ -50,6 +52,8 @@ class FleetView:
     _store: StateStore[DesiredFleet]
     _startup: FleetStartup
     _deployer: Deployer
+    _rollouts: RolloutRunner
+    _replica_count: ReplicaCountUpdater
     _autoscaler: Autoscaler
     _pause_controller: PauseController
     _jobs: JobRunner
@@ -66,6 +70,11 @@ class FleetView:
     def options(self) -> FleetOptions:
         """The options that are in effect."""
         return self._replica_set.options
+
+    @property
+    def config(self) -> ServiceConfig:
+        """The live version's request settings, and the options of operation of the last successful change."""
+        return self._rollouts.switch.config
 
     @property
     def desired(self) -> DesiredFleet:
@@ -105,7 +114,7 @@ class FleetView:
     def configured_spec(self) -> ServiceSpec:
         """The service spec from the most recent configuration, even if it could not be deployed."""
         change = self.desired.change
-        return change.spec if change else self._replica_set.options.service
+        return change.spec if change else self._rollouts.switch.requested.service
 
     @property
     def is_asleep(self) -> bool:
@@ -219,19 +228,52 @@ class FleetView:
         """Whether a deployment is in progress, including its preparation."""
         return self._deployer.is_running
 
+    @property
+    def is_replacing_replicas(self) -> bool:
+        """Whether a deployment is in progress that does more than change the request settings."""
+        run = self._rollouts.run
+        return self._deployer.is_preparing or (run is not None and not run.state_machine.is_settings_only)
+
+    @property
+    def is_rollout_prepared(self) -> bool:
+        """Whether the running deployment could take over its new routes now, or has done so."""
+        return self._rollouts.is_prepared
+
+    @property
+    def is_rollout_complete(self) -> bool:
+        """Whether the running deployment has replaced every replica."""
+        run = self._rollouts.run
+        return run is not None and run.state_machine.is_complete and run.state_machine.is_rolling_forward
+
+    @property
+    def is_waiting_for_group(self) -> bool:
+        """Whether the running deployment cannot go on before another service has got further."""
+        return self._rollouts.is_waiting_for_group
+
+    @property
+    def is_count_pending(self) -> bool:
+        """Whether the configured replica count has yet to be applied."""
+        return self._replica_count.is_pending
+
     def describe_deployment(self, record: Deployment | None = None) -> DeploymentState:
         """Return the state of the deployment `record`, by default the latest one."""
         return self._deployer.describe(record)
 
     async def find_drift(self, max_age: float = 0.0) -> list[str]:
-        """Return the names of the spec fields in which the current version differs from the configuration.
+        """Return the names of the fields in which the current version differs from the configuration.
         See `VersionHistory.find_drift`.
         """
         version = self.desired.current_version
         is_project = bool(self._replica_set.options.project)
-        return await self.history.find_drift(
+        fields = await self.history.find_drift(
             version, self.configured_spec, max_age, keeps_variables=is_project
         )
+
+        desired = self.desired
+        if version is None or desired.change is None:
+            return fields
+        keys = desired.get_settings(version.number).diff(desired.change.config.settings)
+        return list(dict.fromkeys((*keys, *fields)))
 
     # Jobs
 

@@ -87,9 +87,10 @@ class FallbackDiscovery:
             instance.id: previous.get(instance.id) or next(self._lease_ids) for instance in chosen
         }
         weights = parse_weights(settings.weights)
-        # The service's headers are not for these replicas if they were configured with an `upstream`.
+
+        # While external servers are in rotation, the service's headers are theirs, and may hold their key.
         known = next((upstream.request_headers for upstream in snapshot.upstreams), None)
-        request_headers = (known or ()) if settings.upstream else None
+        request_headers = () if any(upstream.origin for upstream in snapshot.upstreams) else known
         members = [
             RotationMember(
                 id=leases[instance.id],

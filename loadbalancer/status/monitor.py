@@ -10,6 +10,7 @@ import structlog
 from loadbalancer.fleet.model.reason_codes import Reason
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_load import ReportedLoad
+from loadbalancer.fleet.state.rollback import find_default_target
 from loadbalancer.fleet.view import FleetView
 from loadbalancer.log_codes import LogCode
 from loadbalancer.status.diagnosis import (
@@ -182,7 +183,7 @@ class StatusMonitor:
             ],
             traffic=self._rates.get_traffic(),
             last_failure=self._find_last_failure(),
-            can_roll_back=fleet.desired.rollback_target is not None and not self._is_rolling_back,
+            can_roll_back=find_default_target(fleet.desired) is not None and not self._is_rolling_back,
             worker_problems=[
                 ReplicaProblem(
                     worker.hostname,

@@ -399,10 +399,14 @@ def describe_failed_rollback(service: str, fleet_name: str, deployment: Deployme
     return StatusProblem(Severity.WARN, title, message, hint, services=(service,), deployment=deployment.id)
 
 
-def describe_held_controls(service: str, fleet_name: str, controls: Sequence[str]) -> StatusProblem:
-    """Return a warning that access controls still apply although the configuration has dropped them."""
+def describe_held_controls(
+    service: str, fleet_name: str, controls: Sequence[str], version: int = 0
+) -> StatusProblem:
+    """Return a warning that access controls apply although the running version lacks them."""
     title = f"{fleet_name or 'the service'} keeps an access control"
-    return StatusProblem(Severity.WARN, title, *explain_held_controls(controls), services=(service,))
+    return StatusProblem(
+        Severity.WARN, title, *explain_held_controls(controls, version, fleet_name), services=(service,)
+    )
 
 
 def find_reverted_rollback(desired: DesiredFleet) -> Deployment | None:

@@ -14,6 +14,19 @@ from loadbalancer.fleet.model.replica_set import ReplicaSet
 from tests.support.releases import ROOT, WITH_IMPORT_ALIASES, extract_release
 
 REMOVED = {
+    *(f"loadbalancer.config.access_controls.{name}" for name in ("hold_dropped_access", "refresh_access")),
+    *(f"loadbalancer.config.access_controls.{name}" for name in ("is_stricter", "merge_access")),
+    *(f"loadbalancer.config.access_rules.{name}" for name in ("intersect_networks", "intersect_users")),
+    "loadbalancer.config.services.list_unversioned_keys",
+    "loadbalancer.control.change_status.is_awaited",
+    "loadbalancer.control.handover.handed_over",
+    *(f"loadbalancer.control.interim_access_controls.{name}" for name in ("is_stricter", "merge_access")),
+    "loadbalancer.control.projects.has_unversioned_edit",
+    "loadbalancer.control.route_cutover.compute_cutover",
+    "loadbalancer.fleet.state.config_merge.completes_change",
+    "loadbalancer.fleet.state.reconfiguration.assume_controls",
+    *(f"loadbalancer.fleet.state.upgrade.{name}" for name in ("assume_controls", "complete_change")),
+    *(f"loadbalancer.fleet.state.version_controls.{name}" for name in ("VersionControls", "get_code_field")),
     *(f"loadbalancer.cli.output.hints.{name}" for name in ("add_destination", "set_destination")),
     "loadbalancer.control.projects.describe_plan",
     "loadbalancer.fleet.state.reconfiguration.record_sources",

@@ -11,6 +11,7 @@ The modules, in reading order:
 - `pause`: `/lb/pause` and `/lb/resume`.
 - `cron`: `/lb/cron`.
 - `projects`: `up`, `down` and `env`.
+- `rollback`: undoes the last change in all its services.
 - `uploads`: receives images and folders.
 - `health`: `/lb/health`.
 - `logs`: `/lb/logs`.

@@ -1,6 +1,7 @@
 """The endpoints `/lb/deploy` and `/lb/versions`, with their request models and validation messages."""
 
 import shlex
+from collections.abc import Callable
 from functools import partial
 from hashlib import sha256
 from typing import Annotated, Any
@@ -26,7 +27,6 @@ from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZ
 from loadbalancer.config.option_types import Seconds
 from loadbalancer.config.procfile import wrap_in_shell
 from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.config.services import list_unversioned_keys
 from loadbalancer.config.uploaded_options import (
     COMMIT_PATTERN,
     FOLDER_NAME_PATTERN,
@@ -35,10 +35,15 @@ from loadbalancer.config.uploaded_options import (
 from loadbalancer.config.validators import RESERVED_VARIABLES, check_image, is_valid_text, is_variable_name
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownDeploymentError
+from loadbalancer.fleet.api_views import DeploymentState
 from loadbalancer.fleet.deploy.request import DeploymentRequest
+from loadbalancer.fleet.state.rollback import RollbackRequest, find_default_target
 
 MAX_BAKE_SECONDS = 86_400.0
 """Upper limit of a deployment's `bake` time, during which the canary replicas are monitored: one day."""
+
+MakeRollbackRequest = Callable[[str, int | None, str], RollbackRequest]
+"""Takes a service name, a version number and an idempotency key, and adds what the other services imply."""
 
 
 def parse_env(value: Any) -> Any:
@@ -263,7 +268,7 @@ def _hash_key(key: str) -> str:
     return sha256(key.encode(errors="replace")).hexdigest()[:32] if key else ""
 
 
-async def _read_key() -> str:
+async def read_idempotency_key() -> str:
     """Return `KEY_HASH:REQUEST_HASH` for the current request, or an empty string if it has no
     `Idempotency-Key` header.
 
@@ -290,7 +295,13 @@ async def _respond_with_data_notes(state: DeploymentSchema, previous: ServiceVer
     return _respond_with_deployment(state, 202)
 
 
-def add_deployment_routes(app: Quart) -> None:
+def add_deployment_routes(app: Quart, make_rollback: MakeRollbackRequest | None = None) -> None:
+
+    async def start_rollback(to: int | None, key: str) -> DeploymentState:
+        service = current_service()
+        if make_rollback is None:
+            return await service.fleet.roll_back(to, key)
+        return await service.fleet.start_rollback(make_rollback(service.service.name, to, key))
 
     @app.post("/lb/deploy")
     @document_request(DeployRequest)
@@ -302,10 +313,10 @@ def add_deployment_routes(app: Quart) -> None:
     async def deploy() -> Response:
         """Start a rolling deployment of a new version. Responds without waiting for it to finish."""
         parsed = parse_deploy_request(await request.body)
-        fleet, key = current_service().fleet, await _read_key()
+        fleet, key = current_service().fleet, await read_idempotency_key()
         previous = fleet.desired.current_version
         if isinstance(parsed, int):
-            state = await fleet.roll_back(parsed, key)
+            state = await start_rollback(parsed, key)
         else:
             state = await fleet.deploy(parsed, key)
         return await _respond_with_data_notes(state.as_dict(), previous)
@@ -339,12 +350,12 @@ def add_deployment_routes(app: Quart) -> None:
     @document_response(FailureResponse, 403)
     @document_response(FailureResponse, 409)
     async def roll_back() -> Response:
-        """Start a rollback, during or after a deployment. Responds without waiting for it to finish."""
+        """Start a rollback of this service alone. Responds without waiting for it to finish."""
         parsed = parse_query(RollbackQuery, _QUERY_ERROR_MESSAGES)
-        key = await _read_key()
+        key = await read_idempotency_key()
         fleet = current_service().fleet
         previous = fleet.desired.current_version
-        state = await fleet.roll_back(parsed.version, key)
+        state = await start_rollback(parsed.version, key)
         return await _respond_with_data_notes(state.as_dict(), previous)
 
     @app.get("/lb/versions")
@@ -358,10 +369,10 @@ def add_deployment_routes(app: Quart) -> None:
                 versions=[serialize_version(version) for version in fleet.history.list_versions()],
                 deployments=[serialize_deployment(record) for record in reversed(fleet.desired.deployments)],
                 current=fleet.desired.current,
-                rollback_target=fleet.desired.rollback_target,
+                rollback_target=find_default_target(fleet.desired),
                 drift=drift,
                 project=current_service().project or None,
                 held_controls=fleet.desired.list_held_controls(),
-                unversioned_keys=list_unversioned_keys(current_service().service),
+                unversioned_keys=[],
             )
         )

@@ -211,7 +211,9 @@ def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iter
         if failed := sampler.fleet.desired.failed_rollback:
             yield summary.describe_failed_rollback(service.name, sampler.fleet.name, failed)
         if held := sampler.fleet.desired.list_held_controls():
-            yield summary.describe_held_controls(service.name, sampler.fleet.name, held)
+            yield summary.describe_held_controls(
+                service.name, sampler.fleet.name, held, sampler.fleet.desired.current or 0
+            )
         if reverted := summary.find_reverted_rollback(sampler.fleet.desired):
             yield summary.describe_reverted_rollback(service.name, sampler.fleet.name, reverted)
         yield from list_cron_problems(service.name, sampler.fleet.name, row.cron)

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from loadbalancer.api.backup import RestoreResult
     from loadbalancer.api.deployments import (
         DeploymentSchema,
+        RollbackResult,
         VariableList,
         VersionList,
     )
@@ -255,6 +256,10 @@ class AdminClient:
     def roll_back(self, version: int | None) -> DeploymentSchema:
         path = _build_path("deploy", version=version)
         return cast("DeploymentSchema", self.call("DELETE", path, retry_if=is_interrupted))
+
+    def undo_change(self, request: Fields) -> RollbackResult:
+        """Raise `EndpointNotFoundError` if the server runs release 1.2.0 or an earlier one."""
+        return cast("RollbackResult", self.call("POST", "/lb/rollback", request, retry_if=is_interrupted))
 
     def get_deployment(
         self, id: int | None = None, *, retry_if: RetryCondition | None = None

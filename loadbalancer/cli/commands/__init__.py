@@ -8,7 +8,8 @@ The modules, in reading order:
 - `aliases`: command aliases and "did you mean" suggestions.
 - `operator`: collects the commands of the following modules in one group.
 - `replicas`: the commands `rep`, `add`, `rm`, `scale` and `restart`.
-- `deploy`: the commands `deploy`, `rollback` and `versions`.
+- `deploy`: the commands `deploy` and `versions`.
+- `rollback`: the command `rollback`.
 - `config`: the commands `apply` and `forget`.
 - `init`: the command `init`.
 - `project`: the commands `up`, `down` and `env`.

@@ -1,4 +1,4 @@
-"""The commands that manage versions: `deploy`, `rollback` and `versions`."""
+"""The commands that manage versions: `deploy` and `versions`."""
 
 from __future__ import annotations
 
@@ -6,13 +6,11 @@ import json
 import os
 import sys
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from loadbalancer.advice import explain_held_controls
 from loadbalancer.cli.client.address import CONTAINER_SCHEME
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import add_service_options, get_project
@@ -21,9 +19,8 @@ from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
 from loadbalancer.cli.output.hints import format_command
 from loadbalancer.cli.output.interruption import explain_interrupt
-from loadbalancer.cli.output.outcome import lacks_workers, print_deployed
+from loadbalancer.cli.output.outcome import print_deployed
 from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
-from loadbalancer.cli.output.steps import print_result
 from loadbalancer.cli.shared_options import ArtifactOptions
 from loadbalancer.config.defaults import (
     DEFAULT_BAKE_SECONDS,
@@ -33,12 +30,12 @@ from loadbalancer.config.defaults import (
 from loadbalancer.error_codes import ErrorCode
 
 if TYPE_CHECKING:
-    from loadbalancer.api.deployments import DeploymentSchema, Stage, VersionList
+    from loadbalancer.api.deployments import DeploymentSchema
 
 
 FOLDER_TYPE = click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path)
 
-_YES_OPTION = click.option(
+YES_OPTION = click.option(
     "--yes",
     "-y",
     is_flag=True,
@@ -143,7 +140,7 @@ _YES_OPTION = click.option(
 )
 @click.option("--wait", is_flag=True, help="Wait for a deployment in progress to finish, instead of failing.")
 @click.option("--status", is_flag=True, help="Only show the state of the latest deployment.")
-@_YES_OPTION
+@YES_OPTION
 @add_service_options
 def deploy(
     image: str | None,
@@ -170,7 +167,7 @@ def deploy(
 
     Without options, this performs a rolling restart and resolves the image tag again. If the deployment is
     rolled back, the exit status is 1 and the reason is printed to standard error. The previous version then
-    serves already, so do not run `rollback` as well.
+    serves already.
     """
     if image and named and image != named:
         raise click.UsageError(f"two images were specified: {image} and {named}; pass only one")
@@ -191,7 +188,7 @@ def deploy(
             client.service, asks=not yes and provided.keys().isdisjoint(("env", "command"))
         )
     if not dry_run:
-        _confirm_discarded_files(client, yes=yes)
+        confirm_discarded_files(client, yes=yes)
     artifact = None
     if source.has_upload or commit is not None:
         from loadbalancer.cli.client import upload
@@ -223,7 +220,7 @@ def deploy(
     return 0
 
 
-def _confirm_discarded_files(
+def confirm_discarded_files(
     client: AdminClient, *, yes: bool, is_rollback: bool = False, version: int | None = None
 ) -> None:
     """In a Compose project, report the files that are lost with the containers, and ask as `up` does."""
@@ -246,65 +243,6 @@ def _warn_about_local_code(service: str, *, asks: bool) -> None:
     is_terminal = sys.stdin is not None and sys.stdin.isatty()
     if asks and is_terminal and not click.confirm("Deploy the server's code again?", err=True):
         raise CommandError("nothing was deployed", code=ErrorCode.CONFIRMATION_REQUIRED)
-
-
-@click.command(short_help="Roll back to an earlier version.")
-@click.argument("version", type=click.IntRange(1), required=False)
-@_YES_OPTION
-@add_service_options
-def rollback(version: int | None, client: AdminClient, yes: bool = False) -> int:
-    """Roll back to VERSION, or to the previous version, during or after a deployment."""
-    _confirm_discarded_files(client, yes=yes, is_rollback=True, version=version)
-
-    printer = DeploymentPrinter()
-    with explain_interrupt(client, [client.service]):
-        initial = client.roll_back(version)
-        # Rolling back further than the latest deployment starts a new deployment, which ends as "done".
-        goal: Stage = "rolled-back" if deploy_progress.is_rolling_or_rolled_back(initial) else "done"
-        deploy_progress.wait_for_deployment(initial, client, goal, printer)
-
-    history = None
-    with suppress(CommandError):  # The rollback has succeeded regardless.
-        history = client.list_versions()
-    result = deploy_progress.describe_rollback(
-        initial, history["versions"] if history else (), client.service
-    )
-    if history is not None:
-        _print_rollback_notes(history, client)
-        if history.get("project") and history.get("drift"):
-            result += f" The next `{format_command('up')}` deploys your directory again."
-    if client.address.startswith(CONTAINER_SCHEME):
-        _check_compose_workers(client)
-    print_result(result)
-
-    deploy_progress.check_rollback_saved(printer.state or initial, client)
-    return 0
-
-
-def _check_compose_workers(client: AdminClient) -> None:
-    """Raise `CommandError` if a worker is missing. A rollout skips one that Compose has replaced."""
-    status = client.get_status()
-    for row in filter(lacks_workers, status["services"]):
-        for problem in status["problems"]:
-            if row["service"] in problem["services"]:
-                message = f"the web service was rolled back, but a worker is missing: {problem['trouble']}"
-                raise CommandError(message, code=ErrorCode.DEPLOYMENT_FAILED)
-
-
-def _print_rollback_notes(history: VersionList, client: AdminClient) -> None:
-    """Say what a rollback has left as it was."""
-    notes = []
-    # `up` derives the keys of a Compose project, so its user would not recognize them.
-    if client.address.startswith(CONTAINER_SCHEME):
-        notes.append("a rollback does not restore other Compose services, mounted files or data")
-    elif keys := history.get("unversioned_keys"):
-        notes.append(deploy_progress.describe_unversioned_keys(keys))
-    if held := history.get("held_controls"):
-        notes.append("; ".join(explain_held_controls(held)))
-    for note in notes:
-        print(f"note: {note}", file=sys.stderr)
-    if not history.get("project"):
-        print_drift({client.service: history.get("drift", [])})
 
 
 def print_drift(drift: dict[str, list[str]], *, is_project: bool = False) -> None:

@@ -13,7 +13,7 @@ _COMMANDS_BY_MODULE = {
     "config": ("apply", "forget"),
     "cron": ("cron",),
     "dashboard": ("dashboard",),
-    "deploy": ("deploy", "rollback", "versions"),
+    "deploy": ("deploy", "versions"),
     "destroy": ("destroy",),
     "hot_restart": ("hot-restart",),
     "init": ("init",),
@@ -22,6 +22,7 @@ _COMMANDS_BY_MODULE = {
     "project": ("down", "env", "up"),
     "replicas": ("add", "rep", "restart", "rm", "scale"),
     "ring": ("ring",),
+    "rollback": ("rollback",),
     "setup": ("setup",),
     "traffic": ("client", "get", "pause", "resume"),
 }

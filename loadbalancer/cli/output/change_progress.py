@@ -57,6 +57,8 @@ def follow_changes(
         except CommandError as error:
             names_service = error is follower.deployment_error and service != DEFAULT_SERVICE
             failures.append(str(error) if names_service else f"{service}: {error}")
+            if follower.warning:
+                failures.append(f"{service}: {follower.warning}")
         except KeyboardInterrupt:
             print_finished(client, printers)
             for failure in failures:
@@ -98,6 +100,8 @@ class _ChangeFollower:
         self._printer = printer
         self._deployment: int | None = None
         self.deployment_error: CommandError | None = None
+        self.warning = ""
+        """Which access controls of a failed change are not in effect."""
 
     def follow_deployment(self, id: int | None) -> None:
         self._deployment = id
@@ -118,6 +122,7 @@ class _ChangeFollower:
             elif change["stage"] != "running":
                 break
 
+        self.warning = change.get("warning", "")
         if change["stage"] == "failed" and change["deployment"]:
             self.check_deployment()  # Its message has the details.
         if change["stage"] != "done":

@@ -193,7 +193,7 @@ def describe_failure(state: DeploymentSchema, *, is_rollback: bool, service: str
 
     # Static files fail a check without a replica, so they have no output.
     is_static = cause == "check_failed" and not state["total"] and "failure" not in state
-    if cause not in ("manual", "preparation_failed", "shutdown") and not is_static:
+    if cause not in ("manual", "preparation_failed", "shutdown", "other_service_failed") and not is_static:
         command = format_command("logs", "--version", str(number), service=service)
         text += f"\nFor its output, run: {command}"
     return text

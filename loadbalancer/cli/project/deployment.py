@@ -8,8 +8,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from loadbalancer.advice import format_keys
-from loadbalancer.api.plan import list_details, list_keys, read_plan
+from loadbalancer.api.plan import list_details, read_plan
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.earlier_servers import explain_newer_keys
@@ -31,15 +30,11 @@ from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.cli.project.code import Code, ImageCode
 from loadbalancer.cli.project.file import ServiceTable
 from loadbalancer.cli.project.lookup import locate_destination
-from loadbalancer.config.access_controls import ACCESS_CONTROLS
-from loadbalancer.config.service_options import ServiceOptions
-from loadbalancer.config.settings import VERSION_OPTIONS
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 
 if TYPE_CHECKING:
-    from loadbalancer.api.deployments import DeploymentSchema
-    from loadbalancer.api.plan import PlanNote, ProjectResult, ServiceChange
+    from loadbalancer.api.plan import PlanNote, ProjectResult
     from loadbalancer.api.status import ServiceSummary
 
 START_TIMEOUT_SECONDS = 120.0
@@ -156,9 +151,6 @@ class ProjectDeployment:
         failures = follow_changes(applied, self._client, printers)
         if failures:
             print_finished(self._client, printers)
-            for change in read_plan(applied)["changes"]:
-                if printer := printers.get(change["service"]):
-                    failures += _describe_kept_edits(change, printer.state)
         else:
             changed = {change["service"] for change in read_plan(applied)["changes"]}
             for service in self._services:
@@ -239,30 +231,6 @@ def _describe_missing_replicas(row: ServiceSummary) -> Iterator[str]:
     if up < desired:
         command = format_command("status", service=row["service"])
         yield f"only {up} of {desired} replicas are up; run `{command}` to see why"
-
-
-def _describe_kept_edits(change: ServiceChange, state: DeploymentSchema | None) -> Iterator[str]:
-    """Yield a line if a deployment was rolled back, but edits outside its version stay in effect."""
-    if state is None or state["state"] != "rolled-back" or state["from"] is None or state.get("lacks_route"):
-        return
-    versioned = list_keys(change["fields"])
-    if keys := [key for key in change["keys"] if key not in versioned and _applies_at_once(key)]:
-        yield (
-            f"{change['service']}: the change to {format_keys(keys)} stays in effect, because it is not part "
-            "of a version; to undo it, edit the file and run `up` again"
-        )
-
-
-def _applies_at_once(key: str) -> bool:
-    """Return whether every edit of a key takes effect without waiting for its deployment. A route waits, and
-    so does the removal of an access control or a persistent path.
-    """
-    name = key.replace("-", "_")
-    if name in VERSION_OPTIONS:
-        return bool(VERSION_OPTIONS[name].belongs_to)
-    if name in ACCESS_CONTROLS:
-        return not ACCESS_CONTROLS[name].is_held
-    return name in ServiceOptions.model_fields and name != "persist"
 
 
 def _is_outage(row: ServiceSummary, *, is_changed: bool) -> bool:

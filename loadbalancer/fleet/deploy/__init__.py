@@ -6,7 +6,10 @@ The modules, in reading order:
 - `deployer`: accepts and records deployments and rollbacks.
 - `preparation`: resolves a new version, runs its commands and stores its static files.
 - `rollout`: the state machine that decides each step. No I/O.
+- `run`: the in-memory state of the rollout in progress.
 - `runner`: applies the state machine's decisions, and saves its progress.
+- `switch`: keeps the options in effect in step with the version that serves.
+- `group`: a service's part in a change that it shares with other services.
 - `page_checker`: compares the pages of a new version with those of the old one.
 - `rollback_note`: names the variables and workers that a rollback changes. No I/O.
 - `version_stats`: request outcomes for the old and the new version.

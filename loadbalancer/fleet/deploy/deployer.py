@@ -5,8 +5,9 @@ runs. `VersionPreparation` then prepares its version, and `RolloutRunner` rolls 
 """
 
 import asyncio
-from collections.abc import Callable, Collection
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from typing import Any, Protocol
@@ -42,8 +43,10 @@ from loadbalancer.fleet.state.desired import (
     RollbackCause,
 )
 from loadbalancer.fleet.state.reconfiguration import ConfigRequest
+from loadbalancer.fleet.state.rollback import RollbackRequest, start_rollback
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.fleet.state.version_plan import VersionPlan, plan_version
+from loadbalancer.fleet.state.version_settings import VersionSettings
 from loadbalancer.fleet.static_files import MISSING_STATIC_FILES_ERRORS
 from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
@@ -68,18 +71,6 @@ class DeploymentObserver(Protocol):
         """Record that a deployment has entered a new stage."""
 
 
-HoldControls = Callable[[Collection[int]], AbstractAsyncContextManager[object]]
-"""Returns a context in which the proxy enforces the access controls of the versions with these numbers."""
-
-
-class _UnprotectedVersionsError(LoadBalancerError):
-    """A rollback would serve versions whose access controls the proxy may not enforce yet."""
-
-    def __init__(self, numbers: set[int]) -> None:
-        super().__init__("the access controls of a version are not active yet")
-        self.numbers = numbers
-
-
 class Deployer:
     """Starts deployments, one at a time.
 
@@ -95,14 +86,12 @@ class Deployer:
         runner: RolloutRunner,
         observer: DeploymentObserver,
         wall_clock: WallClock,
-        hold_controls: HoldControls,
     ) -> None:
         self._replica_set = replica_set
         self._store = store
         self._make_preparation = make_preparation
         self._runner = runner
         self._observer = observer
-        self._hold_controls = hold_controls
         self._now: Callable[[], datetime] = lambda: to_datetime(wall_clock())
         self._preparation = make_preparation()
         """The preparation of the most recent deployment. It is kept so that `describe` can show the output of
@@ -116,31 +105,35 @@ class Deployer:
     def version(self) -> ServiceVersion | None:
         """The version that newly added replicas get, or None before the first one is rolled out."""
         if (run := self._runner.run) is None:
-            return self._store.desired.current_version
+            desired = self._store.desired
+            return desired.find_version(desired.active)
         return run.new if run.state_machine.is_new_version_trusted or run.old is None else run.old
-
-    @property
-    def active_version(self) -> ServiceVersion | None:
-        """The version whose processes and cron jobs should run.
-
-        A service that `up` brings back after `down` still has its last version. Nothing of it may start while
-        the new code is being uploaded, because the upload may never finish.
-        """
-        is_waiting = self._replica_set.options.service.awaits_upload and self._runner.run is None
-        return None if is_waiting else self.version
 
     @property
     def process_versions(self) -> dict[str, ServiceVersion]:
         """The process types that should run now, each with the version that its new replicas get.
 
-        A type that a deployment adds starts with the canaries, and one that it removes runs until they pass.
+        A type that a deployment adds starts once the page check has passed. One that it removes runs until
+        the canaries have passed.
         """
-        if (run := self._runner.run) is None or not run.state_machine.is_rolling_forward:
-            return choose_versions(self.active_version)
-        versions = choose_versions(self.version, run.new)
+        run = self._runner.run
+        if run is None or not run.state_machine.is_rolling_forward:
+            return choose_versions(self.version)
+
+        if not run.has_passed_check:
+            versions = choose_versions(self.version)
+            if run.new.spec.has_web:
+                versions.setdefault(WEB, run.new)
+        else:
+            versions = choose_versions(self.version, run.new)
+
+        # All replicas are replaced at once, so an added one must not bring the old version back.
         if run.record.canary == 100 and not run.record.bake:
-            # All replicas are replaced at once, so an added one must not bring the old version back.
-            versions |= choose_versions(run.new)
+            versions |= {name: run.new for name in run.new.spec.process_types if name in versions}
+
+        # After a switch, a replica of the old version would get no requests.
+        if WEB in versions and run.new.spec.has_web and not self._runner.switch.admits(versions[WEB]):
+            versions[WEB] = run.new
         return versions
 
     @property
@@ -167,7 +160,6 @@ class Deployer:
             ConflictError: Another deployment is running.
             ShuttingDownError: The load balancer is shutting down.
         """
-        options = self._replica_set.options
 
         def begin(desired: DesiredFleet) -> DesiredFleet:
             self._replica_set.check_open()
@@ -184,14 +176,32 @@ class Deployer:
                     ),
                     code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
                 )
-            spec = desired.current_version.spec if desired.current_version else options.service
-            new = plan_version(desired, request.to_version_request(spec)).version
+
+            plan, configuration = self._plan_deploy(desired, request)
             pace = {"batch": request.batch, "canary": request.canary, "bake": request.bake}
-            applied = None if desired.current else options.service
-            return self._begin(desired, new, keys=(key,), options=applied, **pace)
+            return self._begin(desired, plan, keys=(key,), **pace, **configuration)
 
         id = await self._start(begin, request)
         return self.describe(self._store.desired.follow(key, id))
+
+    def _plan_deploy(
+        self, desired: DesiredFleet, request: DeploymentRequest
+    ) -> tuple[VersionPlan, dict[str, Any]]:
+        """Return the version of `request`, and the record's fields for a configuration that it completes."""
+        requested = self._runner.switch.requested
+        current = desired.current_version
+        version_request = request.to_version_request(current.spec if current else requested.service)
+
+        # A first version completes the configuration, which has been waiting for its code.
+        if current is None:
+            spec, config = requested.service, requested.config
+        elif change := reconfiguration.find_completed_change(desired, version_request.spec):
+            spec, config = change.spec, change.config
+        else:
+            return plan_version(desired, version_request), {}
+
+        plan = plan_version(desired, replace(version_request, settings=config.settings))
+        return plan, {"options": spec, "config": config}
 
     async def deploy_changed_options(self, request: ConfigRequest) -> None:
         """Record a configuration change, and start a deployment if it needs one.
@@ -215,16 +225,18 @@ class Deployer:
         log.info(
             "deploying changed options",
             code=LogCode.CONFIG_CHANGE_DEPLOYING,
-            options=", ".join(config_merge.diff_options(get_spec(self.version), plan.version.spec)),
+            options=", ".join(_list_changed_options(desired, self.version, plan)),
             instead_of_deployment=desired.running and desired.running.id,
         )
-        desired = reconfiguration.begin_change(desired, request)
-        options = self._replica_set.options
+        desired = reconfiguration.begin_change(desired, request, self._now())
+        options = self._runner.switch.requested
         desired = self._begin(
             desired,
-            plan.version,
+            plan,
             is_config=True,
             options=request.spec,
+            config=request.config,
+            group=request.group,
             batch=options.batch,
             canary=options.canary,
             bake=DEFAULT_BAKE_SECONDS if options.bake is None else options.bake,
@@ -239,35 +251,28 @@ class Deployer:
             return desired
         if _plan_deployment(desired, request) is not None:
             raise ConflictError("the version has changed", code=ErrorCode.DEPLOYMENT_IN_PROGRESS)
-        return reconfiguration.record_without_deployment(desired, request)
+        return reconfiguration.record_without_deployment(desired, request, self._now())
 
-    async def roll_back(self, to: int | None = None, key: str = "") -> DeploymentState:
+    async def roll_back(self, request: RollbackRequest) -> DeploymentState:
         """Start a rollback and return the deployment's state, without waiting for the rollback to finish. See
-        `DesiredFleet.roll_back` for the arguments.
+        `start_rollback` for the errors.
         """
 
         def begin(desired: DesiredFleet) -> DesiredFleet:
             self._replica_set.check_not_closing()
-            if desired.is_retry(key):
-                return desired
-            observed = self._runner.merge_observed_state(desired)
-            changed = observed.roll_back(to, key, self._now(), self._replica_set.name)
-            returning = changed.serving_versions - observed.serving_versions - protected
-            if any(map(changed.controls.get_held, returning)):
-                raise _UnprotectedVersionsError(returning)
-            return changed
+            return self.plan_rollback(desired, request)
 
-        # A version's static files return at the moment of the update, so the proxy must enforce the version's
-        # access controls beforehand. If it has any, the first attempt only finds out which version that is.
-        protected: set[int] = set()
-        async with AsyncExitStack() as stack:
-            while True:
-                try:
-                    await self._store.update(begin)
-                    return self.describe(self._store.desired.follow(key))
-                except _UnprotectedVersionsError as error:
-                    await stack.enter_async_context(self._hold_controls(error.numbers))
-                    protected |= error.numbers
+        await self._store.update(begin)
+        return self.describe(self._store.desired.follow(request.key))
+
+    def plan_rollback(self, desired: DesiredFleet, request: RollbackRequest) -> DesiredFleet:
+        """Return the state in which the rollback has started, without storing it."""
+        if desired.is_retry(request.key):
+            return desired
+
+        live = self._runner.switch.live_number
+        observed = self._runner.merge_observed_state(desired)
+        return start_rollback(observed, request, live, self._now(), self._replica_set.name)
 
     def cancel_preparation(self) -> None:
         """Cancel the image pull or pre-deploy command in progress, if any. The version that was being
@@ -316,7 +321,9 @@ class Deployer:
             since=format_timestamp(record.since),
             pre_deploy=preparation.describe_commands() if preparation else None,
             jobs=tuple(job.id for job in preparation.jobs) if preparation and preparation.jobs else None,
-            note=describe_rollback_effects(desired, record) or (preparation.note if preparation else None),
+            note=describe_rollback_effects(desired, record)
+            or record.note
+            or (preparation.note if preparation else None),
             waiting=self._store.problem or None if record.is_running and not record.cause else None,
             baked=True if record.is_rolling_forward and self._has_baked else None,
             checks=record.checks,
@@ -331,8 +338,8 @@ class Deployer:
 
     # Preparation
 
-    def _begin(self, desired: DesiredFleet, new: ServiceVersion, **fields: Any) -> DesiredFleet:
-        """Return a copy of `desired` with a deployment of the version `new` in the `PREPARING` stage. The
+    def _begin(self, desired: DesiredFleet, plan: VersionPlan, **fields: Any) -> DesiredFleet:
+        """Return a copy of `desired` with a deployment of the planned version in the `PREPARING` stage. The
         version gets the next unused version number.
         """
         if desired.preparing is not None:
@@ -341,7 +348,14 @@ class Deployer:
         number, now = 1 + max([desired.last_version, *present]), self._now()
         base = desired.baseline[1]
         based_on = base.number if base and base.number < number - 1 else None
-        new = new.model_copy(update={"number": number, "created_at": now, "based_on": based_on})
+        new = plan.version.model_copy(update={"number": number, "created_at": now, "based_on": based_on})
+
+        # `deploy` builds on what a rollback has kept, so a rollback to the new version can still loosen that.
+        settings = VersionSettings(effective=plan.settings)
+        inherited = desired.settings.get(base.number) if base else None
+        if inherited is not None and inherited.effective == plan.settings and new.cause == "deploy":
+            settings = inherited
+        desired = desired.with_settings(number, settings)
         return desired.begin(new, DeploymentStage.PREPARING, now, **fields)
 
     async def _start(
@@ -426,10 +440,13 @@ class Deployer:
         baseline: dict[str, int] = {}
 
         async def fetch(old: int) -> None:
-            baseline.update(await fetch_baseline(self._replica_set, old))
+            options = self._runner.switch.build_for_version(old)
+            baseline.update(await fetch_baseline(self._replica_set, old, options))
 
         old = self.version
-        if old is not None and any(demands_stop_first(version.spec, WEB) for version in (old, new)):
+        if old is None or old.shares_replicas_with(new):
+            return baseline
+        if any(demands_stop_first(version.spec, WEB) for version in (old, new)):
             await wait_for_first(preparation.cancelled, work=fetch(old.number))
         return baseline
 
@@ -490,6 +507,15 @@ def _plan_deployment(desired: DesiredFleet, request: ConfigRequest) -> VersionPl
     if desired.preparing is not None and reconfiguration.may_deploy(desired, request):
         raise ConflictError("a deployment is being prepared", code=ErrorCode.DEPLOYMENT_IN_PROGRESS)
     return reconfiguration.plan_deployment(desired, request)
+
+
+def _list_changed_options(
+    desired: DesiredFleet, running: ServiceVersion | None, plan: VersionPlan
+) -> list[str]:
+    options = config_merge.diff_options(get_spec(running), plan.version.spec)
+    if running is not None:
+        options += desired.get_settings(running.number).diff(plan.settings)
+    return options
 
 
 def _classify_preparation_error(error: LoadBalancerError, *, is_resolved: bool) -> LoadBalancerError:

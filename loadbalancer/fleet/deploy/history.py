@@ -9,6 +9,7 @@ from pathlib import Path
 
 from loadbalancer.advice import EDITED_FOLDER, MOVED_TAG
 from loadbalancer.config.image_record import ImageRecord
+from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.api_views import KnownVersion, format_timestamp
@@ -55,7 +56,7 @@ class VersionHistory:
                 version.number == desired.current,
                 version.number in desired.served,
                 counts[version.number],
-                config_merge.describe_version_changes(base, version) if base else [],
+                _describe_changes(desired, base, version),
                 str(self._backend.folders().root / version.spec.files) if version.spec.files else None,
                 version.image_id,
                 version.cause,
@@ -68,12 +69,16 @@ class VersionHistory:
             for version, base in zip(known, bases, strict=True)
         ]
 
-    async def predict_drift(self, options: ServiceSpec, *, force: bool) -> list[str]:
+    async def predict_drift(
+        self, options: ServiceSpec, *, force: bool, settings: RequestSettings | None = None
+    ) -> list[str]:
         """Return the names of the spec fields in which the service's version would still differ from
-        `options` after an `apply` of those options.
+        `options` and `settings` after an `apply` of them.
         """
-        version = plan_version(self._store.desired, VersionRequest(spec=options, force=force)).version
-        return await self.find_drift(version, options) + await self.find_folder_drift(version)
+        plan = plan_version(self._store.desired, VersionRequest(spec=options, settings=settings, force=force))
+        fields = plan.settings.diff(settings) if settings else []
+        fields += await self.find_drift(plan.version, options)
+        return list(dict.fromkeys(fields)) + await self.find_folder_drift(plan.version)
 
     async def has_other_code(self, options: ServiceSpec, *, is_project: bool) -> bool:
         """Return whether a forced change must deploy its code although that has the running version's name.
@@ -156,3 +161,18 @@ class VersionHistory:
             async with asyncio.timeout(LOOKUP_TIMEOUT_SECONDS):
                 return await self._backend.find_image(spec)
         return None
+
+
+def _describe_changes(
+    desired: DesiredFleet, base: ServiceVersion | None, version: ServiceVersion
+) -> list[str]:
+    if base is None:
+        return []
+
+    # The settings of a version from an earlier release are unknown, and what a rollback has kept is no edit.
+    keys = []
+    older = desired.settings.get(base.number)
+    newer = desired.settings.get(version.number)
+    if older and newer and not (older.is_partial or newer.is_partial):
+        keys = (older.original or older.effective).diff(newer.original or newer.effective)
+    return config_merge.describe_version_changes(base, version, keys)

@@ -19,6 +19,7 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.health.page_request import request_page
 from loadbalancer.fleet.model.exit_reasons import LOG_TAIL_SEARCH_LINES, extract_log_tail, starts_with_error
 from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.page_check import (
     PageCheck,
     PageRequest,
@@ -40,6 +41,9 @@ OUTPUT_TIMEOUT_SECONDS = 10.0
 PredictStatuses = Callable[[int], Awaitable[Mapping[str, int]]]
 """Returns `StaticFilePublisher.predict_statuses` for the version with this number."""
 
+GetOptions = Callable[[int], FleetOptions]
+"""Returns the options of the version with this number. Each version is asked as its own settings demand."""
+
 log = structlog.get_logger(__name__)
 
 
@@ -59,7 +63,9 @@ class PageChecker:
         old: int | None,
         baseline: Mapping[str, int],
         results: tuple[PageCheck, ...] = (),
+        get_options: GetOptions | None = None,
     ) -> None:
+        self._get_options = get_options or (lambda _: replica_set.options)
         self._replica_set = replica_set
         self._predict_statuses = predict_statuses
         self._static_statuses: dict[int, Mapping[str, int]] = {}
@@ -76,14 +82,16 @@ class PageChecker:
         """
         async with self._lock:
             if not self.results and _has_pages(instance.version.spec):
-                self.results = await self._check_pages(partial(self._check_page, instance))
+                self.results = await self._check_pages(
+                    instance.version.number, partial(self._check_page, instance)
+                )
         return self._find_failure()
 
     async def check_static_files(self, version: int) -> PageCheck | None:
         """Like `check`, for a version that has static files and no web replicas."""
         async with self._lock:
             if not self.results and not self._has_checked_files:
-                self.results = await self._check_pages(partial(self._check_static_page, version))
+                self.results = await self._check_pages(version, partial(self._check_static_page, version))
             self._has_checked_files = True
         return self._find_failure()
 
@@ -91,11 +99,11 @@ class PageChecker:
         return next((result for result in self.results if result.outcome == "failed"), None)
 
     async def _check_pages(
-        self, check_page: Callable[[PageRequest], Awaitable[PageCheck | None]]
+        self, version: int, check_page: Callable[[int, PageRequest], Awaitable[PageCheck | None]]
     ) -> tuple[PageCheck, ...]:
         results = []
-        for request in self._replica_set.options.page_requests:
-            result = await check_page(request)
+        for index, request in enumerate(self._get_options(version).page_requests):
+            result = await check_page(index, request)
             if result is None:
                 continue
             results.append(result)
@@ -106,16 +114,16 @@ class PageChecker:
                 log.warning("a page of the new version fails", code=LogCode.PAGE_CHECK_WARNING, reason=reason)
         return tuple(results)
 
-    async def _check_page(self, instance: Instance, request: PageRequest) -> PageCheck | None:
+    async def _check_page(self, instance: Instance, index: int, request: PageRequest) -> PageCheck | None:
         """Return the result for one page, or None if the instance is a gRPC server."""
         started_at = self._clock()
         deadline = started_at + instance.version.spec.start_timeout
         while True:
-            new = await _request(self._replica_set, instance, request)
+            new = await _request(self._get_options(instance.version.number), instance, request)
             if new.is_grpc and not request.is_listed:
                 return None
             new = await self._include_static_files(instance.version.number, request, new)
-            old = PageResponse() if new.is_ok else await self._request_from_old_version(request)
+            old = PageResponse() if new.is_ok else await self._request_from_old_version(index)
             outcome = judge_page(request, new, old)
             if outcome != "failed" or not new.may_be_starting or self._clock() >= deadline:
                 break
@@ -131,7 +139,7 @@ class PageChecker:
             seconds=round(self._clock() - started_at, 3),
         )
 
-    async def _check_static_page(self, version: int, request: PageRequest) -> PageCheck | None:
+    async def _check_static_page(self, version: int, index: int, request: PageRequest) -> PageCheck | None:
         """Return the result for one page of a version without replicas, or None if it is irrelevant."""
         started_at = self._clock()
         status = await self._find_static_status(version, request)
@@ -139,7 +147,7 @@ class PageChecker:
             return None
 
         new = PageResponse(status)
-        old = PageResponse() if new.is_ok else await self._request_from_old_version(request)
+        old = PageResponse() if new.is_ok else await self._request_from_old_version(index)
 
         # Many sets of files have nothing at their root, so the default path matters only if it was lost.
         if not request.is_listed and not old.is_ok:
@@ -155,13 +163,21 @@ class PageChecker:
             seconds=round(self._clock() - started_at, 3),
         )
 
-    async def _request_from_old_version(self, request: PageRequest) -> PageResponse:
+    async def _request_from_old_version(self, index: int) -> PageResponse:
+        """Return the old version's response for one of the `check-paths`, which it may have at another
+        prefix.
+        """
         if self._old is None:
             return PageResponse()
 
+        options = self._get_options(self._old)
+        if index >= len(options.page_requests):  # A later change has edited the paths.
+            return PageResponse()
+
+        request = options.page_requests[index]
         instance = _find_instance(self._replica_set, self._old)
         if instance is not None:
-            response = await _request(self._replica_set, instance, request)
+            response = await _request(options, instance, request)
         elif request.path in self._baseline:
             response = PageResponse(self._baseline[request.path])
         else:
@@ -187,13 +203,17 @@ class PageChecker:
         return self._static_statuses[version].get(request.path)
 
 
-async def fetch_baseline(replica_set: ReplicaSet, old: int) -> dict[str, int]:
+async def fetch_baseline(
+    replica_set: ReplicaSet, old: int, options: FleetOptions | None = None
+) -> dict[str, int]:
     """Return the old version's status for each path, before `stop-first` stops that version."""
     if (instance := _find_instance(replica_set, old)) is None:
         return {}
+
+    options = options or replica_set.options
     baseline = {}
-    for request in replica_set.options.page_requests:
-        response = await _request(replica_set, instance, request)
+    for request in options.page_requests:
+        response = await _request(options, instance, request)
         if response.status is not None:
             baseline[request.path] = response.status
     return baseline
@@ -212,9 +232,9 @@ def _find_instance(replica_set: ReplicaSet, version: int | None) -> Instance | N
     return None
 
 
-async def _request(replica_set: ReplicaSet, instance: Instance, request: PageRequest) -> PageResponse:
+async def _request(options: FleetOptions, instance: Instance, request: PageRequest) -> PageResponse:
     timeout = instance.version.spec.start_timeout
-    return await request_page(instance, request, replica_set.replica_headers, timeout)
+    return await request_page(instance, request, options.request_headers, timeout)
 
 
 async def _read_output(instance: Instance, response: PageResponse) -> str:

@@ -140,6 +140,17 @@ class VersionPreparation:
         self.note = BEFORE_SKIPPED_NOTE if options.before and not before else None
         await wait_for_first(self.cancelled, work=self._resolve(new, base))
         new = self.resolved or new
+
+        # A version that keeps the running replicas has nothing to build and nothing to migrate.
+        if base is not None and self.resolved is not None and not self.cancelled.done():
+            has_new_settings = bool(desired.diff_settings(base.number, new.number))
+            new = inherit_replicas(
+                config_merge.inherit_commit(new, base), base, has_new_settings=has_new_settings
+            )
+            if new.replicas_of is not None:
+                self.note = None
+                return self._static_files.share_files(new, base)
+
         if new.spec.image:  # No command changes an image, so a mistake need not cost a migration.
             await self._store_static_files(new)
         if self.cancelled.done():
@@ -155,9 +166,7 @@ class VersionPreparation:
             self.respond()  # The caller polls for the commands' output.
             await self._run_commands(requests, new, options.timing)
         await self._store_static_files(new)
-        if base is None:
-            return new
-        return inherit_replicas(config_merge.inherit_commit(new, base), base)
+        return new
 
     async def _resolve(self, new: ServiceVersion, base: ServiceVersion | None) -> None:
         kept = None

@@ -1,11 +1,13 @@
-"""Tells a user which environment variables and Compose workers a rollback changes. No I/O.
+"""Tells a user which variables and workers a rollback changes, and what it cannot restore. No I/O.
 
 A rollback restores a version's variables, including a secret that has been rotated since.
 """
 
 from collections.abc import Collection
 
+from loadbalancer.advice import format_keys
 from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.services import format_route
 from loadbalancer.fleet.state.desired import Deployment, DesiredFleet
 
 
@@ -38,6 +40,14 @@ def describe_rollback_effects(desired: DesiredFleet, record: Deployment) -> str 
         f"{name} is not a worker of version {target}, so it stops until you run `up` again"
         for name in stopped_workers
     ]
+
+    settings = desired.settings.get(target)
+    if settings is not None and settings.kept_controls:
+        keys = format_keys(settings.kept_controls)
+        sentences.append(f"the present {keys} stays, because version {target} would admit more clients")
+    if settings is not None and settings.left_out_routes:
+        routes = ", ".join(map(format_route, settings.left_out_routes))
+        sentences.append(f"version {target} does not get {routes} back, which now belongs to another service")
     return "; ".join(sentences) or None
 
 

@@ -13,7 +13,10 @@ version is not ready in time, fails a page check, exits, or fails significantly 
 version.
 
 All process types move in the same deployment. Each has its own canaries and batches, but they share the bake
-time and the outcome.
+time and the outcome. The workers begin only when the new version has passed its page check.
+
+Two versions with different request settings cannot serve side by side. All web replicas are then replaced at
+once, in either direction, and `switch` puts them into rotation together.
 
 The state machine is level-triggered: each step compares every replica's version with its target, and no past
 actions are tracked. Replicas may therefore join, leave or crash at any time, and a restarted load balancer
@@ -78,6 +81,25 @@ class ObservedReplica:
 
 
 @dataclass(frozen=True, slots=True)
+class RolloutConditions:
+    """What a step must know besides the replicas.
+
+    Args:
+        needs_switch: Whether a web replica runs or starts a version with other request settings than the one
+            that the fleet is moving to.
+        has_passed_check: Whether the new version has passed its page check, or needs none.
+        may_finish: Whether the other services of the change let the deployment end.
+    """
+
+    needs_switch: bool = False
+    has_passed_check: bool = True
+    may_finish: bool = True
+
+
+_UNCONDITIONAL = RolloutConditions()
+
+
+@dataclass(frozen=True, slots=True)
 class ReplaceReplica:
     """An instruction to start a new instance of `version` for a replica, and to switch over to that instance
     once it is ready.
@@ -107,10 +129,16 @@ class RolloutStateMachine:
     Args:
         rollout: The saved deployment record, which gives the initial stage. If the canaries had not finished
             their bake time, that time starts over.
+        is_settings_only: Whether the two versions differ in nothing but their request settings. The replicas
+            then only change their version number, and their health says nothing about the new version.
     """
 
-    def __init__(self, rollout: Deployment) -> None:
+    def __init__(self, rollout: Deployment, *, is_settings_only: bool = False) -> None:
         self.rollout = rollout
+        self.is_settings_only = is_settings_only
+        self.is_complete = False
+        """Whether every replica has the new version, so that only other services can delay the end."""
+        self._conditions = _UNCONDITIONAL
         was_baking = rollout.stage is DeploymentStage.BAKING
         self.stage = DeploymentStage.REPLACING if was_baking else rollout.stage
         self.cause = rollout.cause
@@ -153,7 +181,7 @@ class RolloutStateMachine:
 
     def _is_candidate(self, version: int) -> bool:
         """Return whether a failure of `version` causes a rollback."""
-        return self.is_rolling_forward and version == self.rollout.new
+        return self.is_rolling_forward and version == self.rollout.new and not self.is_settings_only
 
     def _roll_back(self, reason: str, cause: RollbackCause) -> None:
         self.stage, self.reason, self.cause = DeploymentStage.ROLLING_BACK, reason, cause
@@ -185,6 +213,11 @@ class RolloutStateMachine:
         """Record that a page has failed its check, and roll back if `version` is the new one."""
         if self._is_candidate(version):
             self._roll_back(reason, RollbackCause.CHECK_FAILED)
+
+    def record_group_failure(self, reason: str) -> None:
+        """Record that the change has failed in another service, and roll back."""
+        if self.is_rolling_forward:
+            self._roll_back(reason, RollbackCause.OTHER_SERVICE_FAILED)
 
     def postpone_replacement(self, hostname: str, now: float) -> None:
         """Schedule another attempt to replace a replica, after a failure that was not the version's fault."""
@@ -226,7 +259,12 @@ class RolloutStateMachine:
     # Decisions
 
     def step(
-        self, replicas: Sequence[ObservedReplica], old: RequestOutcomes, new: RequestOutcomes, now: float
+        self,
+        replicas: Sequence[ObservedReplica],
+        old: RequestOutcomes,
+        new: RequestOutcomes,
+        now: float,
+        conditions: RolloutConditions = _UNCONDITIONAL,
     ) -> list[RolloutAction]:
         """Update the deployment's stage, and return the replica replacements to start or cancel now.
 
@@ -236,6 +274,10 @@ class RolloutStateMachine:
             new: Request outcomes of the new version.
             now: Monotonic time in seconds.
         """
+        self._conditions = conditions
+        if self.is_settings_only:
+            return self._plan_renumbering(replicas)
+
         self._observe_old_version(replicas)
         if (
             self.is_rolling_forward
@@ -251,6 +293,25 @@ class RolloutStateMachine:
         if self.stage is DeploymentStage.ROLLING_BACK:
             return self._plan_rollback(replicas, now)
         return []
+
+    def _plan_renumbering(self, replicas: Sequence[ObservedReplica]) -> list[RolloutAction]:
+        """Pass all replicas on to the other version at once, whether they are up or down."""
+        target = self.rollout.new if self.is_rolling_forward else self.rollout.old
+        pending = [replica for replica in replicas if replica.version != target and replica.is_member]
+        if pending and target is not None:
+            return [ReplaceReplica(replica.hostname, target) for replica in pending]
+
+        if self.is_rolling_forward:
+            self._is_baked = True
+            self._complete()
+        elif self.stage is DeploymentStage.ROLLING_BACK:
+            self.stage = DeploymentStage.ROLLED_BACK
+        return []
+
+    def _complete(self) -> None:
+        self.is_complete = True
+        if self._conditions.may_finish:
+            self.stage = DeploymentStage.DONE
 
     def _observe_old_version(self, replicas: Sequence[ObservedReplica]) -> None:
         """Record whether the old version is down, in which case rolling back to it would not help."""
@@ -269,9 +330,28 @@ class RolloutStateMachine:
             and _all_at_version(replicas, rollout.new)
             and all(replica.is_up for replica in replicas)
         ):
-            self.stage = DeploymentStage.DONE
+            self._complete()
             return []
-        return [action for group in groups for action in self._plan_batch(group, now)]
+
+        actions: list[RolloutAction] = []
+        for group in groups:
+            if group[0].process == WEB and self._conditions.needs_switch:
+                actions += self._plan_switch(group, rollout.new, now)
+            elif group[0].process == WEB or self._conditions.has_passed_check:
+                actions += self._plan_batch(group, now)
+        return actions
+
+    def _plan_switch(
+        self, replicas: Sequence[ObservedReplica], version: int, now: float
+    ) -> list[RolloutAction]:
+        """Return the replacements of all web replicas, because none can serve before all are ready."""
+        # The instance of a superseded version would wait for its own switch forever.
+        cancellations = [
+            CancelReplacement(replica.hostname)
+            for replica in replicas
+            if replica.successor_version not in (None, version) and self.is_rolling_forward
+        ]
+        return [*cancellations, *self._replace_first(replicas, version, len(replicas), now)]
 
     def _plan_batch(self, replicas: Sequence[ObservedReplica], now: float) -> list[RolloutAction]:
         """Return the replacements that can start now among the replicas of one process type."""
@@ -351,6 +431,9 @@ class RolloutStateMachine:
         rollout = self.rollout
         if rollout.old is None:  # `DesiredFleet.record` removes the replicas of a first version instead.
             return []
+        if replicas[0].process == WEB and self._conditions.needs_switch:
+            return self._plan_switch(replicas, rollout.old, now)
+
         budget = rollout.batch - sum(
             replica.successor_version == rollout.old or (replica.is_in_gap and replica.version == rollout.old)
             for replica in replicas

@@ -8,26 +8,28 @@ persisted, because it must work on a full disk.
 
 import asyncio
 import math
-import sys
+from collections.abc import Callable
 
 import structlog
 
-from loadbalancer.config.access_controls import select_dropped_access
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.errors import (
     BackendError,
     EngineUnavailableError,
 )
-from loadbalancer.fleet.deploy.page_checker import PageChecker, PredictStatuses
+from loadbalancer.fleet.deploy.page_checker import PageChecker
 from loadbalancer.fleet.deploy.rollout import (
     ObservedReplica,
     ReplaceReplica,
     RolloutAction,
-    RolloutStateMachine,
+    RolloutConditions,
 )
-from loadbalancer.fleet.deploy.version_stats import VersionStats
+from loadbalancer.fleet.deploy.run import DeploymentRun as DeploymentRun
+from loadbalancer.fleet.deploy.switch import SettingsSwitch, has_usable_instance
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.group_decision import GroupDecision
 from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.options import BuildOptions
 from loadbalancer.fleet.model.page_check import PageCheck
 from loadbalancer.fleet.model.process_plan import choose_versions
 from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
@@ -49,53 +51,13 @@ STEP_INTERVAL_SECONDS = 0.1
 log = structlog.get_logger(__name__)
 
 
-class DeploymentRun:
-    """The in-memory state of a running rollout, created from the saved deployment `record`.
-
-    The time for which the canaries have served (the bake time) is not saved, so it starts over after a
-    restart.
-    """
-
-    def __init__(
-        self,
-        record: Deployment,
-        desired: DesiredFleet,
-        replica_set: ReplicaSet,
-        predict_statuses: PredictStatuses,
-    ) -> None:
-        self.record = record
-        self.old = desired.find_version(record.old)
-        self.new = desired.get_version(record.new)
-        # Replicas that keep running have nothing to prove, and lose no capacity while they change versions.
-        if self.old is not None and self.old.shares_replicas_with(self.new):
-            record = record.update(record.since, canary=100, bake=0.0, batch=sys.maxsize)
-        self.state_machine = RolloutStateMachine(record)
-        self.stats = VersionStats(record.old, record.new)
-        self.page_checker = PageChecker(
-            replica_set, predict_statuses, record.old, record.page_baseline, record.checks
-        )
-
-    @property
-    def direction(self) -> tuple[ServiceVersion | None, ServiceVersion | None]:
-        """The version that the replicas are leaving, and the version that they are moving to."""
-        machine = self.state_machine
-        is_forward = machine.is_rolling_forward or machine.stage is DeploymentStage.DONE
-        return (self.old, self.new) if is_forward else (self.new, self.old)
-
-    def awaits_skew_window(self, desired: DesiredFleet) -> bool:
-        """Return whether the deployment may end only when no replaced instance lingers any more."""
-        if not self.record.is_config or not self.state_machine.is_rolling_forward:
-            return True  # After `deploy` and any rollback, scripts rely on the replaced version being gone.
-        if self.old is None or desired.change is None:
-            return False
-        if self.old.spec.static and self.stats.has_traffic:
-            return True  # The end of the deployment withdraws the static files that the last old pages need.
-        # A removed access control stays active while the old version is reachable.
-        return bool(select_dropped_access(desired.change.controls, desired.controls.get(self.old.number)))
-
-
 class RolloutRunner:
-    """Connects the state machine of the running deployment to the replicas and to the store."""
+    """Connects the state machine of the running deployment to the replicas and to the store.
+
+    Args:
+        build_options: See `SettingsSwitch`.
+        on_switch: Its argument `on_change`.
+    """
 
     def __init__(
         self,
@@ -104,6 +66,8 @@ class RolloutRunner:
         store: StateStore[DesiredFleet],
         static_files: StaticFilePublisher,
         wall_clock: WallClock,
+        build_options: BuildOptions | None = None,
+        on_switch: Callable[[bool], None] = lambda _: None,
     ) -> None:
         self._static_files = static_files
         self._backend = backend
@@ -111,7 +75,11 @@ class RolloutRunner:
         self._store = store
         self._wall_clock = wall_clock
         self.run: DeploymentRun | None = None
-        self._initial_checker = PageChecker(replica_set, self._predict_statuses, None, {})
+        self.switch = SettingsSwitch(replica_set, store, lambda: self.run, build_options, on_switch)
+        self.decision = GroupDecision()
+        """What the other services of the latest configuration change allow."""
+        self._initial_checker = self._make_checker(None)
+        replica_set.gate = self.switch
         replica_set.observers.append(self)
 
     @property
@@ -127,8 +95,58 @@ class RolloutRunner:
         if record is None:
             self.run = None
         elif run is None or (run.record.id, run.record.rollback_keys) != (record.id, record.rollback_keys):
-            self.run = DeploymentRun(record, desired, self._replica_set, self._predict_statuses)
+            self.run = DeploymentRun(record, desired, self._make_checker(record, record.checks))
+        self._apply_decision()
         self._apply_reserve()
+
+    def _make_checker(self, record: Deployment | None, results: tuple[PageCheck, ...] = ()) -> PageChecker:
+        old = record.old if record else None
+        baseline = record.page_baseline if record else {}
+        return PageChecker(
+            self._replica_set, self._predict_statuses, old, baseline, results, self.switch.build_for_version
+        )
+
+    # The other services of the change
+
+    def follow_group(self, decision: GroupDecision) -> None:
+        """Take the latest decision about the change that the service shares with others."""
+        if decision != self.decision:
+            self.decision = decision
+            self._apply_decision()
+            self._replica_set.request_reconcile()
+            self._replica_set.control_requested.set()
+
+    def _apply_decision(self) -> None:
+        desired = self._store.desired
+        record = desired.running
+        if self.run is None or record is None:
+            return
+
+        # `deploy` and `rollback` are no part of the change. Nor is a version that has to stay despite its
+        # failure.
+        is_awaited = desired.change is not None and desired.change.is_waiting_for(record.id)
+        is_part = (record.is_config or is_awaited) and not record.is_manual_rollback and record.note is None
+        self.run.decision = self.decision if is_part else GroupDecision()
+
+    @property
+    def is_prepared(self) -> bool:
+        """Whether the rollout could take over its new routes now, or has done so."""
+        run = self.run
+        if run is None or not run.state_machine.is_rolling_forward:
+            return False
+        if run.state_machine.is_complete or run.keeps_replicas:
+            return True
+        return self.switch.is_ready(run.new)
+
+    @property
+    def is_waiting_for_group(self) -> bool:
+        """Whether the rollout cannot go on before another service has got further."""
+        run = self.run
+        if run is None or not self.is_prepared:
+            return False
+        return run.state_machine.is_complete or not run.may_switch
+
+    # The rollout
 
     def _apply_reserve(self) -> None:
         """Keep, release or restore the instances that the canaries have replaced. A rollback restores them
@@ -160,9 +178,7 @@ class RolloutRunner:
             return  # A rollback is never blocked.
         checker = run.page_checker
         if number != run.new.number:  # Its deployment was superseded while the instance started.
-            checker = PageChecker(
-                self._replica_set, self._predict_statuses, run.record.old, run.record.page_baseline
-            )
+            checker = self._make_checker(run.record)
         if (failed := await checker.check(instance)) is not None:
             reason = Reason(failed.message, ReasonCode.PAGE_CHECK_FAILED, failed.output)
             run.state_machine.record_check_failure(number, reason)
@@ -186,7 +202,7 @@ class RolloutRunner:
         if version is None:
             return {}
 
-        requests = self._replica_set.options.page_requests
+        requests = self.switch.build_for_version(number).page_requests
         has_replicas = self._has_web_replicas(version.spec)
         return await self._static_files.predict_statuses(version, requests, has_replicas=has_replicas)
 
@@ -224,13 +240,22 @@ class RolloutRunner:
         # Without replicas, the first step ends the deployment, and the new files are served at once.
         await self._check_static_pages(run)
 
-        is_suspended = self._store.desired.preparing or self._awaits_web_replicas(run)
+        is_suspended = self._is_suspended(run)
+        if not is_suspended and not run.has_passed_check and self._has_passed_check(run):
+            run.has_passed_check = True
+            return 0.0  # The control loop first adds the workers of new process types.
+
         actions = [] if is_suspended else await self._plan_replacements(run)
         stage = run.state_machine.stage
         async with replica_set.lock.write():
             self._apply_reserve()  # Saving may be slow, and clients get errors until the route is switched.
+            if self.switch.refresh():  # A version without web replicas has no promotion that would switch.
+                replica_set.publish()
         await self.persist_observed_state()
-        if not self._store.is_persisted and run.state_machine.cause is None:
+
+        # A version that only changes settings starts nothing that a restart would have to know about.
+        machine = run.state_machine
+        if not self._store.is_persisted and machine.cause is None and not machine.is_settings_only:
             return WRITE_RETRY_SECONDS
         async with replica_set.lock.write():
             if run is not self.run or run.state_machine.stage is not stage:
@@ -250,6 +275,17 @@ class RolloutRunner:
                 replica_set.notify_changed()
         return STEP_INTERVAL_SECONDS
 
+    def _is_suspended(self, run: DeploymentRun) -> bool:
+        # Replicas that only change their version number switch at that moment, so they must not begin yet.
+        if run.keeps_replicas and not run.may_switch:
+            return True
+        return self._store.desired.preparing is not None or self._awaits_web_replicas(run)
+
+    def _has_passed_check(self, run: DeploymentRun) -> bool:
+        """Return whether a web instance of the new version has passed, or there is none to wait for."""
+        members = self._replica_set.members() if run.new.spec.has_web else []
+        return not members or any(has_usable_instance(replica, run.new) for replica in members)
+
     def _awaits_web_replicas(self, run: DeploymentRun) -> bool:
         """Return whether the rollout brings the first web process, whose replicas are about to be added."""
         source, target = run.direction
@@ -264,7 +300,7 @@ class RolloutRunner:
 
     def merge_observed_state(self, desired: DesiredFleet) -> DesiredFleet:
         """Return the desired state updated with the version that each replica runs, the rollout's current
-        stage, whether the current version has started serving, and the request headers of own replicas.
+        stage, and whether the current version has started serving.
         """
         now = to_datetime(self._wall_clock())
         stored_versions = {member.hostname: member.version for member in desired.members}
@@ -284,8 +320,10 @@ class RolloutRunner:
         current = desired.current_version
         if current and current.number != next(reversed(desired.served), None) and self._is_serving(current):
             desired = desired.mark_served(current.number, now)
-        if desired.replica_headers != (headers := self._replica_set.replica_headers):
-            desired = desired.model_copy(update={"replica_headers": headers})
+
+        # The options of a removed service are those of a change that may still fail.
+        if desired.is_removed:
+            return desired
         return desired.keep_latest(self._replica_set.options.keep_versions)
 
     def _is_serving(self, current: ServiceVersion) -> bool:
@@ -313,11 +351,19 @@ class RolloutRunner:
             if run.stats.has_traffic:
                 run.state_machine.record_traffic()
             old, new = run.stats.get_outcomes()
-            awaits_skew = run.awaits_skew_window(self._store.desired)
+            awaits_skew = run.awaits_skew_window
             observed = [
                 _observe_replica(replica, types, awaits_skew=awaits_skew) for replica in replicas.values()
             ]
-            actions = run.state_machine.step(observed, old, new, asyncio.get_running_loop().time())
+            target = run.direction[1]
+            conditions = RolloutConditions(
+                needs_switch=target is not None and self.switch.is_needed(target),
+                has_passed_check=run.has_passed_check,
+                may_finish=run.decision.may_finish,
+            )
+            actions = run.state_machine.step(
+                observed, old, new, asyncio.get_running_loop().time(), conditions
+            )
         types = get_spec(run.direction[1]).process_types  # The step may have started a rollback.
         pairs = ((replicas[action.hostname], action) for action in actions)
         return [(replica, action) for replica, action in pairs if replica.identity.process in types]

@@ -4,15 +4,37 @@ see configuration changes.
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
-from loadbalancer.config.access_controls import Controls
+from pydantic import BaseModel, ConfigDict, Field
+
 from loadbalancer.config.defaults import DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
+from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions
 from loadbalancer.fleet.model.page_check import PageRequest
 from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.routing.upstream import Upstream
+
+
+class ServiceConfig(BaseModel):
+    """What a service's configuration says besides its `ServiceSpec`, in the form in which a fleet stores it.
+
+    Args:
+        settings: The settings for a new version.
+        operation: The options of operation and of data that differ from their defaults, in their JSON form.
+        start_first: See `FleetOptions`.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    settings: RequestSettings = RequestSettings()
+    operation: dict[str, Any] = Field(default={}, repr=False)
+    start_first: tuple[str, ...] = ()
+
+    def with_settings(self, settings: RequestSettings) -> "ServiceConfig":
+        return self.model_copy(update={"settings": settings})
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +59,9 @@ class FleetOptions:
         log_size: How many bytes the stored output may take on disk. With 0, none is stored.
         start_first: The process types for which the user has chosen `start-first`. A version cannot tell that
             choice from the default, because earlier releases did not store it.
-        controls: The configured access controls, which the versions remember.
+        config: The stored form of these options, from which `BuildOptions` makes them again.
+        group: The ID of the change that the service shares with other services, or empty if it changes alone.
+        shared_volumes: The sources of the volumes that are not the service's own.
         fingerprint: Identifies the configuration from which these options come (see `ConfigChange`).
         is_leaving: Whether the configuration has dropped the service, so that it begins no change.
         project: The project whose `up` has set the options, or empty.
@@ -65,7 +89,9 @@ class FleetOptions:
     log_size: int = 0
     start_first: frozenset[str] = frozenset()
     request_headers: tuple[str, ...] = field(default=(), repr=False)
-    controls: Controls = field(default_factory=dict, repr=False)
+    config: ServiceConfig = field(default_factory=ServiceConfig)
+    group: str = ""
+    shared_volumes: tuple[str, ...] = ()
     fingerprint: str = field(default="", repr=False)
     is_leaving: bool = False
     project: str = ""
@@ -85,3 +111,7 @@ class FleetOptions:
             if scaling is None
             else min(max(self.replicas, scaling.min_replicas), scaling.max_replicas)
         )
+
+
+BuildOptions = Callable[[ServiceSpec, ServiceConfig], FleetOptions]
+"""Returns the options of a stored configuration."""

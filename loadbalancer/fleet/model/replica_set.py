@@ -24,6 +24,7 @@ from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.outlier_detection import OutlierDetector
 from loadbalancer.fleet.model.replica import MembershipState, Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_load import ReportedLoad
+from loadbalancer.fleet.model.version_gate import VersionGate
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from loadbalancer.util.fifo_lock import FifoReadWriteLock
@@ -78,7 +79,7 @@ class ReplicaSet:
         self.publisher = SnapshotPublisher(
             options.make_snapshot(()), lambda: self.size > 0, self._on_request_waiting
         )
-        self._last_replica_headers: tuple[str, ...] = ()
+        self.gate = VersionGate()
         self.outliers = OutlierDetector()
         self.on_change: list[Callable[[], None]] = []
         """Callbacks that run after every change to a replica or an instance."""
@@ -145,19 +146,6 @@ class ReplicaSet:
     def size(self) -> int:
         """The desired number of replicas."""
         return sum(replica.is_member for replica in self.replicas)
-
-    @property
-    def replica_headers(self) -> tuple[str, ...]:
-        """The `--request-header` values for our own replicas: those that were last configured without an
-        `upstream`. They belong to no version, because changing them must not restart a replica.
-        """
-        return self._last_replica_headers if self.options.service.upstream else self.options.request_headers
-
-    def restore_replica_headers(self, saved: tuple[str, ...]) -> None:
-        """Take over the `replica_headers` of the previous load balancer process."""
-        # The configured ones are remembered now, because the start may
-        # bring an `upstream` before the first snapshot.
-        self._last_replica_headers = saved if self.options.service.upstream else self.options.request_headers
 
     @property
     def problem(self) -> str:
@@ -319,17 +307,20 @@ class ReplicaSet:
 
     def publish(self) -> None:
         """Publish a routing snapshot of the replicas currently in rotation."""
+        self.gate.before_publish()
+        admitted = [replica for replica in self.sorted_replicas() if self.gate.admits(replica.version)]
+
         if self.options.scaling is None:
             self.publisher.asleep = False
         elif self.size == 0:
             self.publisher.mark_asleep()
-        serving = [replica for replica in self.sorted_replicas() if replica.is_in_rotation]
+        serving = [replica for replica in admitted if replica.is_in_rotation]
         if not serving and any(replica.is_in_gap and replica.should_run for replica in self.replicas):
             self.publisher.mark_asleep()  # Requests wait as they do for a start from zero.
         if not serving:  # Ejected replicas are better than none.
             serving = [
                 replica
-                for replica in self.sorted_replicas()
+                for replica in admitted
                 if replica.should_run and replica.is_ejected and replica.load.accepts_requests
             ]
         upstreams = [replica.upstream for replica in serving if replica.upstream is not None]
@@ -340,11 +331,8 @@ class ReplicaSet:
             replica.should_run and replica.load is ReportedLoad.BUSY for replica in self.replicas
         )
         fallbacks = self._list_fallbacks(upstreams)
-        self._last_replica_headers = self.replica_headers
-        for upstream in (*upstreams, *fallbacks):
-            if upstream.origin is None:
-                upstream.request_headers = self._last_replica_headers
         self.publisher.publish(replace(snapshot, busy=is_busy, fallbacks=fallbacks))
+        self.gate.after_publish()
 
     def _list_fallbacks(self, in_rotation: list[Upstream]) -> tuple[Upstream, ...]:
         """Return `Snapshot.fallbacks`: the upstreams in rotation and those that linger, if their versions
@@ -357,6 +345,7 @@ class ReplicaSet:
             for replica in self.replicas
             for instance in replica.instances
             if instance.is_lingering and instance.upstream is not None and replica.should_run
+            if self.gate.admits(instance.version)
         ]
         return tuple(upstreams) if len({upstream.version for upstream in upstreams}) > 1 else ()
 

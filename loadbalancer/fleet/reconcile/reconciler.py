@@ -152,6 +152,7 @@ class Reconciler:
                 start_first=options.start_first,
                 reserve_version=self._replica_set.reserve_version,
             )
+            actions = self._postpone_promotions(actions)
             orders = UpdateOrders(self._replica_set.all_replicas, options.start_first)
             touched = list({id(action.replica): action.replica for action in actions}.values())
             before = _describe_rotation(touched)
@@ -178,6 +179,16 @@ class Reconciler:
                     self._replica_set.publish()
                 self._replica_set.notify_changed()
         return made_progress
+
+    def _postpone_promotions(self, actions: Sequence[ReconcileAction]) -> list[ReconcileAction]:
+        """Return the actions without the promotions of web instances that must wait for a switch."""
+        may_promote = self._replica_set.gate.make_promotion_check()
+        due = []
+        for action in actions:
+            is_web_promotion = action.kind is ActionKind.PROMOTE and not action.replica.is_worker
+            if not is_web_promotion or action.instance is None or may_promote(action.instance.version):
+                due.append(action)
+        return due
 
     def _schedule_retry(self) -> None:
         """Schedule another pass after an action has failed."""
@@ -288,7 +299,8 @@ class Reconciler:
         else:
             if not replica.is_worker and previous.version.number != instance.version.number:
                 self._end_earlier_skew_windows(previous)
-            if self._should_linger(previous):
+            # Skew protection does not cross a switch, so the replaced instance would linger in vain.
+            if self._should_linger(previous) and self._replica_set.gate.admits(instance.version):
                 previous.start_lingering(self._clock() + self._replica_set.options.timing.skew)
             self._replica_set.emit_event("replaced", replica)
 

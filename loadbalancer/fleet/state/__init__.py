@@ -4,9 +4,10 @@ The modules, in reading order:
 
 - `desired`: the desired state, its version history and their transitions. No I/O.
 - `changes`: the record of the latest configuration change. No I/O.
-- `version_controls`: the access controls under which each version last served. No I/O.
+- `version_settings`: the request settings of each version, and what a rollback does to them. No I/O.
 - `version_plan`: decides which version a request creates. No I/O.
 - `reconfiguration`: records a configuration change in the desired state. No I/O.
+- `rollback`: finds the last change, and starts the rollback that undoes it. No I/O.
 - `variables`: says where each variable of a version came from. No I/O.
 - `upgrade`: the chain of steps that completes the saved state of an earlier release. No I/O.
 - `migration`: converts the keys of a saved state from and to the first format. No I/O.

@@ -6,9 +6,10 @@ retried.
 """
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
+from loadbalancer.advice import format_keys
 from loadbalancer.config.defaults import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_spec import (
@@ -94,13 +95,10 @@ def includes_changes(base: ServiceVersion | None, first: ServiceVersion, second:
     return {*diff_fields(get_spec(base), first.spec)}.isdisjoint(diff_fields(first.spec, second.spec))
 
 
-def completes_change(applied: ServiceSpec | None, configured: ServiceSpec, spec: ServiceSpec) -> bool:
-    """Return whether `configured` differs from `applied`, and deploying `spec` would make all those
-    differences take effect.
-    """
-    if applied is None or applied == configured:
-        return False
-    return not diff_options(spec, merge_spec(applied, configured, spec))
+def names_other_code(before: ServiceSpec, after: ServiceSpec) -> bool:
+    """Return whether an edit of the configuration changes which program serves the requests."""
+    fields = (*_SOURCE_FIELDS, "command", "upstream", "container_template")
+    return any(getattr(before, field) != getattr(after, field) for field in fields)
 
 
 def inherit_commit(new: ServiceVersion, base: ServiceVersion) -> ServiceVersion:
@@ -114,9 +112,14 @@ def inherit_commit(new: ServiceVersion, base: ServiceVersion) -> ServiceVersion:
     return new.model_copy(update={"commit": base.commit, "commit_subject": base.commit_subject})
 
 
-def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> list[str]:
+def describe_version_changes(
+    older: ServiceVersion, newer: ServiceVersion, keys: Sequence[str] = ()
+) -> list[str]:
     """Return a short phrase for each difference between two versions, such as "another --image". The values
     of environment variables are left out.
+
+    Args:
+        keys: The request settings in which the two versions differ.
     """
     # A rollback replaces the start timeouts of a stored version, so they no longer tell what a deployment has
     # changed. They are named only if nothing else explains the version.
@@ -137,8 +140,8 @@ def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> li
             changes.append(f"process {name} {'added' if name in new_types else 'removed'}")
         elif name in _diff_entries(older.spec, newer.spec, "processes"):
             changes.append(f"process {name} changed")
-    keys = diff_fields(older.spec, newer.spec)
-    changes += [f"cron job {key.removeprefix('cron.')} changed" for key in keys if key.startswith("cron.")]
+    fields = diff_fields(older.spec, newer.spec)
+    changes += [f"cron job {key.removeprefix('cron.')} changed" for key in fields if key.startswith("cron.")]
     if older.image == newer.image and not older.has_same_image(newer):
         changes.append("another build of the image")
     if has_new_upload or older.spec.files != newer.spec.files:
@@ -152,6 +155,7 @@ def describe_version_changes(older: ServiceVersion, newer: ServiceVersion) -> li
     )
     variables = _diff_entries(old_spec, new_spec, "env")
     changes += [f"variable {name} {change}" for name, change in variables.items()]
+    changes += [f"another {format_keys([key])}" for key in keys if f"--{key}" not in options]
     if changes:
         return changes
     return ["another --start-timeout" if has_new_timeout else "a restart"]

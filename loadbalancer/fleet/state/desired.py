@@ -7,28 +7,29 @@ The state includes each version's environment, which may contain secrets. A back
 readable only by those who can already read a replica's environment.
 """
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
 from typing import Annotated, Any, Self
 
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field, PlainSerializer, model_serializer
+from pydantic import AfterValidator, BaseModel, ConfigDict, PlainSerializer, model_serializer
 
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.deployments import Outcome
-from loadbalancer.config.access_controls import select_dropped_access
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
+from loadbalancer.config.request_settings import RequestSettings
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError, IdempotencyKeyReusedError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.options import ServiceConfig
 from loadbalancer.fleet.model.page_check import PageCheck
 from loadbalancer.fleet.state import config_merge, migration
-from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
+from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange, UnversionedChange
 from loadbalancer.fleet.state.cron import CronState
 from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
 from loadbalancer.fleet.state.store import StoredState
-from loadbalancer.fleet.state.version_controls import VersionControls, get_code_field
+from loadbalancer.fleet.state.version_settings import SettingsByVersion, VersionSettings
 
 
 class DeploymentStage(StrEnum):
@@ -61,6 +62,8 @@ class RollbackCause(StrEnum):
     NO_REPLICAS = "no_replicas"
     SHUTDOWN = "shutdown"
     SUPERSEDED = "superseded"
+    OTHER_SERVICE_FAILED = "other_service_failed"
+    """The change has failed in another service of the project."""
 
 
 MAX_DEPLOYMENTS = 20
@@ -96,7 +99,7 @@ class Deployment(BaseModel):
 
     Args:
         since: When the stage began.
-        old: None if the deployment brings the first version.
+        old: None if no version serves before the deployment.
         batch: Maximum number of replicas replaced concurrently.
         canary: Percentage of the replicas that are canaries. There is always at least one.
         bake: Seconds that the canaries serve before the rollout continues.
@@ -104,6 +107,9 @@ class Deployment(BaseModel):
         cause: A `RollbackCause`. It is a string so that a cause from a later release can be read.
         is_config: Whether a change to the configuration started the deployment.
         options: The value that `DesiredFleet.applied` gets when the deployment ends, unless it fails.
+        config: Likewise for `DesiredFleet.config`. The deployment itself already runs with it.
+        group: The ID of the change that the deployment shares with other services, or empty.
+        note: Why the deployment goes on although that change has failed in another service.
         keys: The idempotency keys of the requests that asked for version `new`. Each is `KEY:FINGERPRINT`,
             where the fingerprint identifies the request.
         rollback_keys: The idempotency keys of the requests that asked to return to version `old`.
@@ -132,6 +138,9 @@ class Deployment(BaseModel):
     cause: str | None = None
     is_config: bool = False
     options: ServiceSpec | None = None
+    config: ServiceConfig | None = None
+    group: str = ""
+    note: str | None = None
     keys: tuple[str, ...] = ()
     rollback_keys: tuple[str, ...] = ()
     included_in: int | None = None
@@ -199,14 +208,18 @@ class Deployment(BaseModel):
         since = self.since if fields.get("stage", self.stage) is self.stage else now
         return self.model_copy(update={**fields, "since": since})
 
-    def with_summary(self, old: ServiceVersion | None, new: ServiceVersion) -> Self:
-        """Return a copy of this record with the commit of `new`, and with its changes from `old`."""
+    def with_summary(self, old: ServiceVersion | None, new: ServiceVersion, keys: Sequence[str] = ()) -> Self:
+        """Return a copy of this record with the commit of `new`, and with its changes from `old`.
+
+        Args:
+            keys: The request settings in which the two versions differ.
+        """
         changes = []
         if old is not None:
             # Before the preparation has looked up the tag, nothing says that the image is another one.
             if new.image_record is None:
                 new = new.with_image(old.image_record)
-            changes = config_merge.describe_version_changes(old, new)
+            changes = config_merge.describe_version_changes(old, new, keys)
 
         if len(changes) > MAX_RECORDED_CHANGES:
             omitted = len(changes) - MAX_RECORDED_CHANGES
@@ -241,6 +254,7 @@ class DesiredFleet(StoredState):
     Args:
         members: The replicas of the web process.
         versions: All versions that the state refers to.
+        settings: The request settings of each of them, by number.
         current: The number of the current version, or None before the first. A new version becomes current
             only when its deployment is done.
         last_version: The highest version number that was ever used.
@@ -250,20 +264,23 @@ class DesiredFleet(StoredState):
         is_rolled_back: Whether the current version became current through a user's rollback.
         deployments: The most recent deployments, oldest first.
         change: The latest configuration change, or None if none is recorded yet.
-        controls: The access controls under which each version last served.
+        unversioned_change: The latest change, if it is more recent than every deployment.
+        is_removed: Whether `down` or `apply` has removed the service, and no change has succeeded since. It
+            keeps its versions, but none of them may run.
         applied: The configured spec that has taken effect. Only differences from it are deployed.
+        config: The rest of that configuration. Its options of operation are those in effect.
         applied_replicas: The configured replica count that has taken effect, or 0 if none has.
         worker_counts: The replica count of each process type other than `web`. A type that is missing has the
             count of its `ProcessSpec`. The workers themselves are not stored, because their names follow from
             the counts.
         applied_worker_counts: The configured counts that have taken effect.
-        replica_headers: See `ReplicaSet.replica_headers`.
         maintenance: Whether requests are rejected until a user resumes them.
         cron: The state of each cron job, by name.
     """
 
     members: tuple[MemberEntry, ...] = ()
     versions: tuple[ServiceVersion, ...] = ()
+    settings: SettingsByVersion = {}  # noqa: RUF012 (pydantic copies it)
     current: _OptionalNumber = None
     last_version: int = 0
     served: dict[int, datetime | None] = {}  # noqa: RUF012 (pydantic copies it)
@@ -271,12 +288,13 @@ class DesiredFleet(StoredState):
     is_rolled_back: bool = False
     deployments: tuple[Deployment, ...] = ()
     change: ConfigChange | None = None
-    controls: VersionControls = VersionControls()
+    unversioned_change: UnversionedChange | None = None
+    is_removed: bool = False
     applied: ServiceSpec | None = None
+    config: ServiceConfig | None = None
     applied_replicas: int = 0
     worker_counts: dict[str, int] = {}  # noqa: RUF012
     applied_worker_counts: dict[str, int] = {}  # noqa: RUF012
-    replica_headers: tuple[str, ...] = Field(default=(), repr=False)
     maintenance: bool = False
     cron: dict[str, CronState] = {}  # noqa: RUF012 (pydantic copies it)
 
@@ -294,6 +312,11 @@ class DesiredFleet(StoredState):
     @property
     def current_version(self) -> ServiceVersion | None:
         return self.find_version(self.current)
+
+    @property
+    def active(self) -> int | None:
+        """The number of the version that runs outside a deployment, or None if nothing may run."""
+        return None if self.is_removed else self.current
 
     @property
     def preparing(self) -> Deployment | None:
@@ -339,8 +362,8 @@ class DesiredFleet(StoredState):
 
     @property
     def rollback_target(self) -> int | None:
-        """The number of the version that `rollback` returns to by default: the most recent earlier version
-        that served and that no user rolled back.
+        """The number of the version to which a rollback of the current one returns: the most recent earlier
+        version that served and that no user rolled back.
 
         It is None if there is no such version, or if the current version itself came from a user's rollback.
         """
@@ -356,6 +379,29 @@ class DesiredFleet(StoredState):
             return self.applied, self.current_version
         number = running.new if running.is_rolling_forward else running.old
         return running.options or self.applied, self.find_version(number)
+
+    @property
+    def baseline_config(self) -> ServiceConfig | None:
+        """Like the first value of `baseline`, for `config`."""
+        running = self.running
+        if running is None or running.has_failed:
+            return self.config
+        return running.config or self.config
+
+    def get_settings(self, number: int | None) -> RequestSettings:
+        """Return the request settings of a version. One without its own has those of the current version."""
+        for candidate in (number, self.current):
+            stored = self.settings.get(candidate or 0)
+            if stored is not None and not stored.is_partial:
+                return stored.effective
+        return (self.config or ServiceConfig()).settings
+
+    def with_settings(self, number: int, settings: VersionSettings) -> Self:
+        return self.model_copy(update={"settings": {**self.settings, number: settings}})
+
+    def diff_settings(self, old: int | None, new: int | None) -> list[str]:
+        """Return the keys of the request settings in which two versions differ."""
+        return self.get_settings(old).diff(self.get_settings(new))
 
     def get_version(self, number: int) -> ServiceVersion:
         """Return the version with `number`, or raise `BackendError` if the state does not contain it."""
@@ -417,7 +463,11 @@ class DesiredFleet(StoredState):
         """Return the state to store for a removed service: no members, but all versions. If the service is
         added again, it starts with its configured replica count.
         """
+        # Without its fingerprint, the last change does not pass for the one that adds the service again.
+        change = self.change and self.change.model_copy(update={"fingerprint": ""})
         return self.copy_with(
+            is_removed=True,
+            change=change,
             members=(),
             applied_replicas=0,
             worker_counts={},
@@ -458,40 +508,58 @@ class DesiredFleet(StoredState):
         )
 
     def keep_latest(self, count: int) -> Self:
-        """Return a copy of this state in which only the `count` versions that served most recently can be
-        rolled back to.
+        """Return a copy of this state that can roll back only to the `count` builds that served most
+        recently.
+
+        Versions that share their replicas count as one build, so an edit of a setting pushes no code out of
+        the history. The earlier versions of those builds have a limit of their own.
         """
         if len(self.served) <= count:
             return self
-        served = dict([*self.served.items()][-count:])
-        return self.copy_with(
-            served=served, rejected=tuple(number for number in self.rejected if number in served)
-        )
 
-    def mark_applied(self, options: ServiceSpec) -> Self:
-        """Record `options` as applied without starting a deployment for them. During a deployment, they
-        count as applied when it succeeds, or at once if the current version already has their changes.
-        """
-        if options == self.baseline[0]:
+        builds: set[int] = set()
+        kept = []
+        extra_budget = count - 1
+        for number in reversed(self.served):
+            build = self.get_version(number).replicas_of or number
+            if build not in builds and len(builds) < count:
+                builds.add(build)
+                kept.append(number)
+            elif build in builds and extra_budget > 0:
+                extra_budget -= 1
+                kept.append(number)
+
+        if len(kept) == len(self.served):
             return self
-        if (running := self.running) is None or running.has_failed:
-            return self.copy_with(applied=options)
-        is_serving = config_merge.completes_change(self.applied, options, get_spec(self.current_version))
-        desired = self.copy_with(applied=options) if is_serving else self
-        return desired.record(running.update(running.since, options=options))
+        served = {number: since for number, since in self.served.items() if number in kept}
+        rejected = tuple(number for number in self.rejected if number in kept)
+        return self.copy_with(served=served, rejected=rejected)
+
+    def attach_configuration(self, change: ConfigChange) -> Self:
+        """Make the running deployment store the configuration of `change`, which needs no version of its own.
+        Otherwise, the end of that deployment would bring back the configuration that started it.
+        """
+        running = self.running
+        if running is None or running.has_failed:
+            return self
+        return self.record(running.update(running.since, options=change.spec, config=change.config))
 
     def begin(self, new: ServiceVersion, stage: DeploymentStage, now: datetime, **fields: Any) -> Self:
-        """Return a copy of this state with a new deployment from the current version to `new`."""
+        """Return a copy of this state with a new deployment from the active version to `new`."""
         id = self.deployments[-1].id + 1 if self.deployments else 1
         record = Deployment(
-            id=id, stage=stage, since=now, started_at=now, old=self.current, new=new.number, **fields
+            id=id, stage=stage, since=now, started_at=now, old=self.active, new=new.number, **fields
         )
-        record = record.with_summary(self.current_version, new)
+        record = self._summarize(record, new)
 
         records = (*self.deployments, record)
         if record.is_config and self._retries_interrupted_change(new):
             records = (*records[:-2], records[-2].update(now, included_in=id), record)
-        return self.copy_with([new], deployments=records[-MAX_DEPLOYMENTS:])
+        return self.copy_with([new], deployments=records[-MAX_DEPLOYMENTS:], unversioned_change=None)
+
+    def _summarize(self, record: Deployment, new: ServiceVersion) -> Deployment:
+        keys = self.diff_settings(self.current, new.number)
+        return record.with_summary(self.current_version, new, keys)
 
     def _retries_interrupted_change(self, new: ServiceVersion) -> bool:
         """Return whether the last deployment is a configuration change that a shutdown has interrupted, and
@@ -515,7 +583,9 @@ class DesiredFleet(StoredState):
             other.update(other.since, included_in=None) if other.included_in == record.id else other
             for other in self.deployments[:-1]
         )
-        return self.copy_with(deployments=deployments, change=change).copy_with(last_version=record.new - 1)
+        refusal = UnversionedChange(started_at=record.started_at, group=record.group, has_failed=True)
+        desired = self.copy_with(deployments=deployments, change=change, unversioned_change=refusal)
+        return desired.copy_with(last_version=record.new - 1)
 
     def start_rollout(
         self, record: Deployment, new: ServiceVersion, now: datetime, *, is_baked: bool
@@ -539,42 +609,75 @@ class DesiredFleet(StoredState):
                 ending["included_in"] = record.id if is_included else None
                 ending.update(reason=f"superseded by version {record.new}", cause=RollbackCause.SUPERSEDED)
             desired = self.record(running.update(now, **ending))
-        record = record.update(now, stage=DeploymentStage.REPLACING, old=desired.current)
-        record = record.with_summary(desired.current_version, new)
-        controls = desired.controls.inherit(new, filter(None, (self.baseline[1], desired.current_version)))
-        return desired.copy_with([new], controls=controls).record(record)
+        record = record.update(now, stage=DeploymentStage.REPLACING, old=desired.active)
+        return desired.copy_with([new]).record(desired._summarize(record, new))
 
     def record(self, record: Deployment) -> Self:
         """Return a copy of this state in which `record` replaces the deployment with the same ID.
 
-        If the deployment has ended without failing, the current version and the applied spec are updated too.
-        No other method changes the current version. A configuration change ends with its deployment.
+        If the deployment has ended, this one update also decides everything that depends on it: the current
+        version, the configuration in effect, and the outcome of the change. No other method changes the
+        current version.
         """
-        changes: dict[str, Any] = {}
+        desired = self
+
+        # There is no version to return to, so the rollback consists of removing the replicas.
         if record.stage is DeploymentStage.ROLLING_BACK and record.old is None:
             record = record.update(record.since, stage=DeploymentStage.ROLLED_BACK)
-            changes.update(members=(), applied_replicas=0)
-        if record.get_outcome() != "pending":
-            if not record.has_failed:
-                is_done = record.stage is DeploymentStage.DONE
-                current, former = (record.new, record.old) if is_done else (record.old, record.new)
-                changes.update(current=current, is_rolled_back=record.is_manual_rollback)
-                changes.update(applied=record.options or self.applied)
-                if not record.is_manual_rollback:
-                    changes.update(recovery="")
-                if record.is_manual_rollback and former in self.served and former not in self.rejected:
-                    changes.update(rejected=(*self.rejected, former))
-            record = record.update(record.since, options=None)
-            if record.started_at and not record.ended_at:
-                record = record.update(record.since, ended_at=record.since)
-        deployments = tuple(record if other.id == record.id else other for other in self.deployments)
-        desired = self.copy_with(deployments=deployments, **changes)
-        if record.get_outcome() != "pending":
-            desired = desired._follow_ended_deployment(record)
-        if record.is_manual_rollback and (chosen := changes.get("current")) and chosen in self.served:
-            # A later deployment may take over before any replica runs the version that the user chose.
-            return desired.mark_served(chosen, record.since)
+            desired = desired.model_copy(update={"members": (), "applied_replicas": 0})
+
+        if record.get_outcome() == "pending":
+            return desired._replace_deployment(record)
+
+        # A deployment that has failed changes nothing, and its configuration is dropped with it.
+        if not record.has_failed:
+            desired = desired._make_current(record)
+        ended_at = record.ended_at or (record.since if record.started_at else None)
+        record = record.update(record.since, options=None, config=None, ended_at=ended_at)
+        desired = desired._replace_deployment(record).model_copy(update={"unversioned_change": None})
+        desired = desired._follow_ended_deployment(record)
+
+        # A later deployment may take over before any replica runs the version that the user chose.
+        if record.is_manual_rollback and desired.current in desired.served and desired.current is not None:
+            return desired.mark_served(desired.current, record.since)
         return desired
+
+    def _replace_deployment(self, record: Deployment) -> Self:
+        deployments = tuple(record if other.id == record.id else other for other in self.deployments)
+        return self.copy_with(deployments=deployments)
+
+    def _make_current(self, record: Deployment) -> Self:
+        """Return this state after a deployment that has succeeded, or that a user has reversed."""
+        is_done = record.stage is DeploymentStage.DONE
+        if is_done:
+            changes: dict[str, Any] = {"current": record.new, "is_removed": False}
+            former = record.old
+        else:
+            changes = {"current": record.old or self.current}
+            former = record.new
+
+        changes["is_rolled_back"] = record.is_manual_rollback
+        if not record.is_manual_rollback:
+            changes["recovery"] = ""
+        elif former in self.served and former not in (*self.rejected, changes["current"]):
+            changes["rejected"] = (*self.rejected, former)
+        desired = self.model_copy(update=changes)
+
+        if record.options is None:
+            return desired
+        if is_done:
+            return desired._apply_configuration(record.options, record.config)
+
+        # A user has stopped this deployment. Its edits of the version count as applied, so that nothing
+        # deploys them again. Its options of operation never take effect.
+        config = self.config
+        if config is not None and record.config is not None:
+            config = config.with_settings(record.config.settings)
+        return desired.model_copy(update={"applied": record.options, "config": config})
+
+    def _apply_configuration(self, spec: ServiceSpec, config: ServiceConfig | None) -> Self:
+        desired = self.apply_worker_counts(spec)
+        return desired.model_copy(update={"applied": spec, "config": config or self.config})
 
     def roll_back(self, to: int | None, key: str, now: datetime, service: str) -> Self:
         """Return a copy of this state in which a rollback has started.
@@ -590,38 +693,53 @@ class DesiredFleet(StoredState):
             BadRequestError: There is no such version.
             ConflictError: A deployment is running, and `to` is not the version that it replaces.
         """
-        last, manual = self.latest, {"reason": MANUAL_ROLLBACK_REASON, "cause": RollbackCause.MANUAL}
+        last = self.latest
+        manual = {"reason": MANUAL_ROLLBACK_REASON, "cause": RollbackCause.MANUAL}
+
+        # The rollback that the user asks for is already in progress, so the command joins it.
         if (
             last is not None
             and last.is_rolling_forward
             and last.is_manual_rollback
             and to in (None, last.new)
         ):
-            return self.record(last.update(now, keys=(*last.keys, key)))  # It is already in progress.
+            return self.record(last.update(now, keys=(*last.keys, key)))
+
         if last is not None and last.stage is DeploymentStage.DONE:
             to = self._check_rollback_target(to, service)
-            can_undo = to == last.old and not last.is_manual_rollback
+            can_reverse = to == last.old and not last.is_manual_rollback
         else:
-            can_undo = last is not None and last.stage is not DeploymentStage.ROLLED_BACK
-        if last is not None and can_undo and to in (None, last.old):
-            last = last.update(now, rollback_keys=(*last.rollback_keys, key))
-            if last.stage is DeploymentStage.ROLLING_BACK:  # The command joins that rollback.
-                return self.record(last)
-            desired, last = self._keep_start_timeouts(last.old)._abort_change(last)
-            if last.stage is DeploymentStage.PREPARING:  # It ends once its command has stopped.
-                return desired.record(last.update(now, **manual))
-            return desired.record(last.update(now, stage=DeploymentStage.ROLLING_BACK, **manual))
+            can_reverse = last is not None and last.stage is not DeploymentStage.ROLLED_BACK
+        if last is not None and can_reverse and to in (None, last.old):
+            return self._reverse(last.update(now, rollback_keys=(*last.rollback_keys, key)), now)
+
         if last is not None and last.get_outcome() == "pending":
             advice = "wait for it to finish" if last.cause else "wait for it to finish, or roll it back first"
             raise ConflictError(
                 f"the deployment of version {last.new} is running; {advice}",
                 code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
             )
+
+        # Any other version returns through a deployment of its own. It has served, so it needs no bake.
         number = self._check_rollback_target(to, service)
         desired = self._keep_start_timeouts(number)
         target = desired.get_version(number)
         pace = {"batch": last.batch if last else DEFAULT_BATCH_SIZE, "canary": 100, "bake": 0.0}
         return desired.begin(target, DeploymentStage.REPLACING, now, keys=(key,), **manual, **pace)
+
+    def _reverse(self, record: Deployment, now: datetime) -> Self:
+        """Return a copy of this state in which a user reverses the latest deployment, `record`."""
+        if record.stage is DeploymentStage.ROLLING_BACK:
+            return self.record(record)
+
+        desired = self._keep_start_timeouts(record.old).model_copy(update={"unversioned_change": None})
+        if self.change is not None and self.change.is_waiting_for(record.id):
+            desired = desired.with_change(self.change.abort())
+
+        record = record.update(now, reason=MANUAL_ROLLBACK_REASON, cause=RollbackCause.MANUAL)
+        if record.stage is DeploymentStage.PREPARING:  # It ends once its command has stopped.
+            return desired.record(record)
+        return desired.record(record.update(now, stage=DeploymentStage.ROLLING_BACK))
 
     def _keep_start_timeouts(self, number: int | None) -> Self:
         """Return a copy of this state in which version `number` has the timeouts of the current version."""
@@ -657,69 +775,75 @@ class DesiredFleet(StoredState):
     # Configuration changes
 
     def list_held_controls(self) -> list[str]:
-        """Return the keys of the access controls that the configuration has dropped and the current version
-        still has. While a change is running, they are about to go, so none is listed.
-        """
-        if self.change is None or self.change.stage is ChangeStage.RUNNING:
+        """Return the keys of the access controls that a rollback has kept for the current version."""
+        stored = self.settings.get(self.current or 0)
+        return stored.kept_controls if stored else []
+
+    def list_missing_fields(self, number: int | None) -> list[str]:
+        """Return the fields that the latest change has edited, and that version `number` lacks."""
+        if self.change is None:
             return []
-        enforced = self.controls.applied if self.current is None else self.controls.get(self.current)
-        held = select_dropped_access(self.change.controls, enforced)
-        return [name.replace("_", "-") for name in held]
+        return self.change.list_missing_fields(self.find_version(number), self.get_settings(number))
 
     def with_change(self, change: ConfigChange | None) -> Self:
         return self.model_copy(update={"change": change})
 
     def finish_change(self) -> Self:
         """Return a copy of this state in which the change has ended, as the current version decides. If it is
-        done, its spec and its access controls count as applied.
+        done, its whole configuration takes effect.
         """
-        if self.change is None:
+        change = self.change
+        if change is None:
             return self
-        current = self.current_version
-        change = self.change.finish(current)
-        if change.stage is not ChangeStage.DONE:
-            return self.with_change(change)
-        retained = [version.number for version in self.versions]
-        controls = self.controls.apply(change.controls, retained, self.serving_versions)
-        if current is not None and get_code_field(current) in change.fields:
-            # The user has named the running code together with these controls. An unrelated edit releases
-            # nothing, because the configuration may have been written for newer code than a rollback left.
-            controls = controls.release(current.number)
-        return self.model_copy(update={"change": change, "controls": controls, "applied": change.spec})
+
+        if self.list_missing_fields(self.current):
+            reason = (
+                f"version {self.current} has taken its place"
+                if self.current
+                else "the service has no version"
+            )
+            return self.with_change(change.fail(reason, change.deployment))
+
+        desired = self._apply_configuration(change.spec, change.config).with_change(change.succeed())
+        if change.deployment is None and change.operation_keys:
+            edit = UnversionedChange(
+                started_at=change.started_at, group=change.group, keys=change.operation_keys
+            )
+            desired = desired.model_copy(update={"unversioned_change": edit})
+        return desired.model_copy(update={"is_removed": False})
+
+    def fail_change(self, reason: str) -> Self:
+        """Return a copy of this state in which the change has failed without a deployment."""
+        change = self.change
+        if change is None:
+            return self
+        failure = UnversionedChange(started_at=change.started_at, group=change.group, has_failed=True)
+        return self.model_copy(update={"change": change.fail(reason), "unversioned_change": failure})
 
     def _follow_ended_deployment(self, record: Deployment) -> Self:
         change = self.change
         if change is None or change.stage is ChangeStage.DONE:
             return self
+
         if change.is_waiting_for(record.id):
             if record.cause == RollbackCause.SHUTDOWN:  # The next start deploys the change.
                 return self.with_change(change.wait_for(None))
+            if record.cause == RollbackCause.OTHER_SERVICE_FAILED:
+                return self.with_change(change.fail(record.reason or "", record.id))
             if record.has_failed:
                 reason = f"version {record.new} has failed: {record.reason}"
                 return self.with_change(change.fail(reason, record.id))
             return self.finish_change()
-        if change.stage is ChangeStage.RUNNING or record.has_failed or not self.current:
+
+        if change.stage is ChangeStage.RUNNING or record.has_failed or not self.active:
             return self
+
         # `deploy` can supply what a failed or aborted change lacks, including a first version. A change that
         # edits no field has failed for a reason that no version removes.
-        lacked_version = bool(change.fields) or change.stage is ChangeStage.ABORTED or not record.old
-        is_supplied = lacked_version and not change.list_missing_fields(self.current_version)
-        return self.finish_change() if is_supplied else self
-
-    def _abort_change(self, record: Deployment) -> tuple[Self, Deployment]:
-        """Return this state and `record` as they are once a user has reversed that deployment.
-
-        The edits that the deployment carries count as applied, so that nothing deploys them again.
-        """
-        change = self.change
-        if change is not None and change.is_waiting_for(record.id):
-            return self.with_change(change.abort()), record
-        if not record.is_config:
-            return self, record.update(record.since, options=None)
-        if change is not None and self.applied is not None and record.options is not None:
-            # The deployment belongs to an earlier change, and has outlasted the failure of this one.
-            change = change.inherit_abort(config_merge.diff_fields(self.applied, record.options))
-        return self.with_change(change), record
+        lacked_version = bool(change.fields) or not record.old
+        if lacked_version and not self.list_missing_fields(self.current):
+            return self.finish_change().model_copy(update={"unversioned_change": None})
+        return self
 
     def copy_with(self, versions: Iterable[ServiceVersion] = (), **fields: Any) -> Self:
         """Return a copy of this state with `fields` updated and `versions` added. A version is dropped unless
@@ -733,4 +857,7 @@ class DesiredFleet(StoredState):
             referenced |= {record.old, record.new}
         retained = tuple(version for number, version in known.items() if number in referenced)
         last_version = max([desired.last_version, *(version.number for version in retained)])
-        return desired.model_copy(update={"versions": retained, "last_version": last_version})
+        settings = {number: value for number, value in desired.settings.items() if number in referenced}
+        return desired.model_copy(
+            update={"versions": retained, "settings": settings, "last_version": last_version}
+        )

@@ -3,10 +3,12 @@
 Releases up to 1.0.1 stored the keys `good`, `since`, `told`, `bringing`, `asked` and `deployment`.
 Those keys are still written, because such a release may take over as a standby or after a downgrade. When it
 saves the state, it drops the keys that it does not know, including `format`. This release then upgrades the
-state again.
+state again. Release 1.2.0 likewise gets the keys in which it expects the access controls.
 """
 
 from typing import Any
+
+from loadbalancer.config.access_controls import add_dropped_access, select_access
 
 Json = dict[str, Any]
 
@@ -84,4 +86,31 @@ def add_earlier_format(state: Json) -> Json:
             last["old"] = current or last["old"]
         options = last.pop("options", None)
         earlier.update(deployment=last, bringing=options if last["stage"] in _RUNNING_STAGES else None)
+    earlier |= _write_access_controls(state)
     return {"format": FORMAT, **{key: [] for key in REQUIRED_KEYS}, **state, **earlier}
+
+
+def _write_access_controls(state: Json) -> Json:
+    """Return the keys from which release 1.2.0 learns the access controls that each version needs."""
+    if "config" not in state:
+        return {}
+
+    applied = _get_access(state["config"].get("settings", {}))
+    stored = state.get("settings", {})
+    by_version = {}
+    for number, value in stored.items():
+        settings = stored[value] if isinstance(value, str) else value
+        controls = _get_access(settings.get("effective", {}))
+        if settings.get("is_partial"):
+            controls = add_dropped_access(applied, controls)
+        if controls != applied:
+            by_version[number] = controls
+
+    keys: Json = {"controls": {"applied": applied, "by_version": by_version}}
+    if (change := state.get("change")) is not None:
+        keys["change"] = {**change, "controls": _get_access(change.get("config", {}).get("settings", {}))}
+    return keys
+
+
+def _get_access(settings: Json) -> Json:
+    return select_access(settings.get("options", {}))

@@ -4,15 +4,17 @@ These transitions start a change. `DesiredFleet.record` ends it together with it
 """
 
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Self
 
-from loadbalancer.config.access_controls import Controls
+from loadbalancer.config.middleware_options import to_key
 from loadbalancer.config.service_spec import ServiceSpec, get_spec
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import FleetOptions, ServiceConfig
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
-from loadbalancer.fleet.state.desired import DesiredFleet
-from loadbalancer.fleet.state.version_plan import VersionPlan, VersionRequest, plan_version
+from loadbalancer.fleet.state.desired import DeploymentStage, DesiredFleet
+from loadbalancer.fleet.state.version_plan import VersionPlan, VersionRequest, complete_settings, plan_version
+from loadbalancer.fleet.state.version_settings import VersionSettings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,8 +28,8 @@ class ConfigRequest:
 
     spec: ServiceSpec
     fingerprint: str = field(repr=False)
-    controls: Controls = field(default_factory=dict, repr=False)
-    persist: tuple[str, ...] = ()
+    config: ServiceConfig = field(default_factory=ServiceConfig)
+    group: str = ""
     project: str = ""
     commit: str | None = None
     commit_subject: str | None = None
@@ -40,8 +42,8 @@ class ConfigRequest:
         return cls(
             spec=options.service,
             fingerprint=options.fingerprint,
-            controls=options.controls,
-            persist=options.persist,
+            config=options.config,
+            group=options.group,
             project=options.project,
             commit=options.commit,
             commit_subject=options.commit_subject,
@@ -51,6 +53,7 @@ class ConfigRequest:
     def to_version_request(self) -> VersionRequest:
         return VersionRequest(
             spec=self.spec,
+            settings=self.config.settings,
             force=self.force,
             keeps_variables=bool(self.project),  # Unlike `apply --force`, `up` deletes no variable.
             resolves_image=self.has_other_code,
@@ -75,37 +78,62 @@ def needs_attempt(desired: DesiredFleet, request: ConfigRequest) -> bool:
         return False
     if (change := find_change(desired, request)) is None:
         return True
+
     if change.stage is ChangeStage.FAILED:
-        if desired.current and request.project:
-            # Only `up` retries. A start would run migrations unattended, and replace Compose's containers.
+        # Only `up` retries a project. A start would run its migrations unattended, and replace Compose's
+        # containers.
+        if request.project:
             return False
         # A retry would build on the deployment in progress, and take it down if it failed again.
         return desired.in_progress is None
-    return change.stage is ChangeStage.RUNNING and change.deployment is None
+
+    # A running change is recorded again if it has lost its deployment, or if it has joined another group.
+    return change.stage is ChangeStage.RUNNING and (
+        change.deployment is None or change.group != request.group
+    )
 
 
 def has_interrupted_force(desired: DesiredFleet, request: ConfigRequest) -> bool:
     """Return whether a shutdown has interrupted a forced change whose forced fields do not serve yet."""
     change = find_change(desired, request)
-    if change is None or change.stage is not ChangeStage.RUNNING or change.deployment is not None:
+    if change is None or not change.is_waiting_for(None) or not desired.current:
         return False
-    if not desired.current:
-        return False
-    forced = {*change.fields} - {*_list_edited_fields(desired, request)}
-    return not forced.isdisjoint(change.list_missing_fields(desired.current_version))
+    forced = set(change.fields).difference(_list_edited_fields(desired, request))
+    return not forced.isdisjoint(desired.list_missing_fields(desired.current))
 
 
 def _list_edited_fields(desired: DesiredFleet, request: ConfigRequest) -> list[str]:
-    return config_merge.diff_fields(desired.applied or request.spec, request.spec)
+    """Return the fields of a version that `request` edits, compared with the last applied configuration."""
+    fields = config_merge.diff_fields(desired.applied or request.spec, request.spec)
+    return fields + (desired.config or request.config).settings.diff(request.config.settings)
+
+
+def list_operation_keys(desired: DesiredFleet, request: ConfigRequest) -> list[str]:
+    """Return the keys of operation and of data that `request` edits."""
+    if desired.config is None or desired.active is None:
+        return []
+
+    before = desired.config.operation
+    after = request.config.operation
+    keys = [to_key(name) for name in before | after if before.get(name) != after.get(name)]
+
+    counts = desired.applied_worker_counts
+    scaled = [one for one in request.spec.processes if counts.get(one.name, one.replicas) != one.replicas]
+    keys += [f"process.{process.name}.replicas" for process in scaled]
+    return keys
 
 
 def has_undeployed_options(desired: DesiredFleet, request: ConfigRequest) -> bool:
-    """Return whether `request` edits the spec in a way that no deployment has covered or is covering."""
+    """Return whether `request` edits the version in a way that no deployment has covered or is covering."""
     if not desired.current and desired.in_progress is None:
         return True
+
     preparing = desired.preparing
-    expected = (preparing and preparing.options) or desired.baseline[0]
-    return expected is None or bool(config_merge.diff_options(expected, request.spec))
+    spec = (preparing and preparing.options) or desired.baseline[0]
+    config = (preparing and preparing.config) or desired.baseline_config or request.config
+    if spec is None or config.settings.diff(request.config.settings):
+        return True
+    return bool(config_merge.diff_options(spec, request.spec))
 
 
 def may_deploy(desired: DesiredFleet, request: ConfigRequest) -> bool:
@@ -121,51 +149,104 @@ def plan_deployment(desired: DesiredFleet, request: ConfigRequest) -> VersionPla
     return plan if plan.is_new else None
 
 
-def begin_change(desired: DesiredFleet, request: ConfigRequest) -> DesiredFleet:
+def find_completed_change(desired: DesiredFleet, spec: ServiceSpec) -> ConfigChange | None:
+    """Return the failed or aborted change whose code a `deploy` of `spec` supplies, if there is one.
+
+    The settings of that change were written for this code, so the deployment must bring them too.
+    """
+    change = desired.change
+    if change is None or change.stage not in (ChangeStage.FAILED, ChangeStage.ABORTED):
+        return None
+
+    lacking = set(config_merge.diff_fields(get_spec(desired.current_version), change.spec)) & set(
+        change.fields
+    )
+    if lacking and lacking.isdisjoint(config_merge.diff_fields(spec, change.spec)):
+        return change
+    return None
+
+
+def begin_change(desired: DesiredFleet, request: ConfigRequest, now: datetime | None = None) -> DesiredFleet:
     """Return a copy of `desired` with a running change for `request`. If it is forced, the fields that
     `deploy` or `rollback` have overridden count as edited too.
     """
-    previous = desired.change
     fields = []
     if desired.current:
         fields = _list_edited_fields(desired, request)
         if request.force:
-            planned = plan_version(desired, request.to_version_request()).version
-            fields += config_merge.diff_fields(get_spec(desired.baseline[1]), planned.spec)
-    number = previous.id if previous else 0
+            fields += plan_version(desired, request.to_version_request()).fields
+
+    number = desired.change.id if desired.change else 0
     change = ConfigChange(
         id=number if find_change(desired, request) else number + 1,
         stage=ChangeStage.RUNNING,
         fingerprint=request.fingerprint,
         spec=request.spec,
-        controls=request.controls,
-        persist=request.persist,
-        previous_paths=previous.effective_paths if previous else (),
+        config=request.config,
+        group=request.group,
+        started_at=now,
         fields=tuple(dict.fromkeys(fields)),
-        aborted_fields=previous.aborted_fields if previous else (),
+        operation_keys=tuple(list_operation_keys(desired, request)),
     )
-    controls = desired.controls.refresh(request.controls)
-    return desired.model_copy(update={"change": change, "controls": controls})
+    return desired.with_change(change)
 
 
-def record_without_deployment(desired: DesiredFleet, request: ConfigRequest) -> DesiredFleet:
-    """Return a copy of `desired` with a change for `request`, which needs no version of its own. The change
-    ends at once, unless it depends on the deployment in progress.
-    """
-    desired = begin_change(desired, request)
-    if desired.preparing is None:
-        desired = desired.mark_applied(request.spec)
+def record_without_deployment(desired: DesiredFleet, request: ConfigRequest, now: datetime) -> DesiredFleet:
+    """Return a copy of `desired` with a change for `request`, which needs no version of its own."""
+    desired = begin_change(_complete_current_settings(desired, request), request, now)
     change = desired.change
+    if change is None:
+        return desired
+
+    # The deployment in progress brings what the change needs, so the two end together.
     deployment = desired.in_progress
-    if change is not None and deployment is not None and not deployment.has_failed:
-        missing_now = {*change.list_missing_fields(desired.current_version)}
-        missing_then = {*change.list_missing_fields(desired.find_version(deployment.target))}
-        if missing_then < missing_now or not desired.current:
-            return desired.with_change(change.wait_for(deployment.id))
-    return desired.finish_change()
+    if deployment is not None and not deployment.has_failed:
+        missing_now = set(desired.list_missing_fields(desired.current))
+        missing_then = set(desired.list_missing_fields(deployment.target))
+        if missing_then < missing_now or desired.active is None:
+            desired = desired.record(deployment.update(deployment.since, group=request.group))
+            return desired.attach_configuration(change).with_change(change.wait_for(deployment.id))
+
+    if not request.group:
+        return finish_without_deployment(desired)
+
+    # A removed service returns in its last version. The other services of the group may depend on it, so it
+    # cannot wait for them. It starts through a deployment, which their failure can reverse.
+    if desired.is_removed and desired.current_version is not None:
+        desired = desired.begin(
+            desired.current_version,
+            DeploymentStage.REPLACING,
+            now,
+            is_config=True,
+            options=request.spec,
+            config=request.config,
+            group=request.group,
+            canary=100,
+            bake=0.0,
+        )
+        return desired.with_change(change.wait_for(desired.deployments[-1].id))
+
+    return desired
 
 
-def record_refusal(desired: DesiredFleet, request: ConfigRequest, reason: str) -> DesiredFleet:
+def finish_without_deployment(desired: DesiredFleet) -> DesiredFleet:
+    """Return a copy of `desired` in which a change that needs no version has taken effect."""
+    if desired.change is None:
+        return desired
+    return desired.attach_configuration(desired.change).finish_change()
+
+
+def _complete_current_settings(desired: DesiredFleet, request: ConfigRequest) -> DesiredFleet:
+    current = desired.current_version
+    stored = desired.settings.get(desired.current or 0)
+    if current is None or stored is None or not stored.is_partial:
+        return desired
+    settings = complete_settings(desired, current, request.config.settings)
+    return desired.with_settings(current.number, VersionSettings(effective=settings))
+
+
+def record_refusal(
+    desired: DesiredFleet, request: ConfigRequest, reason: str, now: datetime | None = None
+) -> DesiredFleet:
     """Return a copy of `desired` in which the change for `request` has failed without a deployment."""
-    desired = begin_change(desired, request)
-    return desired.with_change(desired.change and desired.change.fail(reason))
+    return begin_change(desired, request, now).fail_change(reason)

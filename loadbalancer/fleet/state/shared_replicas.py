@@ -1,7 +1,7 @@
 """Lets versions share their replicas if no difference between them affects a running replica. No I/O.
 
-A changed cron job or start timeout is no reason to restart the replicas. The change is a version all the
-same, and its rollout passes the running instances on to that version.
+A changed request setting, cron job or start timeout is no reason to restart the replicas. The change is a
+version all the same, and its rollout passes the running instances on to that version.
 """
 
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
@@ -22,12 +22,15 @@ def restarts_replicas(old: ServiceSpec, new: ServiceSpec) -> bool:
     return not _RESTART_FREE_OPTIONS.issuperset(config_merge.diff_options(old, new))
 
 
-def inherit_replicas(new: ServiceVersion, base: ServiceVersion) -> ServiceVersion:
+def inherit_replicas(
+    new: ServiceVersion, base: ServiceVersion, *, has_new_settings: bool = False
+) -> ServiceVersion:
     """Return the resolved version `new`, marked as keeping the replicas of `base` if they need no restart.
     A version from `deploy` never keeps them, because that command also asks for a restart.
     """
     changed = config_merge.diff_options(base.spec, new.spec)
-    needs_restart = new.cause == "deploy" or not changed or not _RESTART_FREE_OPTIONS.issuperset(changed)
+    has_reason = bool(changed) or has_new_settings
+    needs_restart = new.cause == "deploy" or not has_reason or not _RESTART_FREE_OPTIONS.issuperset(changed)
     if needs_restart or not _has_same_code(new, base):
         return new
     return new.model_copy(update={"replicas_of": base.replicas_of or base.number})

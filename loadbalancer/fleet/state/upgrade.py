@@ -11,9 +11,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from pydantic import Field, model_validator
+from pydantic import BaseModel, Field, model_validator
 
-from loadbalancer.config.access_controls import Controls
+from loadbalancer.config.access_controls import Controls, select_dropped_access
+from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.options import FleetOptions
@@ -22,7 +23,23 @@ from loadbalancer.fleet.state.adoption import find_surviving_instance
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
 from loadbalancer.fleet.state.desired import DeploymentStage, DesiredFleet
 from loadbalancer.fleet.state.request_headers import complete_request_headers
-from loadbalancer.fleet.state.version_controls import VersionControls
+from loadbalancer.fleet.state.version_settings import VersionSettings
+
+
+class _EarlierControls(BaseModel):
+    """The access controls as release 1.2.0 stored them.
+
+    Args:
+        applied: The controls of the last configuration change that was done.
+        by_version: The controls under which each version last served, if they were other ones.
+    """
+
+    applied: Controls = Field(default={}, repr=False)
+    by_version: dict[int, Controls] = Field(default={}, repr=False)
+
+    def get_held(self, number: int) -> Controls:
+        """Return the controls of a version that the configuration has since dropped."""
+        return select_dropped_access(self.applied, self.by_version.get(number, {}))
 
 
 class SavedFleet(DesiredFleet):
@@ -31,10 +48,13 @@ class SavedFleet(DesiredFleet):
     Args:
         missing: Those of `migration.REQUIRED_KEYS` that the state lacks. Their fields are empty.
         incomplete: The versions whose environment was not stored.
+        replica_headers: The `request-header` values that were last configured without an `upstream`.
     """
 
     missing: frozenset[str] = Field(default=frozenset(), exclude=True)
     incomplete: tuple[int, ...] = ()
+    controls: _EarlierControls | None = None
+    replica_headers: tuple[str, ...] = Field(default=(), repr=False)
 
     @model_validator(mode="before")
     @classmethod
@@ -63,6 +83,7 @@ class _Sources:
     now: datetime
     web_instances: Sequence[Instance]
     serving: Collection[str]
+    configured: FleetOptions
 
 
 def upgrade_state(
@@ -71,6 +92,7 @@ def upgrade_state(
     now: datetime,
     found: Sequence[Instance] = (),
     serving: Collection[str] = (),
+    configured: FleetOptions | None = None,
 ) -> DesiredFleet:
     """Return `saved` with everything that this release would have stored.
 
@@ -78,9 +100,10 @@ def upgrade_state(
         options: The options that were last in effect.
         found: The instances that the previous load balancer process left behind.
         serving: The addresses that it had in rotation.
+        configured: The options that the configuration asks for, if they may be other ones.
     """
     web_instances = [instance for instance in found if not instance.identity.is_worker]
-    sources = _Sources(saved, options, now, web_instances, serving)
+    sources = _Sources(saved, options, now, web_instances, serving, configured or options)
     desired = DesiredFleet(**{name: getattr(saved, name) for name in DesiredFleet.model_fields})
     for step in _STEPS:
         desired = step(desired, sources)
@@ -101,22 +124,12 @@ def complete_version(
     return version.with_defaults(defaults)
 
 
-def complete_change(desired: DesiredFleet, configured: FleetOptions) -> DesiredFleet:
-    """Give a change that was stored without its persistent paths those of its configuration. The next change
-    needs them, because it restores them if it fails.
-    """
-    change = desired.change
-    if change is None or change.persist or change.fingerprint != configured.fingerprint:
-        return desired
-    return desired.with_change(change.model_copy(update={"persist": configured.persist}))
-
-
 def _add_members(desired: DesiredFleet, sources: _Sources) -> DesiredFleet:
     """Releases before 1.0 stored no members: every instance was one."""
     if "members" not in sources.saved.missing:
         return desired
     if not sources.web_instances:  # Only the options can provide the replica count.
-        return desired.retire()
+        return desired.copy_with(members=(), applied_replicas=0)
     members: dict[ReplicaIdentity, ServiceVersion] = {}
     for instance in sources.web_instances:
         identity = instance.identity
@@ -207,27 +220,79 @@ def _add_request_headers(desired: DesiredFleet, sources: _Sources) -> DesiredFle
 
 
 def _add_change_record(desired: DesiredFleet, sources: _Sources) -> DesiredFleet:
-    """Releases up to 1.0.2 stored neither configuration changes nor the access controls of versions."""
-    if desired.change is not None:
+    """Releases up to 1.0.2 stored no configuration changes. One that a user had aborted must stay so."""
+    if desired.change is not None or not (aborted := _infer_aborted_fields(desired)):
         return desired
-    options = sources.options
-    desired = assume_controls(desired, options.controls)
-    if not (aborted := _infer_aborted_fields(desired)):
-        return desired
-    # The record matches no fingerprint, so the start begins change 1, which inherits the aborted fields.
+
+    configured = sources.configured
+    if config_merge.diff_fields(desired.applied or configured.service, configured.service):
+        return desired  # The configuration has been edited since, which is a new change.
+
     change = ConfigChange(
-        id=0,
+        id=1,
         stage=ChangeStage.ABORTED,
-        spec=options.service,
-        controls=options.controls,
-        aborted_fields=aborted,
+        fingerprint=configured.fingerprint,
+        spec=configured.service,
+        fields=aborted,
     )
     return desired.with_change(change)
 
 
-def assume_controls(desired: DesiredFleet, enforced: Controls) -> DesiredFleet:
-    """Give all versions the `enforced` access controls."""
-    return desired.model_copy(update={"controls": VersionControls(applied=enforced)})
+def _add_request_settings(desired: DesiredFleet, sources: _Sources) -> DesiredFleet:
+    """Releases up to 1.2.0 had one set of request settings and one of operation for all versions."""
+    if desired.config is not None or desired.settings or not desired.versions:
+        return desired
+
+    saved = sources.saved
+    controls = saved.controls or _EarlierControls()
+    present = sources.options.config.settings
+
+    # After `down`, `up` adds the service with a bare entry while it uploads the code. That entry says nothing
+    # about any version, so they all get their settings from the change that follows.
+    is_removed = desired.is_removed or (sources.options.service.awaits_upload and not desired.members)
+
+    for version in desired.versions:
+        own = controls.get_held(version.number)
+        headers = version.spec.upstream_headers if version.spec.upstream else saved.replica_headers
+        if headers:
+            own["request_header"] = list(headers)
+        stored = VersionSettings(effective=RequestSettings(options=own), is_partial=True)
+
+        if version.number in desired.serving_versions and not is_removed:
+            has_upstream = bool(version.spec.upstream or sources.options.service.upstream)
+            stored = stored.complete(present, has_own_headers=has_upstream)
+        desired = desired.with_settings(version.number, stored)
+
+    if is_removed:
+        return desired.model_copy(update={"is_removed": desired.current is not None})
+
+    # The options in effect include the controls that the current version holds. Those were not configured, so
+    # their absence from the file must not count as an edit.
+    if saved.controls is not None and controls.get_held(desired.current or 0):
+        present = present.with_access(controls.applied)
+    return desired.model_copy(update={"config": sources.options.config.with_settings(present)})
+
+
+def _add_change_config(desired: DesiredFleet, sources: _Sources) -> DesiredFleet:
+    """The change records of releases up to 1.2.0 had only the spec of their configuration."""
+    change = desired.change
+    if change is None or desired.config is None or sources.saved.config is not None:
+        return desired
+
+    configured = sources.configured
+    if change.fingerprint != configured.fingerprint:
+        return desired.with_change(change.model_copy(update={"config": desired.config}))
+
+    # Those releases activated the routes and removed the access controls after everything else.
+    pending = desired.config.settings.diff(configured.config.settings)
+    change = change.model_copy(update={"config": configured.config, "fields": (*change.fields, *pending)})
+
+    if change.stage is ChangeStage.ABORTED:
+        config = desired.config.with_settings(configured.config.settings)
+        desired = desired.model_copy(update={"config": config})
+    elif pending and change.stage is not ChangeStage.FAILED:
+        change = change.wait_for(None)  # The start then deploys those settings.
+    return desired.with_change(change)
 
 
 def _infer_aborted_fields(desired: DesiredFleet) -> tuple[str, ...]:
@@ -250,6 +315,8 @@ _STEPS: tuple[Callable[[DesiredFleet, _Sources], DesiredFleet], ...] = (
     _replace_omitted_versions,
     _add_request_headers,
     _add_change_record,
+    _add_request_settings,
+    _add_change_config,
 )
 """The steps, starting with the oldest format. Each may rely on those before it, and changes nothing in a
 state that this release has saved.

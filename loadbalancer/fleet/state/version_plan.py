@@ -4,9 +4,10 @@ Every version comes from `plan_version`. `serve`, `apply`, `deploy` and `up` dif
 """
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal
 
+from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import DesiredFleet
@@ -17,6 +18,7 @@ class VersionRequest:
     """What a command wants a service to run.
 
     Args:
+        settings: The configured request settings, or None to keep those of the running version.
         cause: `deploy` creates a version even if nothing differs, which restarts the replicas.
         force: Whether every field of `spec` counts. Otherwise only those count that were edited since the
             configuration was last applied, so that the effects of `deploy` and `rollback` stay.
@@ -32,6 +34,7 @@ class VersionRequest:
     """
 
     spec: ServiceSpec
+    settings: RequestSettings | None = None
     cause: Literal["config", "deploy"] = "config"
     force: bool = False
     keeps_variables: bool = False
@@ -51,17 +54,20 @@ class VersionPlan:
         version: A new version has yet to be numbered and prepared.
         is_new: If false, the version that serves or is being rolled out already fits the request.
         fields: The fields in which a new version differs from that one, such as `image` or `env.NAME`.
+        settings: The version's request settings.
     """
 
     version: ServiceVersion
     is_new: bool
     fields: tuple[str, ...] = ()
+    settings: RequestSettings = field(default_factory=RequestSettings)
 
 
 def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
     """Merge `request` into the version that serves once the running deployment, if any, has succeeded."""
     applied, base = desired.baseline
     spec = request.spec
+    settings = request.settings or RequestSettings()
     fields = []
     if base is not None:
         if request.force and request.keeps_variables:
@@ -77,8 +83,12 @@ def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
         if request.copies_folder and spec.code and "code" not in fields:
             spec = spec.model_copy(update={"files": request.spec.files})
             fields.append("code")
+
+        present = complete_settings(desired, base, settings)
+        settings = _merge_settings(desired, present, request, base.spec, spec)
+        fields += [key for key in present.diff(settings) if key not in fields]
         if not fields and request.cause == "config":
-            return VersionPlan(base, is_new=False)
+            return VersionPlan(base, is_new=False, settings=present)
 
     has_requested_code = spec.code == request.spec.code
     version = ServiceVersion(
@@ -89,7 +99,47 @@ def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
         commit_subject=request.commit_subject if has_requested_code else None,
         configured_env=_list_configured_variables(spec, base, request),
     )
-    return VersionPlan(version, is_new=True, fields=tuple(fields))
+    return VersionPlan(version, is_new=True, fields=tuple(fields), settings=settings)
+
+
+def complete_settings(
+    desired: DesiredFleet, version: ServiceVersion, configured: RequestSettings
+) -> RequestSettings:
+    """Return the settings of the version on which a request builds.
+
+    An earlier release stored none for a service that it had removed, so that one gets the `configured` ones.
+    """
+    stored = desired.settings.get(version.number)
+    if stored is None or not stored.is_partial:
+        return desired.get_settings(version.number)
+    return stored.complete(configured, has_own_headers=bool(version.spec.upstream)).effective
+
+
+def _merge_settings(
+    desired: DesiredFleet,
+    present: RequestSettings,
+    request: VersionRequest,
+    base: ServiceSpec,
+    new: ServiceSpec,
+) -> RequestSettings:
+    """Return the settings of the version `new`, which builds on a version with the `present` settings.
+
+    The present settings differ from those last configured only after a rollback. The file then describes
+    newer code than the one that runs. Its settings belong to that code, so they return in full as soon as the
+    file names other code. Until then, only the edited keys count.
+    """
+    if request.settings is None:
+        return present
+
+    applied = desired.baseline[0] or request.spec
+    has_other_code = config_merge.names_other_code(applied, request.spec) or config_merge.names_other_code(
+        base, new
+    )
+    if request.force or has_other_code:
+        return request.settings
+
+    config = desired.baseline_config
+    return present.with_edits(config.settings if config else request.settings, request.settings)
 
 
 def _choose_image(spec: ServiceSpec, base: ServiceVersion | None, request: VersionRequest) -> str | None:

@@ -216,4 +216,4 @@ def list_missing_fields(fleet: Fleet) -> list[str]:
     """Return the fields of the latest configuration change that the current version lacks."""
     desired = fleet.desired
     assert desired.change is not None
-    return desired.change.list_missing_fields(desired.current_version)
+    return desired.list_missing_fields(desired.current)

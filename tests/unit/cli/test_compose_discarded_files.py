@@ -8,7 +8,8 @@ from click.testing import CliRunner
 
 from loadbalancer.backends.docker.container_config import LABEL_VERSION
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.commands.deploy import deploy, rollback
+from loadbalancer.cli.commands.deploy import deploy
+from loadbalancer.cli.commands.rollback import rollback
 from loadbalancer.cli.compose import discarded_files
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion

@@ -1,0 +1,217 @@
+"""The command `rollback`, which undoes the last change or returns to a named version."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from loadbalancer.advice import format_keys
+from loadbalancer.cli.client.address import CONTAINER_SCHEME
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.commands.connection_options import (
+    add_target_options,
+    announce_change,
+    get_scope,
+    select_service,
+)
+from loadbalancer.cli.commands.deploy import YES_OPTION, confirm_discarded_files, print_drift
+from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.cli.output import deploy_progress
+from loadbalancer.cli.output.change_progress import make_printers
+from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
+from loadbalancer.cli.output.hints import format_command
+from loadbalancer.cli.output.interruption import explain_interrupt
+from loadbalancer.cli.output.outcome import lacks_workers, name_version, shorten_commit
+from loadbalancer.cli.output.steps import print_result
+from loadbalancer.config.defaults import DEFAULT_SERVICE
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.util.printable import make_printable
+
+if TYPE_CHECKING:
+    from loadbalancer.api.deployments import (
+        DeploymentSchema,
+        RollbackResult,
+        ServiceRollback,
+        Stage,
+        VersionList,
+    )
+
+
+@click.command(short_help="Undo the last change, or return to an earlier version.")
+@click.argument("version", type=click.IntRange(1), required=False)
+@click.option(
+    "--restore-access", is_flag=True, help="Also restore access controls that admit more clients than now."
+)
+@YES_OPTION
+@add_target_options
+def rollback(
+    version: int | None, client: AdminClient, yes: bool = False, restore_access: bool = False
+) -> int:
+    """Undo the last change in all services that it has changed, during or after its deployment. With VERSION,
+    return one service to that version.
+
+    A change that has failed has undone itself, so `rollback` then changes nothing and exits with status 0.
+    Replica counts, other keys of operation and data stay as they are.
+    """
+    request: dict[str, Any] = {"version": version, "scope": "service" if client.service else "change"}
+    selected = client
+    if version is None and not client.service and (scope := get_scope()) is not None:
+        request["scope"] = "project"
+        client = client.for_service(scope.list_default_services()[0])
+    else:
+        client = select_service(client, is_change=True)
+
+    try:
+        plan = client.undo_change({**request, "check": True})
+    except EndpointNotFoundError:
+        _roll_back_on_earlier_server(select_service(selected, is_change=True), version, yes=yes)
+        return 0
+
+    if plan["has_failed"]:
+        _report_failed_change(client)
+        return 0
+
+    # Every question comes before the first change.
+    names = [planned["service"] for planned in plan["services"]]
+    announce_change(client, *names)
+    _print_plan(plan)
+    confirm_discarded_files(client, yes=yes, is_rollback=True, version=version)
+    restore_access = restore_access or _ask_about_access(plan)
+
+    with explain_interrupt(client, names):
+        result = client.undo_change({**request, "restore_access": restore_access})
+        _follow_services(result, client)
+    return 0
+
+
+def _report_failed_change(client: AdminClient) -> None:
+    print_result("Nothing to undo: the last change has failed, so it has changed nothing.")
+    command = format_command("rollback", "N", service=client.service)
+    versions = format_command("versions", service=client.service)
+    print(f"To go further back, run `{command}` with a number from `{versions}`.", flush=True)
+
+
+def _print_plan(plan: RollbackResult) -> None:
+    for planned in plan["services"]:
+        print(make_printable(_describe_undone(planned)), flush=True)
+    for name in plan["removed"]:
+        print(f"{name}: the change has added it, so it is removed; its versions and data stay", flush=True)
+    for name in plan["kept"]:
+        print(f"note: the change has also deployed {name}, which stays as it is", file=sys.stderr)
+
+
+def _describe_undone(planned: ServiceRollback) -> str:
+    """Return the line that says which change a service undoes."""
+    prefix = "" if planned["service"] == DEFAULT_SERVICE else f"{planned['service']}: "
+    undone = planned["undone"]
+    if undone is None or undone["version"] == planned["to_version"]:
+        return f"{prefix}returning to version {planned['to_version']}"
+
+    details = list(undone["changes"])
+    if undone["commit"]:
+        details.insert(0, f"commit {shorten_commit(undone['commit'])}")
+    summary = f" ({', '.join(details)})" if details else ""
+    return f"{prefix}undoing version {undone['version']}{summary}"
+
+
+def _ask_about_access(plan: RollbackResult) -> bool:
+    """Return whether the user wants to loosen the access controls. Without a terminal, nobody can agree."""
+    loosening = [planned for planned in plan["services"] if planned["stricter_controls"]]
+    if not loosening or sys.stdin is None or not sys.stdin.isatty():
+        return False
+
+    for planned in loosening:
+        subject = name_version(planned["to_version"] or 0, planned["service"])
+        keys = format_keys(planned["stricter_controls"])
+        click.echo(f"{subject} admits more clients than the present {keys}.", err=True)
+    return click.confirm("Loosen those access controls too?", err=True)
+
+
+def _follow_services(result: RollbackResult, client: AdminClient) -> None:
+    """Follow each service's rollback, and raise `CommandError` with the failures of all."""
+    if result["has_failed"]:  # The deployment has failed while the user was being asked.
+        _report_failed_change(client)
+
+    printers = make_printers([planned["service"] for planned in result["services"]])
+    errors = []
+    for planned in result["services"]:
+        name = planned["service"]
+        service_client = client.for_service(name) if client.service or len(printers) > 1 else client
+        if "deployment" not in planned:
+            print_result(
+                f"{name_version(planned['to_version'] or 0, name)} keeps serving, with its restored settings."
+            )
+            continue
+        try:
+            _follow(planned["deployment"], service_client, printers[name])
+        except CommandError as error:
+            errors.append(error)
+
+    if len(errors) == 1:
+        raise errors[0]
+    if errors:
+        raise CommandError("\n".join(map(str, errors)), code=errors[0].code)
+
+
+def _roll_back_on_earlier_server(client: AdminClient, version: int | None, *, yes: bool) -> None:
+    announce_change(client)
+    confirm_discarded_files(client, yes=yes, is_rollback=True, version=version)
+    with explain_interrupt(client, [client.service]):
+        _follow(client.roll_back(version), client, DeploymentPrinter())
+
+
+def _follow(initial: DeploymentSchema, client: AdminClient, printer: DeploymentPrinter) -> None:
+    """Show one service's rollback until it ends, and print its result."""
+    # Rolling back further than the latest deployment starts a new deployment, which ends as "done".
+    goal: Stage = "rolled-back" if deploy_progress.is_rolling_or_rolled_back(initial) else "done"
+    deploy_progress.wait_for_deployment(initial, client, goal, printer)
+
+    history = None
+    with suppress(CommandError):  # The rollback has succeeded regardless.
+        history = client.list_versions()
+
+    result = deploy_progress.describe_rollback(
+        initial, history["versions"] if history else (), client.service
+    )
+    if history is not None:
+        _print_notes(history, client)
+        if history.get("project") and history.get("drift"):
+            result += f" The next `{format_command('up')}` deploys your directory again."
+    if client.address.startswith(CONTAINER_SCHEME):
+        _check_compose_workers(client)
+    print_result(result)
+
+    deploy_progress.check_rollback_saved(printer.state or initial, client)
+
+
+def _print_notes(history: VersionList, client: AdminClient) -> None:
+    """Say what a rollback has left as it was."""
+    notes = []
+    if client.address.startswith(CONTAINER_SCHEME):
+        notes.append("a rollback does not restore other Compose services, mounted files or data")
+    elif keys := history.get("unversioned_keys"):  # Only a server of release 1.2.0 has such keys.
+        notes.append(deploy_progress.describe_unversioned_keys(keys))
+
+    if (held := history.get("held_controls")) and not history.get("unversioned_keys"):
+        command = format_command(
+            "rollback", str(history["current"]), "--restore-access", service=client.service
+        )
+        notes.append(f"to loosen {format_keys(held)} too, run: {command}")
+
+    for note in notes:
+        print(f"note: {note}", file=sys.stderr)
+    if not history.get("project"):
+        print_drift({client.service: history.get("drift", [])})
+
+
+def _check_compose_workers(client: AdminClient) -> None:
+    """Raise `CommandError` if a worker is missing. A rollout skips one that Compose has replaced."""
+    status = client.get_status()
+    for row in filter(lacks_workers, status["services"]):
+        for problem in status["problems"]:
+            if row["service"] in problem["services"]:
+                message = f"the web service was rolled back, but a worker is missing: {problem['trouble']}"
+                raise CommandError(message, code=ErrorCode.DEPLOYMENT_FAILED)

@@ -1,0 +1,103 @@
+"""The routes and options with which the proxy treats the requests of one version. No I/O.
+
+A version consists of a `ServiceSpec`, which says how to run its replicas, and of these settings. They are
+kept apart because a container's label stores the spec, and the settings may hold passwords and API keys.
+"""
+
+from collections.abc import Collection
+from typing import Any, Self
+
+from pydantic import BaseModel, ConfigDict, Field
+
+from loadbalancer.config.access_controls import Controls, replace_access, select_access
+from loadbalancer.config.key_kinds import REQUEST_OPTIONS
+from loadbalancer.config.middleware_options import to_key
+from loadbalancer.config.service_options import ServiceOptions
+from loadbalancer.config.services import FileSource, RouteKey, expand_routes
+from loadbalancer.config.settings import DEPENDENT_OPTIONS, PATH_OPTIONS
+
+ROUTE_KEYS = {"hosts": "host", "paths": "path", "strip_path": "strip-path"}
+"""Maps the fields that define a service's routes to their keys in the configuration file."""
+
+_OPTION_NAMES = [name for name in ServiceOptions.model_fields if name in REQUEST_OPTIONS]
+
+
+class RequestSettings(BaseModel):
+    """A version's routes, and those of its options that have the trait `RequestSetting`.
+
+    Args:
+        without: The combinations of a host and a path that are not routed to the service.
+        options: The options that differ from their defaults, in their JSON form.
+        users_file: Where the users of `basic-auth` were read from, if the server has that file.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    hosts: tuple[str, ...] = ()
+    paths: tuple[str, ...] = ()
+    strip_path: bool = False
+    without: tuple[RouteKey, ...] = ()
+    options: dict[str, Any] = Field(default={}, repr=False)
+    users_file: FileSource | None = Field(default=None, repr=False)
+
+    @property
+    def routes(self) -> list[RouteKey]:
+        return expand_routes(self.hosts, self.paths, self.without)
+
+    @property
+    def access(self) -> Controls:
+        return select_access(self.options)
+
+    def with_access(self, controls: Controls) -> Self:
+        return self.model_copy(update={"options": replace_access(self.options, controls)})
+
+    def without_routes(self, routes: Collection[RouteKey]) -> Self:
+        left_out = [route for route in self.routes if route in routes]
+        return self.model_copy(update={"without": (*self.without, *left_out)})
+
+    def diff(self, other: "RequestSettings") -> list[str]:
+        """Return the keys of the configuration file in which `other` differs from these settings."""
+        if other is self:
+            return []
+        options = map(to_key, self._diff_options(other))
+        return [*self._diff_routes(other), *dict.fromkeys(options)]
+
+    def with_edits(self, before: "RequestSettings", after: "RequestSettings") -> Self:
+        """Three-way merge: return these settings with the edits from `before` to `after`.
+
+        Keys that only make sense together are taken together. After a rollback, an edit of the URL of
+        `forward-auth` would otherwise turn that control on without `forward-auth-header`, and clients could
+        forge the headers that the application trusts.
+        """
+        edited = set(map(_get_main_option, before._diff_options(after)))
+        options = {
+            name: value for name, value in self.options.items() if _get_main_option(name) not in edited
+        }
+        options |= {name: value for name, value in after.options.items() if _get_main_option(name) in edited}
+        update: dict[str, Any] = {"options": options}
+
+        if "basic_auth" in edited:
+            update["users_file"] = after.users_file
+        if before._diff_routes(after):
+            update |= {name: getattr(after, name) for name in (*ROUTE_KEYS, "without")}
+        return self.model_copy(update=update)
+
+    def _diff_routes(self, other: "RequestSettings") -> list[str]:
+        keys = [key for name, key in ROUTE_KEYS.items() if getattr(self, name) != getattr(other, name)]
+        if not keys and set(self.without) != set(other.without):
+            return ["host" if self.hosts else "path"]
+        return keys
+
+    def _diff_options(self, other: "RequestSettings") -> list[str]:
+        if self.options == other.options:
+            return []
+        return [name for name in _OPTION_NAMES if self.options.get(name) != other.options.get(name)]
+
+
+def _get_main_option(name: str) -> str:
+    """Return the option that `name` only adjusts or supplies with its value, or else `name`."""
+    if name in DEPENDENT_OPTIONS:
+        return DEPENDENT_OPTIONS[name].name
+    if name in PATH_OPTIONS and PATH_OPTIONS[name].read_into:
+        return PATH_OPTIONS[name].read_into
+    return name

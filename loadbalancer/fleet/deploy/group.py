@@ -1,0 +1,114 @@
+"""One service's part in a change that it shares with other services.
+
+Each service deploys on its own, but stops short of the update that makes its change final. When all have got
+that far, they finish. If one fails, the others return, as they would after a failure of their own.
+`control.change_groups` makes that decision, and this module carries it out.
+"""
+
+from collections.abc import Collection
+
+from loadbalancer.config.mounts import list_data_mounts
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.fleet.deploy.deployer import Deployer
+from loadbalancer.fleet.deploy.run import DeploymentRun
+from loadbalancer.fleet.deploy.runner import RolloutRunner
+from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.state import reconfiguration
+from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.rollback import RollbackRequest
+from loadbalancer.fleet.state.store import StateStore
+
+
+class GroupFollower:
+    """Applies the latest `GroupDecision` to the service's change."""
+
+    def __init__(
+        self,
+        replica_set: ReplicaSet,
+        store: StateStore[DesiredFleet],
+        runner: RolloutRunner,
+        deployer: Deployer,
+    ) -> None:
+        self._replica_set = replica_set
+        self._store = store
+        self._runner = runner
+        self._deployer = deployer
+
+    async def step(self) -> None:
+        run = self._runner.run
+        if run is not None and run.decision.failure and run.state_machine.is_rolling_forward:
+            await self._follow_failure(run)
+        if self._end_waiting_change(self._store.desired) is not self._store.desired:
+            await self._store.update(self._end_waiting_change)
+
+    def _end_waiting_change(self, desired: DesiredFleet) -> DesiredFleet:
+        """Finish or fail a change that needs no version, once the other services have decided it."""
+        change = desired.change
+        group = self._runner.switch.requested.group
+        if change is None or not change.is_waiting_for(None) or not group or change.group != group:
+            return desired
+
+        decision = self._runner.decision
+        if decision.is_aborted:
+            return desired.with_change(change.abort())
+        if decision.failure:
+            return desired.fail_change(decision.failure)
+        if decision.may_finish:
+            return reconfiguration.finish_without_deployment(desired)
+        return desired
+
+    async def _follow_failure(self, run: DeploymentRun) -> None:
+        if self._store.desired.preparing is not None:
+            return  # A later change is about to take this one's place.
+
+        if run.decision.is_aborted:
+            await self._deployer.roll_back(RollbackRequest())
+            return
+
+        if not self._has_written_own_data(run):
+            run.state_machine.record_group_failure(run.decision.failure)
+            return
+
+        note = (
+            f"version {run.new.number} stays although {run.decision.failure}, because it has already run on "
+            "its own data, which the old version may no longer be able to read"
+        )
+
+        def keep(desired: DesiredFleet) -> DesiredFleet:
+            record = desired.running
+            if record is None or record.id != run.record.id:
+                return desired
+            return desired.record(record.update(record.since, note=note))
+
+        await self._store.update(keep)
+
+    def _has_written_own_data(self, run: DeploymentRun) -> bool:
+        """Return whether the new version has run on data of its own, as a database does.
+
+        A service that returns after `down` has no old version to go back to, and simply stops again.
+        """
+        if run.keeps_replicas or self._store.desired.is_removed:
+            return False
+
+        options = self._replica_set.options
+        for replica in self._replica_set.all_replicas:
+            for instance in replica.instances:
+                is_new = instance.version.number == run.new.number and bool(instance.id)
+                if is_new and (
+                    _has_own_volume(instance.version.spec, options.shared_volumes)
+                    or _is_database_process(options)
+                ):
+                    return True
+        return False
+
+
+def _has_own_volume(spec: ServiceSpec, shared: Collection[str]) -> bool:
+    return any(
+        mount.is_writable and mount.source not in shared for mount in list_data_mounts(spec.all_volumes)
+    )
+
+
+def _is_database_process(options: FleetOptions) -> bool:
+    """Processes have no volumes. A service that gets no requests uses its persistent paths as one."""
+    return bool(options.persist) and not options.service.has_web

@@ -1,0 +1,25 @@
+"""The interface through which a fleet keeps versions with different request settings apart."""
+
+from collections.abc import Callable
+
+from loadbalancer.config.service_spec import ServiceVersion
+
+
+class VersionGate:
+    """Decides which versions may get requests. This base class admits all of them, and
+    `fleet.deploy.switch` has the real decisions.
+    """
+
+    def before_publish(self) -> None:
+        """Choose the request settings for the routing snapshot that is about to be published."""
+
+    def after_publish(self) -> None:
+        """Give the proxy those settings, before it handles another request."""
+
+    def admits(self, version: ServiceVersion) -> bool:
+        """Return whether the replicas of `version` may get requests under the settings in effect."""
+        return True
+
+    def make_promotion_check(self) -> Callable[[ServiceVersion], bool]:
+        """Return a function that tells whether a ready web instance of a version may start serving now."""
+        return self.admits
