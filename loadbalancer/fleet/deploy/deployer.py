@@ -31,6 +31,7 @@ from loadbalancer.fleet.deploy.preparation import VersionPreparation
 from loadbalancer.fleet.deploy.request import DeploymentRequest
 from loadbalancer.fleet.deploy.rollback_note import describe_rollback_effects
 from loadbalancer.fleet.deploy.runner import RolloutRunner
+from loadbalancer.fleet.health.container_healthcheck import require_healthchecks
 from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.process_plan import choose_versions
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
@@ -398,6 +399,7 @@ class Deployer:
                 new, desired, replica_set.options, request.before, request.before_timeout
             )
             baseline = await self._fetch_baseline(preparation, new)
+            await wait_for_first(preparation.cancelled, work=require_healthchecks(replica_set, new))
         except LoadBalancerError as error:
             failure = _classify_preparation_error(error, is_resolved=preparation.resolved is not None)
         except Exception as error:  # The record must end, or it would block all later deployments.

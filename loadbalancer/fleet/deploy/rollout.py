@@ -64,6 +64,7 @@ class ObservedReplica:
         is_obsolete: Whether the version that the fleet is moving to lacks its process type. Such a replica is
             not replaced, and the deployment ends only when it is gone.
         has_reserve: Whether its previous instance is kept for a rollback.
+        awaits_healthcheck: Whether it serves already, but has yet to pass its `healthcheck`.
     """
 
     hostname: str
@@ -78,6 +79,7 @@ class ObservedReplica:
     is_in_gap: bool = False
     is_obsolete: bool = False
     has_reserve: bool = False
+    awaits_healthcheck: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -328,7 +330,7 @@ class RolloutStateMachine:
         if (
             self._is_baked
             and _all_at_version(replicas, rollout.new)
-            and all(replica.is_up for replica in replicas)
+            and all(replica.is_up and not replica.awaits_healthcheck for replica in replicas)
         ):
             self._complete()
             return []

@@ -154,6 +154,7 @@ class RolloutRunner:
         """
         run = self.run
         self._replica_set.set_reserve_version(run.state_machine.reserve_version if run else None)
+        self._replica_set.set_rollback_version(run.old if run else None)
         if run is None or run.old is None or run.state_machine.stage is not DeploymentStage.ROLLING_BACK:
             return
         for replica in self._replica_set.members():
@@ -422,5 +423,6 @@ def _observe_replica(
         is_silent=any(instance.probe_history.suggests_busy for instance in replica.live_instances),
         process=replica.identity.process,
         is_in_gap=replica.is_in_gap,
+        awaits_healthcheck=replica.awaits_healthcheck,
         is_obsolete=replica.identity.process not in process_types,
     )

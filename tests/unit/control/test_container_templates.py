@@ -210,9 +210,13 @@ async def test_a_container_is_kept_until_its_version_or_its_replica_goes(world: 
     with (
         patch.object(ServiceBackend, "suspend", autospec=True, side_effect=ServiceBackend.stop) as suspend,
         patch.object(ServiceBackend, "discard") as discard,
+        patch.object(ServiceBackend, "discard_instance") as discard_instance,
     ):
         await up(world, build_options(3, 4))
-        suspend.assert_not_called()
+        replaced = {call.args[1] for call in suspend.call_args_list}
+        assert len(replaced) == 2
+        assert {call.args[0] for call in discard_instance.call_args_list} == replaced
+        suspend.reset_mock()
 
         engine = world.engines["web"]
         for container in [*engine.running.values()]:
@@ -224,6 +228,46 @@ async def test_a_container_is_kept_until_its_version_or_its_replica_goes(world: 
         await world.restart("stop", backend="docker")
         assert [call.args[1].identity.hostname for call in suspend.call_args_list[2:]] == ["web-1"]
         assert [call.args[0].hostname for call in discard.call_args_list] == ["web-celery-1"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("order", ["start-first", "stop-first"])
+@pytest.mark.parametrize("broken", ["web", "celery"])
+@scenario
+async def test_a_failed_deployment_resumes_the_old_containers(
+    world: ControlPlaneRig, order: str, broken: str
+) -> None:
+    await world.start("", backend="docker")
+    await up(world, build_options() | {"update-order": order})
+    originals = set(world.engines["web"].running)
+
+    start = ServiceBackend.start
+    stop = ServiceBackend.stop
+    kept: dict[str, Instance] = {}
+    resumed: set[str] = set()
+
+    async def start_or_resume(backend: ServiceBackend, instance: Instance) -> None:
+        if (instance.version.number, instance.identity.process) == (2, broken):
+            await asyncio.sleep(30)  # The other process type has switched by now.
+            raise BackendError("it is broken")
+        for old in list(kept.values()):
+            if (old.identity, old.version.number) == (instance.identity, instance.version.number):
+                resumed.add(kept.pop(old.id).id)
+        await start(backend, instance)
+
+    async def suspend(backend: ServiceBackend, instance: Instance, grace: float) -> None:
+        await stop(backend, instance, grace)
+        kept[instance.id] = instance
+
+    async def discard(backend: ServiceBackend, instance: Instance) -> None:
+        kept.pop(instance.id, None)
+
+    with patch.multiple(ServiceBackend, start=start_or_resume, suspend=suspend, discard_instance=discard):
+        await up(world, build_options(3, 4) | {"update-order": order})
+
+    assert get_images(world) == {"web-1": image_id(1), "web-celery-1": image_id(2)}
+    assert originals <= resumed | set(world.engines["web"].running)
+    assert not kept
 
 
 @scenario
