@@ -164,14 +164,20 @@ function refreshRows() {
   }, 500);
 }
 
-let isMeasuring = false;
+/** Measuring costs the load balancer CPU time for each replica, so a larger fleet is measured less often. */
+const LARGE_FLEET = 20;
+const LARGE_FLEET_PAUSE_MS = 3000;
+
+let nextMeasurementAt = 0;
 
 /** Fetch the memory and CPU of the replicas. The load balancer measures them only on request. */
 async function refreshUsage() {
-  if (isMeasuring) return;
-  isMeasuring = true;
+  if (performance.now() < nextMeasurementAt) return;
+
+  nextMeasurementAt = Infinity;
   state.usage = (await call("GET", "/lb/usage").catch(() => null))?.replicas ?? {};
-  isMeasuring = false;
+  nextMeasurementAt = Object.keys(state.usage).length > LARGE_FLEET ? performance.now() + LARGE_FLEET_PAUSE_MS : 0;
+
   processes.showWorkers(state.usage);
   show();
 }
