@@ -1,7 +1,4 @@
-"""Replicas as services of a Swarm of several nodes: their life, and the end of a node.
-
-The tests with the fixture `lb` share a load balancer. Each finds two replicas, and leaves two.
-"""
+"""Replicas as services of a Swarm of several nodes: their life, and the end of a node."""
 
 import json
 import subprocess
@@ -25,9 +22,12 @@ from tests.support.swarm.engines import (
 )
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def lb(engines: SwarmCluster) -> Iterator[SwarmLoadBalancer]:
-    """A load balancer with two replicas, which have a secret."""
+    """A load balancer with two replicas, which have a secret.
+
+    The tests do not share it, because most of them move its replicas to other nodes.
+    """
     with OverlayNetwork(engines) as anchor:
         engines.docker("secret", "create", anchor.name, "-", stdin="open sesame")
         try:
@@ -103,13 +103,9 @@ def test_deployment_fails_no_request(lb: SwarmLoadBalancer) -> None:
 
 def test_reschedules_replicas_of_lost_node(lb: SwarmLoadBalancer) -> None:
     engines, fleet = lb.anchor.engines, lb.anchor.name
-    # The deployment and the drained node may have moved replicas.
-    lost = next(node for node in reversed(engines.nodes) if node != engines.manager)
-    there = [name for name, node in engines.task_nodes(fleet).items() if node == lost]
-    if not there:
-        assert lb.call("POST", "/add", {"n": 2, "hostnames": ["S5", "S6"]}).status == 200
-        there = [name for name, node in engines.task_nodes(fleet).items() if node == lost]
-    assert there
+    places = engines.task_nodes(fleet)
+    lost = next(node for node in places.values() if node != engines.manager)
+    there = [name for name, node in places.items() if node == lost]
     replicas = len(lb.members())
     try:
         with LoadGenerator(lb) as load:
@@ -132,6 +128,7 @@ def test_reschedules_replicas_of_lost_node(lb: SwarmLoadBalancer) -> None:
         engines.wait_until(lost, "ready")
 
 
+@pytest.mark.usefixtures("lb")
 def test_adopts_replicas_after_crash(anchor: OverlayNetwork) -> None:
     engines = anchor.engines
     lb = SwarmLoadBalancer(anchor, replicas=2)
@@ -142,7 +139,7 @@ def test_adopts_replicas_after_crash(anchor: OverlayNetwork) -> None:
         assert second.returncode == 1
         assert any(anchor.name in line and "--standby" in line for line in second.stderr.splitlines())
         lb.kill()
-        # Another fleet has a service called Server-1, so ours is called Server-1-v1.
+        # The fixture's fleet has a service called Server-1, so ours is called Server-1-v1.
         (place,) = [node for name, node in engines.task_nodes(anchor.name).items() if "Server-1" in name]
         engines.docker("kill", before["Server-1"], node=place)
         lb.start()
