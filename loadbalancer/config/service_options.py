@@ -112,7 +112,7 @@ class ServiceOptions(
     heartbeat_host: Annotated[str, Versioned()] = Field(
         "",
         pattern=r"^[A-Za-z0-9.:\[\]_-]*$",
-        description="Host header of the heartbeat; default: the replica's address",
+        description="Host header of the heartbeat; default: the first host, or the replica's address",
     )
     heartbeat_status: Annotated[StatusRange, Versioned()] = Field(
         "<500",

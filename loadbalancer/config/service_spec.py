@@ -144,7 +144,7 @@ class ServiceSpec(VersionOptions):
     heartbeat_path: str = ""
     """The heartbeat's request path. If it is not set, `with_defaults` supplies it."""
     heartbeat_host: str = ""
-    """The heartbeat's `Host` header, or empty to use the replica's address."""
+    """The heartbeat's `Host` header, or empty for `ServiceVersion.default_heartbeat_host`."""
     heartbeat_status: str = "<500"
     """The status codes that count as a successful heartbeat."""
     heartbeat_grpc: str = ""
@@ -325,6 +325,12 @@ class ServiceVersion(BaseModel):
     """The names of the variables whose values came from the configuration, and not from `deploy`."""
     replicas_of: int | None = None
     """The number of the earlier version whose replicas this one keeps, because no difference affects them."""
+    default_heartbeat_host: str = ""
+    """The service's host when the replicas were deployed, which heartbeats name unless the spec has another.
+
+    It is stored, and not looked up, so that running replicas never get a heartbeat that their deployment has
+    not tried. A version of release 1.2.0 or earlier has none, and its heartbeats name the replica's address.
+    """
     static_key: str | None = None
     """The name under which the static files of that version are stored, which this one serves too."""
 

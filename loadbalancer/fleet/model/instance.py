@@ -320,6 +320,9 @@ class Instance:
             template = spec.container_template.model_copy(update={"has_healthcheck": False})
             return spec.model_copy(update={"container_template": template, "heartbeat_status": "100-599"})
 
+        if self.version.default_heartbeat_host and not spec.heartbeat_host:
+            return spec.model_copy(update={"heartbeat_host": self.version.default_heartbeat_host})
+
         return spec
 
     @property

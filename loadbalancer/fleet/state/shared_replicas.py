@@ -33,7 +33,12 @@ def inherit_replicas(
     needs_restart = new.cause == "deploy" or not has_reason or not _RESTART_FREE_OPTIONS.issuperset(changed)
     if needs_restart or not _has_same_code(new, base):
         return new
-    return new.model_copy(update={"replicas_of": base.replicas_of or base.number})
+    return new.model_copy(
+        update={
+            "replicas_of": base.replicas_of or base.number,
+            "default_heartbeat_host": base.default_heartbeat_host,
+        }
+    )
 
 
 def _has_same_code(new: ServiceVersion, base: ServiceVersion) -> bool:

@@ -98,6 +98,7 @@ def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
         commit=request.commit if has_requested_code else None,
         commit_subject=request.commit_subject if has_requested_code else None,
         configured_env=_list_configured_variables(spec, base, request),
+        default_heartbeat_host=_choose_heartbeat_host(spec, settings),
     )
     return VersionPlan(version, is_new=True, fields=tuple(fields), settings=settings)
 
@@ -149,6 +150,16 @@ def _choose_image(spec: ServiceSpec, base: ServiceVersion | None, request: Versi
     if spec.container_template is not None:
         return spec.container_template.image_id
     return base.image_id if spec.image == base.spec.image else None
+
+
+def _choose_heartbeat_host(spec: ServiceSpec, settings: RequestSettings) -> str:
+    """Return a host that the application accepts. Django, for one, rejects the address of a replica."""
+    # External servers and the clones of a container have defaults of their own.
+    if spec.upstream or spec.container_template:
+        return ""
+
+    redirected = settings.options.get("redirect_host", ())
+    return next((host for host in settings.hosts if host not in redirected and "*" not in host), "")
 
 
 def _list_configured_variables(
