@@ -22,6 +22,7 @@ health-command = "{POSTGRES}/pg_isready -h 127.0.0.1"
 """
 
 BLOG = f"""
+[project]
 server = "ssh://{LOGIN}"
 
 [service.blog]
