@@ -183,6 +183,8 @@ class VersionList(TypedDict):
     """
 
     versions: list[KnownVersion]
+    lost: NotRequired[list[int]]
+    """Those of `versions` whose folder or image has been deleted. Servers up to 1.2.0 omit it."""
     deployments: list[DeploymentSummary]
     current: int | None
     rollback_target: int | None

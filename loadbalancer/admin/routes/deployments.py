@@ -364,9 +364,14 @@ def add_deployment_routes(app: Quart, make_rollback: MakeRollbackRequest | None 
         """List the versions that are running or available for a rollback, and the recent deployments."""
         fleet = current_service().fleet
         drift = await fleet.find_drift()
+        has_local_images = current_service().service.settings.effective_backend() == "docker"
+        lost = await fleet.history.list_lost_versions(has_local_images=has_local_images)
+
+        known = fleet.history.list_versions()
         return success_response(
             VersionList(
-                versions=[serialize_version(version) for version in fleet.history.list_versions()],
+                versions=[serialize_version(version) for version in known],
+                lost=[version.version for version in known if version.version in lost],
                 deployments=[serialize_deployment(record) for record in reversed(fleet.desired.deployments)],
                 current=fleet.desired.current,
                 rollback_target=find_default_target(fleet.desired),

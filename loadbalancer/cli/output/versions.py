@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 _STATES_BY_CAUSE = {"manual": "rolled back", "superseded": "superseded", "shutdown": "interrupted"}
 """The causes that end a deployment without any fault of its version."""
 
+_LOST_TEXT = "its code has been deleted from the server, so it cannot start again"
+
 _STATE_STYLES = {"current": LEVEL_STYLES["good"], "failed": LEVEL_STYLES["bad"]}
 
 
@@ -39,6 +41,8 @@ def print_versions(history: VersionList) -> None:
 
     # A script passes these rows to `rollback`, so the versions that it would refuse go to standard error.
     print_tsv([_build_row(version) for version in history["versions"]])
+    for number in history.get("lost", ()):
+        print(f"version {number}: {_LOST_TEXT}", file=sys.stderr)
     for record in find_unserved(history).values():
         if record["has_failed"]:
             line = f"version {record['version']} ({_describe_state(record)}): {record['reason']}"
@@ -47,7 +51,11 @@ def print_versions(history: VersionList) -> None:
 
 def render_versions(history: VersionList) -> Group:
     """Render one paragraph for each version, newest first."""
-    paragraphs = {version["version"]: render_version(version) for version in history["versions"]}
+    lost = history.get("lost", ())
+    paragraphs = {
+        version["version"]: render_version(version, is_lost=version["version"] in lost)
+        for version in history["versions"]
+    }
     for number, record in find_unserved(history).items():
         paragraphs[number] = _render_unserved(record)
 
@@ -73,7 +81,7 @@ def find_unserved(history: VersionList) -> dict[int, DeploymentSummary]:
     return unserved
 
 
-def render_version(info: KnownVersion) -> Group:
+def render_version(info: KnownVersion, *, is_lost: bool = False) -> Group:
     """Render a version of `/lb/versions`: its state, its commit, what it runs and what it has changed."""
     state = ""
     if info["current"]:
@@ -96,6 +104,7 @@ def render_version(info: KnownVersion) -> Group:
         ("Changes:", changes),
         ("Image:", get_image_name(info["image"])),
         ("Command:", info["command"]),
+        ("Warning:", _LOST_TEXT if is_lost else ""),
     )
     return Group(_render_heading(info["version"], state, details), lines)
 

@@ -69,6 +69,33 @@ class VersionHistory:
             for version, base in zip(known, bases, strict=True)
         ]
 
+    async def list_lost_versions(self, *, has_local_images: bool) -> list[int]:
+        """Return the versions whose folder or image has been deleted, as by `docker system prune --all`.
+
+        Args:
+            has_local_images: False in a Swarm, where another node or a registry may still have an image.
+        """
+        versions = self._store.desired.versions
+        try:
+            async with asyncio.timeout(LOOKUP_TIMEOUT_SECONDS):
+                return [
+                    version.number
+                    for version in versions
+                    if await self._is_lost(version, has_local_images=has_local_images)
+                ]
+        except (LoadBalancerError, TimeoutError):  # What cannot be looked up does not count as lost.
+            return []
+
+    async def _is_lost(self, version: ServiceVersion, *, has_local_images: bool) -> bool:
+        if version.spec.files:
+            return not self._backend.folders().has(version.spec.files)
+        if not (version.image_id and has_local_images):
+            return False
+
+        # The image's tag may have moved since, so only its ID tells.
+        by_id = version.spec.model_copy(update={"image": version.image_id})
+        return await self._backend.find_image(by_id) is None
+
     async def predict_drift(
         self, options: ServiceSpec, *, force: bool, settings: RequestSettings | None = None
     ) -> list[str]:

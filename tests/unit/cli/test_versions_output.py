@@ -63,6 +63,11 @@ def test_shows_subjects_and_failed_versions_in_order() -> None:
     assert "/state" not in text
 
 
+def test_marks_a_version_whose_code_is_lost() -> None:
+    history = {"versions": [make_version(2), make_version(1)], "lost": [1]}
+    assert ["deleted" in paragraph for paragraph in render(history).split("Version ")[1:]] == [False, True]
+
+
 def test_reads_the_response_of_an_earlier_release() -> None:
     assert "serve" in render({"versions": [make_version(1)]})
 
