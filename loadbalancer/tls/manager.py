@@ -65,6 +65,8 @@ class CertificateManager(Collector):
         self.renewer = renewer
         self._clock = clock
         self._requested_hosts = [] if requested_hosts is None else requested_hosts
+        self.has_started = asyncio.Event()
+        """Set by `run`, which begins when the load balancer is about to serve its ports."""
         self._listeners: list[Callable[[CertificateState], None]] = []
         self._reported: dict[str, object] = {}
 
@@ -150,6 +152,7 @@ class CertificateManager(Collector):
 
     async def run(self) -> None:
         """Renew certificates and report their changes until cancelled."""
+        self.has_started.set()
         while True:
             if self.renewer is not None:
                 await self.renewer.check()

@@ -63,11 +63,30 @@ def test_address_works_when_up_names_it(server: Server) -> None:
     assert server.get("shop.example.com") == 200
 
 
+def test_live_site_keeps_its_host_until_the_new_one_works(server: Server) -> None:
+    assert server.up("news", 'host = "old.example.com"').returncode == 0
+
+    for keys, cause in (
+        (f'host = "{REFUSED_HOST}"', FORBIDDEN_BY_PEBBLE),
+        (f'host = "old.example.com"\nredirect-host = "www.{REFUSED_HOST}"', FORBIDDEN_BY_PEBBLE),
+        ("", "`host`"),
+    ):
+        assert_no_address(server.up("news", keys), cause)
+        assert server.get("old.example.com") == 200
+
+    assert server.up("news", 'host = "new.example.com"').returncode == 0
+    assert (server.get("new.example.com"), server.get("old.example.com")) == (200, 404)
+
+
 def test_first_version_stays_without_a_certificate(server: Server) -> None:
     result = server.up("blog", f'host = "blog.{REFUSED_HOST}"')
 
     assert_no_address(result, FORBIDDEN_BY_PEBBLE)
     assert "blog" in loadbalancer("services", "--url", server.admin_url).stdout
+    # The site has no visitors to lose, so it takes another host that does not work yet.
+    assert_no_address(server.up("blog", f'host = "journal.{REFUSED_HOST}"'), "journal")
+    assert "journal" in loadbalancer("services", "--url", server.admin_url).stdout
+
     # Another project is not to blame, even if it also takes requests for that host.
     assert server.up("wiki", 'host = "wiki.example.com"').returncode == 0
     shared = server.up("files", 'path = "/files"')
