@@ -572,13 +572,18 @@ class InstanceRunner:
                 await wait_for_first(self.forced_shutdown, work=idle.wait(), timeout=TUNNEL_CLOSE_SECONDS)
         upstream.retire()
 
+    def _keeps_container(self, replica: Replica, instance: Instance) -> bool:
+        # A shutdown keeps every container. At the next start, the fleet adopts them before it knows whether a
+        # deployment is running, so the decision is left to `discard_unneeded`.
+        if self._replica_set.phase is not FleetPhase.OPEN:
+            return instance.is_resumable
+        return replica.may_resume(instance, self._replica_set.rollback_version)
+
     async def _stop(self, replica: Replica, instance: Instance, grace: float) -> None:
         delays, attempts = backoff_delays(self._timing.backoff, self._timing.backoff_max), 0
         while True:
             phase_changed = instance.phase_changed
-            is_kept = replica.may_resume(instance, self._replica_set.rollback_version) or (
-                instance.is_resumable and self._is_closing
-            )
+            is_kept = self._keeps_container(replica, instance)
             stop = self._backend.suspend if is_kept else self._backend.stop
             try:
                 if not await wait_for_first(self.forced_shutdown, work=stop(instance, grace)):

@@ -270,6 +270,36 @@ async def test_a_failed_deployment_resumes_the_old_containers(
     assert not kept
 
 
+@pytest.mark.slow
+@scenario
+async def test_a_replaced_container_outlives_a_restart_during_the_deployment(world: ControlPlaneRig) -> None:
+    await world.start("", backend="docker")
+    await up(world, build_options() | {"update-order": "stop-first"})
+    engine = world.engines["web"]
+    original = world.controllers["web"].fleet.web_members[0].instances[0].id
+
+    async def suspend(backend: ServiceBackend, instance: Instance, grace: float) -> None:
+        if instance.id in engine.running:
+            engine.terminate(engine.containers[instance.id], "stopped")
+
+    async def discard(backend: ServiceBackend, instance: Instance) -> None:
+        await backend.stop(instance, 0)
+
+    with patch.multiple(ServiceBackend, suspend=suspend, discard_instance=discard):
+        with patch.object(engine, "never_ready", lambda container: container.version.number == 2):
+            options = build_options(3, 4) | {"update-order": "stop-first"}
+            body = {"file": "compose.yaml", "services": {"web": {"options": options}}}
+            await world.admin_request("PUT", "/lb/projects/shop", body)
+            await asyncio.sleep(5)
+            await world.restart("kill", backend="docker")
+            await asyncio.sleep(5)
+            assert original in engine.containers.keys() - engine.running.keys()
+
+        await world.settle()
+        assert get_images(world) == {"web-1": image_id(3), "web-celery-1": image_id(4)}
+        assert original not in engine.containers
+
+
 @scenario
 async def test_a_restart_keeps_the_container_of_a_start_first_replica(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
