@@ -92,7 +92,7 @@ def add_earlier_format(state: Json) -> Json:
 
 def _write_access_controls(state: Json) -> Json:
     """Return the keys from which release 1.2.0 learns the access controls that each version needs."""
-    if "config" not in state:
+    if not state.get("config"):
         return {}
 
     applied = _get_access(state["config"].get("settings", {}))

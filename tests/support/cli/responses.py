@@ -45,3 +45,12 @@ def render_status(seen: Any, named: bool = False) -> str:
             )
         )
     return captured.get()
+
+
+def make_rollback(deployment: Any = None, **fields: Any) -> Any:
+    """Return the response of `POST /lb/rollback`, in which the default service goes back to version 1."""
+    service = {"service": "default", "from_version": 2, "to_version": 1, "undone": None}
+    service |= {"stricter_controls": [], "left_out_routes": [], **fields}
+    if deployment is not None:
+        service["deployment"] = deployment
+    return {"has_failed": False, "services": [service], "removed": [], "kept": []}

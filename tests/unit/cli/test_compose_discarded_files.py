@@ -14,6 +14,7 @@ from loadbalancer.cli.compose import discarded_files
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.state.desired import Deployment, DeploymentStage, DesiredFleet
+from tests.support.cli.responses import make_rollback
 
 SINCE = datetime(2020, 1, 1, tzinfo=UTC)
 REPLICA = {"Id": "1", "Name": "/notes-1", "Mounts": [], "Config": {"Labels": {LABEL_VERSION: "2"}}}
@@ -45,16 +46,18 @@ def engine(monkeypatch: pytest.MonkeyPatch) -> Mock:
 
 
 def run(name: str, *arguments: str) -> tuple[bool, str]:
-    """Return whether a command has sent its request, and its output up to that point."""
+    """Return whether a command has sent its request, and its warnings up to that point."""
     send = Mock(side_effect=SystemExit)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(AdminClient, "deploy", send)
-        patch.setattr(AdminClient, "roll_back", send)
+        patch.setattr(
+            AdminClient, "undo_change", lambda _, request: make_rollback() if request.get("check") else send()
+        )
         command = {"deploy": deploy, "rollback": rollback}[name]
         result = CliRunner().invoke(
             command, ["--url=docker://shop-notes-1", *arguments], catch_exceptions=False
         )
-    return send.called, result.output
+    return send.called, result.stderr
 
 
 @pytest.mark.parametrize("command", ["deploy", "rollback"])

@@ -13,7 +13,7 @@ import pytest
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.deploy import _parse_env_options
 from loadbalancer.cli.commands.root import commands
-from loadbalancer.cli.errors import CommandError, DetachedError, NotRunningError
+from loadbalancer.cli.errors import CommandError, DetachedError, EndpointNotFoundError, NotRunningError
 from loadbalancer.cli.output.change_progress import follow_changes, make_printers
 from loadbalancer.cli.output.deploy_progress import (
     describe_deployment,
@@ -22,7 +22,7 @@ from loadbalancer.cli.output.deploy_progress import (
     wait_for_deployment,
 )
 from loadbalancer.error_codes import ErrorCode
-from tests.support.cli.responses import make_deployment
+from tests.support.cli.responses import make_deployment, make_rollback
 
 
 def test_bare_variable_is_inherited_or_unset(
@@ -146,7 +146,7 @@ def test_rollback_succeeds_only_once_it_is_saved(
     later: dict[str, str], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = make_deployment("rolled-back") | {"cause": "manual"}
-    responses = [state | {"saving": True}, {"versions": []}, state | later]
+    responses = [make_rollback(), make_rollback(state | {"saving": True}), {"versions": []}, state | later]
     monkeypatch.setattr(AdminClient, "send", mock.Mock(side_effect=responses))
 
     expectation = pytest.raises(CommandError, match=r"no space left\n.*version 2") if later else nullcontext()
@@ -155,6 +155,39 @@ def test_rollback_succeeds_only_once_it_is_saved(
 
     assert failure is None or failure.value.code is ErrorCode.STORAGE_ERROR
     assert "version 1" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("is_terminal", "answer", "options", "restores"),
+    [
+        (True, True, [], True),
+        (True, False, [], False),
+        (False, True, [], False),
+        (False, False, ["--restore-access"], True),
+    ],
+)
+def test_rollback_loosens_a_control_only_if_the_user_agrees(
+    is_terminal: bool, answer: bool, options: list[str], restores: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    undo = mock.Mock(return_value=make_rollback(stricter_controls=["allow"]))
+    monkeypatch.setattr(AdminClient, "undo_change", undo)
+    monkeypatch.setattr("sys.stdin", mock.Mock(isatty=lambda: is_terminal))
+    monkeypatch.setattr(click, "confirm", lambda *_, **__: answer)
+
+    commands(["rollback", "--url", "unix:/absent", *options], standalone_mode=False)
+
+    dry_run, real = (call.args[0] for call in undo.call_args_list)
+    assert (dry_run["check"], real["restore_access"]) == (True, restores)
+
+
+def test_rollback_uses_the_endpoint_of_an_earlier_server(monkeypatch: pytest.MonkeyPatch) -> None:
+    state = make_deployment("rolled-back") | {"cause": "manual"}
+    send = mock.Mock(side_effect=[EndpointNotFoundError("no such path"), state, {"versions": []}])
+    monkeypatch.setattr(AdminClient, "send", send)
+
+    assert commands(["rollback", "--url", "unix:/absent"], standalone_mode=False) == 0
+
+    assert send.call_args_list[1].args[:2] == ("DELETE", "/lb/deploy")
 
 
 @pytest.mark.parametrize("command", ["deploy", "rollback", "apply serve.toml"])
@@ -173,7 +206,8 @@ def test_interrupt_suggests_a_rollback_only_for_a_running_deployment(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "serve.toml").write_text("replicas = 2")
-    monkeypatch.setattr(AdminClient, "send", mock.Mock(side_effect=[KeyboardInterrupt(), later]))
+    plan = [make_rollback()] if command == "rollback" else []
+    monkeypatch.setattr(AdminClient, "send", mock.Mock(side_effect=[*plan, KeyboardInterrupt(), later]))
 
     with pytest.raises(DetachedError, match="continues") as interrupted:
         commands([*command.split(), "--url", "unix:/absent"], standalone_mode=False)

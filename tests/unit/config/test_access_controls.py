@@ -1,4 +1,4 @@
-"""Extracting, combining and holding the access controls of a service."""
+"""Extracting and comparing the access controls of a service."""
 
 import json
 import random
@@ -6,7 +6,13 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.config.access_controls import hold_dropped_access, is_stricter, merge_access, select_access
+from loadbalancer.config.access_controls import (
+    add_dropped_access,
+    keep_stricter_access,
+    list_stricter_controls,
+    select_access,
+    select_dropped_access,
+)
 from loadbalancer.config.access_rules import NO_CLIENT_ADDRESS
 from loadbalancer.config.htpasswd import LOCKED_ENTRY
 from loadbalancer.config.settings import Settings
@@ -26,48 +32,52 @@ def test_selects_only_controls_that_are_on_as_json() -> None:
 
 
 @pytest.mark.parametrize(
-    ("active", "desired", "expected"),
+    ("present", "restored", "expected"),
     [
         (USERS, AUTH, USERS | AUTH),
-        ({"allow": ["10.0.0.0/8"]}, {"allow": ["10.1.0.0/16", "::1"]}, {"allow": ["10.1.0.0/16"]}),
-        ({"allow": ["10.0.0.1"]}, {"allow": ["10.0.0.2"]}, {"allow": [NO_CLIENT_ADDRESS]}),
-        (USERS, {"basic_auth": ["ann:new", "bob:new"]}, {"basic_auth": ["ann:new"]}),
-        (USERS, {"basic_auth": ["bob:new"]}, {"basic_auth": [LOCKED_ENTRY]}),
+        ({}, USERS | AUTH, USERS | AUTH),
+        ({"allow": ["10.0.0.0/8"]}, {"allow": ["10.1.0.0/16"]}, {"allow": ["10.1.0.0/16"]}),
+        ({"allow": ["10.1.0.0/16"]}, {"allow": ["10.0.0.0/8"]}, {"allow": ["10.1.0.0/16"]}),
+        ({"allow": ["10.0.0.1"]}, {"allow": ["::1"]}, {"allow": ["10.0.0.1"]}),
+        ({"allow": ["10.0.0.1"]}, {"allow": [NO_CLIENT_ADDRESS]}, {"allow": [NO_CLIENT_ADDRESS]}),
+        ({"basic_auth": ["ann:new"]}, USERS, {"basic_auth": ["ann:new"]}),
+        ({"basic_auth": ["ann:old", "bob:new"]}, USERS, USERS),
+        (USERS, {"basic_auth": [LOCKED_ENTRY]}, {"basic_auth": [LOCKED_ENTRY]}),
+        (USERS | {"basic_auth_file": "new"}, {"basic_auth_file": "old"}, USERS | {"basic_auth_file": "new"}),
         ({"private": ["/a"]}, {"private": ["/b"]}, {"private": ["/b", "/a"]}),
+        (AUTH, {"forward_auth": "http://old/"}, AUTH),
         (USERS, USERS | PREFLIGHT, USERS),
         (USERS | PREFLIGHT, USERS, USERS),
+        (USERS | PREFLIGHT, {}, USERS | PREFLIGHT),
+        (AUTH | PREFLIGHT, USERS, AUTH | USERS),
         ({}, USERS | PREFLIGHT, USERS | PREFLIGHT),
-        ({"members_path": "/a/m"}, {}, {"members_path": "/a/m"}),
-        (
-            {"members_path": "/a/m"},
-            {"members_path": "/b/m", "private": ["/c"]},
-            {"members_path": "/b/m", "private": ["/c", "/a"]},
-        ),
+        ({"members_path": "/a/m"}, {"members_path": "/b/m"}, {"members_path": "/b/m", "private": ["/a"]}),
+        ({"members_path": "/a/m"}, {"members_path": "/a/n"}, {"members_path": "/a/n"}),
+        ({"rate_limit": "1/s"}, {}, {}),
     ],
 )
-def test_merge_admits_only_what_both_admit(active: Options, desired: Options, expected: Options) -> None:
-    assert merge_access(active, desired) == expected
+def test_rollback_loosens_no_control(present: Options, restored: Options, expected: Options) -> None:
+    assert keep_stricter_access(present, restored) == expected
 
 
 @pytest.mark.parametrize(
-    ("current", "remembered", "expected"),
+    ("current", "earlier", "dropped"),
     [
         ({}, USERS | AUTH | {"allow": ["::1"]}, USERS | AUTH | {"allow": ["::1"]}),
-        ({"basic_auth": ["ann:new", "bob:new"]}, USERS, {"basic_auth": ["ann:new", "bob:new"]}),
-        ({"allow": ["10.0.0.0/8"]}, {"allow": ["::1"]}, {"allow": ["10.0.0.0/8"]}),
-        ({"private": ["/b"]}, {"private": ["/a", "/b"]}, {"private": ["/b", "/a"]}),
-        ({"forward_auth": "http://new/"}, AUTH, AUTH | {"forward_auth": "http://new/"}),
+        ({"basic_auth": ["ann:new", "bob:new"]}, USERS, {}),
+        ({"allow": ["10.0.0.0/8"]}, {"allow": ["::1"]}, {}),
+        ({"private": ["/b"]}, {"private": ["/a", "/b"]}, {"private": ["/a"]}),
+        ({"forward_auth": "http://new/"}, AUTH, {"forward_auth_header": ["X-User"]}),
         ({}, {"members_path": "/a/m"}, {"private": ["/a"]}),
         ({}, {"rate_limit": "1/s"}, {}),
-        ({}, USERS | PREFLIGHT, USERS | PREFLIGHT),
-        (USERS, USERS | PREFLIGHT, USERS),
-        (USERS | PREFLIGHT, USERS, USERS | PREFLIGHT),
-        (AUTH | PREFLIGHT, USERS, AUTH | USERS),
-        (AUTH, USERS | PREFLIGHT, AUTH | USERS),
+        (USERS, USERS | PREFLIGHT, {}),
     ],
 )
-def test_holds_only_what_was_dropped(current: Options, remembered: Options, expected: Options) -> None:
-    assert hold_dropped_access(current, remembered) == expected
+def test_only_a_control_that_is_off_counts_as_dropped(
+    current: Options, earlier: Options, dropped: Options
+) -> None:
+    assert select_dropped_access(current, earlier) == dropped
+    assert select_dropped_access(add_dropped_access(current, dropped), earlier) == {}
 
 
 def draw_controls(rng: random.Random) -> Options:
@@ -82,11 +92,13 @@ def draw_controls(rng: random.Random) -> Options:
     return {name: rng.choice(values) for name, values in choices.items() if rng.random() < 0.5}
 
 
-def test_holding_is_stable_and_never_weakens_the_current_controls() -> None:
+def test_keeping_is_stable_and_never_weakens_the_present_controls() -> None:
     rng = random.Random(1)
     for _ in range(500):
-        current, remembered = draw_controls(rng), draw_controls(rng)
-        held = hold_dropped_access(current, remembered)
-        assert not is_stricter(current, held)
-        assert hold_dropped_access(current, held) == held
-        assert hold_dropped_access(current, current) == merge_access(current, current) == current
+        present, restored = draw_controls(rng), draw_controls(rng)
+
+        kept = keep_stricter_access(present, restored)
+
+        assert not list_stricter_controls(present, kept)
+        assert keep_stricter_access(present, kept) == kept
+        assert keep_stricter_access(present, present) == present

@@ -1,4 +1,4 @@
-"""Access controls follow the configuration at once, whatever happens to the replicas."""
+"""Access controls change together with their version, and a users file applies at once."""
 
 import json
 import tomllib
@@ -31,72 +31,75 @@ def find_service(world: ControlPlaneRig, path: str) -> str | None:
 @pytest.mark.parametrize("how", ["apply", "sighup", "reboot", "takeover"])
 @pytest.mark.parametrize("option", TIGHTENED)
 @scenario
-async def test_stricter_control_applies_despite_missing_image(
+async def test_failed_change_says_that_its_control_is_not_in_effect(
     world: ControlPlaneRig, option: str, how: str
 ) -> None:
     before, value = TIGHTENED[option]
     await world.start(service_table("shop", **before))
+    settings = get_active_settings(world)
+
     changed = service_table("shop", image="nosuch", **{option: value})
     if how == "apply":
         assert (await world.apply(changed))["failures"]
     else:
         await reload(world, how, changed)
-    assert getattr(get_active_settings(world), option) == value
-    await reload(world, "reboot")
-    assert getattr(get_active_settings(world), option) == value
-    assert world.running_images() == {"shop": ["shop:1"]}
 
-
-@scenario
-async def test_reverting_a_failed_change_restores_the_access_controls(world: ControlPlaneRig) -> None:
-    await world.start(service_table("shop"))
-    await world.apply(service_table("shop", image="nosuch", basic_auth=[ANN_ENTRY]))
-    assert (await world.apply(service_table("shop")))["changes"] == ["shop: basic-auth"]
-    assert get_active_settings(world).basic_auth == ()
+    for _ in range(2):
+        assert getattr(get_active_settings(world), option) == getattr(settings, option)
+        assert option.replace("_", "-") in (await world.call("GET", "/shop/change"))["warning"]
+        assert world.running_images() == {"shop": ["shop:1"]}
+        await reload(world, "reboot")
 
 
 @pytest.mark.parametrize("image", ["nosuch", "bad"])
 @scenario
-async def test_a_failed_change_adds_controls_and_removes_none(world: ControlPlaneRig, image: str) -> None:
+async def test_failed_change_neither_adds_nor_removes_a_control(world: ControlPlaneRig, image: str) -> None:
     await world.start(
         service_table("shop", private=["/old"], allow=["192.0.2.1"], basic_auth=[ANN_ENTRY, EVE])
     )
+    before = get_active_settings(world)
+
     await world.apply(service_table("shop", image=image, private=["/new"], basic_auth=[ANN_ENTRY]))
     await world.settle()
-    active = get_active_settings(world)
-    assert (active.private, active.allow, active.basic_auth) == (
-        ("/new", "/old"),
-        ("192.0.2.1",),
-        (ANN_ENTRY,),
-    )
-    assert world.controllers["shop"].service.settings == active
+    assert get_active_settings(world) == before
 
     await world.apply(service_table("shop", image="shop:2", private=["/new"], basic_auth=[ANN_ENTRY]))
     await world.settle()
     active = get_active_settings(world)
-    assert (active.private, active.allow) == (("/new",), ())
+    assert (active.private, active.allow, active.basic_auth) == (("/new",), (), (ANN_ENTRY,))
 
 
 @pytest.mark.parametrize("image", ["nosuch", "bad"])
 @pytest.mark.parametrize("path", ["/", "/admin"])
 @scenario
-async def test_protected_service_takes_route_despite_failed_start(
+async def test_protected_service_takes_no_route_without_a_replica(
     world: ControlPlaneRig, path: str, image: str
 ) -> None:
     await world.start(service_table("shop"))
     protected = service_table("admin", host="shop", path=path, image=image, basic_auth=[ANN_ENTRY])
-    await world.apply(protected + (service_table("shop") if path != "/" else ""))
-    assert find_service(world, "/admin/users") == "admin"
-    assert get_active_settings(world, "admin").basic_auth == (ANN_ENTRY,)
-    assert find_service(world, "/") == ("admin" if path == "/" else "shop")
+
+    assert (await world.apply(protected + (service_table("shop") if path != "/" else "")))["failures"]
+
+    assert find_service(world, "/admin/users") == "shop"
 
 
+@pytest.mark.parametrize("how", ["sighup", "stop"])
 @scenario
-async def test_open_service_releases_path_below_protected_one(world: ControlPlaneRig) -> None:
-    site = service_table("shop", basic_auth=[ANN_ENTRY])
-    await world.start(site + service_table("docs", host="shop", path="/docs"))
-    await world.apply(site + service_table("docs", host="docs", image="nosuch"))
-    assert find_service(world, "/docs") == "shop"
+async def test_users_file_removes_a_user_while_a_change_keeps_failing(
+    world: ControlPlaneRig, how: str
+) -> None:
+    users = world.file.with_name("users")
+    users.write_text(f"{ANN_ENTRY}\n{EVE}")
+    await world.start(service_table("shop", basic_auth_file=str(users)))
+    await reload(world, "sighup", service_table("shop", image="bad", basic_auth_file=str(users)))
+
+    users.write_text(ANN_ENTRY)
+    await reload(world, how)
+
+    assert (get_active_settings(world).basic_auth, world.running_images()) == (
+        (ANN_ENTRY,),
+        {"shop": ["shop:1"]},
+    )
 
 
 @scenario
@@ -245,13 +248,3 @@ async def test_legacy_options_start_but_apply_rejects_them(
     assert [trouble for _, trouble in await get_problems(world) if value in trouble]
     status, message = await world.admin_request("PUT", "/lb/services", tomllib.loads(text))
     assert (status, value in message) == (400, True)
-
-
-@scenario
-async def test_a_failed_change_removes_an_exemption_at_once(world: ControlPlaneRig) -> None:
-    auth = {"forward_auth": "http://auth.example/"}
-    await world.start(service_table("shop", forward_auth_ignores_path=True, **auth))
-    await world.apply(service_table("shop", image="nosuch", **auth))
-    assert not get_active_settings(world).forward_auth_ignores_path
-    await reload(world, "reboot")
-    assert not get_active_settings(world).forward_auth_ignores_path

@@ -35,15 +35,6 @@ async def test_added_exemption_waits_for_deployment(
     assert getattr(get_active_settings(world), exemption)
 
 
-@pytest.mark.parametrize("exemption", EXEMPTIONS)
-@scenario
-async def test_new_control_starts_with_its_exemption(world: ControlPlaneRig, exemption: str) -> None:
-    await world.start(service_table("shop"))
-    await world.apply(service_table("shop", image="nosuch", **AUTH, **{exemption: True}))
-    await world.settle()
-    assert getattr(get_active_settings(world), exemption)
-
-
 @scenario
 async def test_exemption_alone_applies_without_deployment(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", basic_auth=[ANN_ENTRY]))
@@ -109,7 +100,7 @@ async def test_old_members_path_stays_private_until_deployed(
     await world.start(service_table("shop", members_path="/cluster/members"))
     await world.apply(service_table("shop", image=image, **options))
     await world.settle()
-    assert (is_private(world, b"/cluster/state"), is_private(world, b"/peers/list")) == (True, bool(options))
+    assert (is_private(world, b"/cluster/state"), is_private(world, b"/peers/list")) == (True, False)
     await world.apply(service_table("shop", image="shop:2", **options))
     await world.settle()
     assert (is_private(world, b"/cluster/state"), is_private(world, b"/peers/list")) == (False, bool(options))
@@ -118,25 +109,25 @@ async def test_old_members_path_stays_private_until_deployed(
 @pytest.mark.slow
 @pytest.mark.parametrize("image", ["nosuch", "bad"])
 @pytest.mark.parametrize(
-    ("option", "old", "new", "meanwhile"),
+    ("option", "old", "new"),
     [
-        ("allow", ["10.1.0.0/16"], ["10.0.0.0/8", "2001:db8::/32"], ["10.1.0.0/16"]),
-        ("allow", ["10.0.0.0/8"], ["10.1.0.0/16", "192.0.2.1"], ["10.1.0.0/16"]),
-        ("allow", ["192.0.2.1"], ["192.0.2.2"], ["255.255.255.255"]),
-        ("basic_auth", [ANN_ENTRY, EVE], [ANN_ENTRY, BOB], [ANN_ENTRY]),
-        ("basic_auth", [EVE], [f"eve{BOB[3:]}"], [f"eve{BOB[3:]}"]),
-        ("basic_auth", [EVE], [BOB], [LOCKED_ENTRY]),
+        ("allow", ["10.1.0.0/16"], ["10.0.0.0/8", "2001:db8::/32"]),
+        ("allow", ["10.0.0.0/8"], ["10.1.0.0/16", "192.0.2.1"]),
+        ("allow", ["192.0.2.1"], ["192.0.2.2"]),
+        ("basic_auth", [ANN_ENTRY, EVE], [ANN_ENTRY, BOB]),
+        ("basic_auth", [EVE], [f"eve{BOB[3:]}"]),
+        ("basic_auth", [EVE], [BOB]),
     ],
     ids=["wider", "overlapping", "disjoint", "added-user", "new-password", "other-user"],
 )
 @scenario
 async def test_added_clients_wait_for_deployment(
-    world: ControlPlaneRig, option: str, old: list[str], new: list[str], meanwhile: list[str], image: str
+    world: ControlPlaneRig, option: str, old: list[str], new: list[str], image: str
 ) -> None:
     await world.start(service_table("shop", **{option: old}))
     await world.apply(service_table("shop", image=image, **{option: new}))
     await world.settle()
-    assert [*getattr(get_active_settings(world), option)] == meanwhile
+    assert [*getattr(get_active_settings(world), option)] == old
     await world.apply(service_table("shop", image="shop:2", **{option: new}))
     await world.settle()
     assert [*getattr(get_active_settings(world), option)] == new

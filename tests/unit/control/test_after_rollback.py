@@ -16,7 +16,7 @@ def list_middleware(world: ControlPlaneRig) -> list[str]:
 @scenario
 async def test_second_rollback_does_not_undo_first(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", replicas=3))
-    for image in ("shop:2", "bad"):
+    for image in ("bad", "shop:2"):
         await world.call("POST", "/shop/deploy", {"image": image, "bake": 0})
         await world.settle()
     for _ in range(2):
@@ -47,18 +47,18 @@ async def test_removed_access_control_stays_until_deployed(world: ControlPlaneRi
         service_table("shop", replicas=3, basic_auth=[ANN_ENTRY], allow=["192.0.2.0/24"], rate_limit="1/s")
     )
     await world.apply(service_table("shop", replicas=3, image="bad", allow=["192.0.2.2"]))
-    assert list_middleware(world) == ["allow", "basic-auth"]
-    assert world.controllers["shop"].service.settings.allow == ("192.0.2.2",)
+    assert list_middleware(world) == ["allow", "rate-limit", "basic-auth"]
+    assert world.controllers["shop"].service.settings.allow == ("192.0.2.0/24",)
     await world.settle()
     await world.restart("reboot")
     await world.settle()
     assert (list_middleware(world), world.running_images()) == (
-        ["allow", "basic-auth"],
+        ["allow", "rate-limit", "basic-auth"],
         {"shop": ["shop:1"] * 3},
     )
 
     await world.apply(service_table("shop", replicas=3, image="shop:2"))
-    assert list_middleware(world) == ["allow", "basic-auth"]
+    assert list_middleware(world) == ["allow", "rate-limit", "basic-auth"]
     await world.settle()
     assert (list_middleware(world), world.running_images()) == ([], {"shop": ["shop:2"] * 3})
 

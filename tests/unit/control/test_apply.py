@@ -30,10 +30,7 @@ every_restart = pytest.mark.parametrize("how", ["stop", "kill", "reboot", "takeo
 async def test_applied_config_persists_until_file_changes(world: ControlPlaneRig, how: str) -> None:
     await world.start(SHOP + BLOG)
     applied = await world.apply(service_table("shop", image="shop:2") + service_table("cart"))
-    assert (applied["changes"], applied["deploying"]) == (
-        ["shop: image", "blog: goes", "cart: comes"],
-        ["shop"],
-    )
+    assert (applied["changes"], applied["failures"]) == (["shop: image", "blog: goes", "cart: comes"], [])
     await world.settle()
     await world.restart(how)
     world.lb.signal(signal.SIGHUP)
@@ -209,21 +206,23 @@ async def test_failed_renamed_service_takes_no_host(world: ControlPlaneRig, imag
 
 
 @scenario
-async def test_each_route_moves_when_successor_serves(world: ControlPlaneRig) -> None:
+async def test_routes_move_only_if_every_successor_serves(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", host=["a", "b", "c.x", "d", "e"]))
-    heirs = (
+    successors = (
         service_table("a")
         + service_table("b", image="bad", host=["b", "*.x"])
         + service_table("d", image="bad", path="/api")
     )
-    assert len((await world.apply(heirs))["failures"]) == 2
 
     async def owners() -> list[str | int]:
         return [await world.request(host, "/api") for host in ("a", "b", "c.x", "d", "e")]
 
-    assert await owners() == ["a", "shop", "shop", "shop", 404]
-    world.is_bad_image_fixed = True
+    assert (await world.apply(successors))["failures"]
     await world.settle()
+    assert (await owners(), world.running_images()) == (["shop"] * 5, {"shop": ["shop:1"]})
+
+    world.is_bad_image_fixed = True
+    assert not (await world.apply(successors))["failures"]
     assert await owners() == ["a", "b", "b", "d", 404]
     assert "shop" not in world.running_images()
 
@@ -236,10 +235,10 @@ async def test_host_does_not_move_to_rolled_back_service(world: ControlPlaneRig,
     await advance_time(3)
     if image != "bad":
         await world.call("DELETE", "/blog/deploy")
-    failure = (await applying)["failures"][0]
-    assert failure.startswith("blog: ")
-    assert (await world.call("GET", "/blog/deploy"))["reason"] in failure
+    await applying
     await world.settle()
+
+    assert (await world.call("GET", "/blog/deploy"))["reason"] in await world.get_config_errors()
     assert [await world.request(host) for host in ("www", "blog")] == ["shop", "blog"]
 
 

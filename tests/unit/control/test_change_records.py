@@ -61,8 +61,9 @@ async def test_aborted_change_never_gets_the_live_host(world: ControlPlaneRig, h
 async def test_unrelated_edit_does_not_finish_an_aborted_change(world: ControlPlaneRig, edit: Any) -> None:
     await abort_takeover_of_live_host(world)
     await apply(world, service_table("next", host="www", image="final", **edit))
-    assert (await world.request("www"), await get_stage(world, "next")) == ("site", "aborted")
-    await world.call("POST", "/next/deploy", {"image": "final", "bake": 0})
+    assert (await world.request("www"), world.running_images()["next"]) == ("site", ["draft"])
+
+    await world.apply(world.file.read_text(), "?force=true")
     await world.settle()
     assert (await world.request("www"), world.running_images()) == ("next", {"next": ["final"]})
 
@@ -72,7 +73,7 @@ async def test_aborted_change_of_an_earlier_release_stays_aborted(world: Control
     await abort_takeover_of_live_host(world)
     await world.lb.kill()
     stored = json.loads(world.engines["next"].saved_state)
-    del stored["change"]
+    del stored["change"], stored["config"], stored["settings"]
     world.engines["next"].saved_state = json.dumps(stored)
     await world.start()
     await world.settle()
@@ -122,9 +123,7 @@ async def roll_back_to_protected_code(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", private=["/debug"], basic_auth=[ANN_ENTRY]))
     await apply(world, service_table("shop", image="shop:2"))
     assert not get_active_settings(world).private
-    await world.call("DELETE", "/shop/deploy")
-    assert get_active_settings(world).private == ("/debug",), "the control precedes the old replica"
-    await world.settle()
+    await roll_back(world)
 
 
 @pytest.mark.slow
@@ -135,16 +134,14 @@ async def test_old_code_returns_with_its_controls(world: ControlPlaneRig, how: s
     await repeat(world, how)
     active = get_active_settings(world)
     assert (active.private, active.basic_auth) == (("/debug",), (ANN_ENTRY,))
-    assert sorted((await world.call("GET", "/shop/versions"))["held_controls"]) == ["basic-auth", "private"]
-    (problem,) = (await world.call("GET", "/shop/status"))["problems"]
-    assert (problem["level"], "private" in problem["trouble"]) == ("warn", True)
+    assert (await world.call("GET", "/shop/versions"))["drift"] == ["basic-auth", "private", "image"]
     result = await world.apply(world.file.read_text())
     assert (result["changes"], result["failures"]) == ([], [])
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("edits", "is_held"),
+    ("edits", "stays"),
     [
         ([{"image": "shop:2", "hsts": 5}], True),
         ([{"image": "shop:2", "env": ["A=1"]}], True),
@@ -155,15 +152,15 @@ async def test_old_code_returns_with_its_controls(world: ControlPlaneRig, how: s
     ids=["another option", "a variable", "other code", "the running code", "with it and without"],
 )
 @scenario
-async def test_what_releases_a_held_control(world: ControlPlaneRig, edits: list[Any], is_held: bool) -> None:
+async def test_what_removes_a_restored_control(world: ControlPlaneRig, edits: list[Any], stays: bool) -> None:
     await roll_back_to_protected_code(world)
     for edit in edits:
         await apply(world, service_table("shop", **edit))
-    assert bool(get_active_settings(world).private) == is_held
+    assert bool(get_active_settings(world).private) == stays
 
 
 @scenario
-async def test_removed_service_returns_with_its_held_controls(world: ControlPlaneRig) -> None:
+async def test_removed_service_returns_with_its_restored_controls(world: ControlPlaneRig) -> None:
     await roll_back_to_protected_code(world)
     await apply(world, service_table("blog"))
     await apply(world, service_table("shop", image="shop:2"))
@@ -171,13 +168,24 @@ async def test_removed_service_returns_with_its_held_controls(world: ControlPlan
 
 
 @scenario
-async def test_revoked_password_is_never_rolled_back(world: ControlPlaneRig) -> None:
+async def test_revoked_password_returns_only_on_request(world: ControlPlaneRig) -> None:
     changed = make_user_entry("ann", "another")
     await world.start(service_table("shop", basic_auth=[ANN_ENTRY]))
     await apply(world, service_table("shop", image="shop:2", basic_auth=[changed]))
-    await apply(world, service_table("shop", image="shop:2"))
+
     await roll_back(world)
-    assert get_active_settings(world).basic_auth == (changed,)
+
+    assert (get_active_settings(world).basic_auth, world.running_images()) == (
+        (changed,),
+        {"shop": ["shop:1"]},
+    )
+    assert (await world.call("GET", "/shop/versions"))["held_controls"] == ["basic-auth"]
+    (problem,) = (await world.call("GET", "/shop/status"))["problems"]
+    assert (problem["level"], "rollback 1 --restore-access" in problem["hint"]) == ("warn", True)
+
+    await world.call("POST", "/shop/rollback", {"version": 1, "restore_access": True})
+    assert get_active_settings(world).basic_auth == (ANN_ENTRY,)
+    assert not (await world.call("GET", "/shop/status"))["problems"]
 
 
 @pytest.mark.slow
@@ -197,7 +205,7 @@ async def test_versions_of_an_earlier_release_remember_the_enforced_controls(wor
     await world.start(service_table("shop", private=["/debug"]))
     await world.lb.kill()
     stored = json.loads(world.engines["shop"].saved_state)
-    del stored["change"], stored["controls"]
+    del stored["change"], stored["controls"], stored["config"], stored["settings"]
     world.engines["shop"].saved_state = json.dumps(stored)
     assert "is_new" not in world.engines[STATE_SERVICE_NAME].saved_state
     await world.start(service_table("shop", image="shop:2"))

@@ -14,7 +14,7 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import Instance
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
-from tests.support.fleet.fakes import advance_time
+from tests.support.fleet.fakes import advance_time, wait_until
 
 
 def database(image: str = "db:1") -> str:
@@ -69,9 +69,21 @@ async def test_apply_reports_a_dependency_that_keeps_failing(world: ControlPlane
     result = await world.apply(service_table("blog") + SHOP + database())
     assert [failure for failure in result["failures"] if "shop" in str(failure) and "db" in str(failure)]
     assert not world.engines["shop"].containers
-    failure = world.controllers["shop"].fleet.web_replicas[0].failure
-    assert failure is not None
-    assert failure.code is ErrorCode.DEPENDENCY_UNAVAILABLE
+
+    world.unhealthy.clear()
+    assert not (await world.apply(service_table("blog") + SHOP + database()))["failures"]
+    assert await world.request("shop") == "shop"
+
+
+@scenario
+async def test_first_start_waits_for_a_dependency_that_keeps_failing(world: ControlPlaneRig) -> None:
+    world.unhealthy.add("db-server-1")
+    await world.start(SHOP + database())
+    replica = world.controllers["shop"].fleet.web_replicas[0]
+    await wait_until(lambda: replica.failure is not None, within=900)
+    assert replica.failure is not None
+    assert replica.failure.code is ErrorCode.DEPENDENCY_UNAVAILABLE
+
     world.unhealthy.clear()
     await advance_time(90)
     assert await world.request("shop") == "shop"

@@ -113,13 +113,23 @@ async def start_up(world: ControlPlaneRig, query: str = "", **options: Any) -> A
 
 @pytest.mark.wording
 @scenario
-async def test_keys_outside_a_version_are_named(world: ControlPlaneRig) -> None:
+async def test_plan_says_what_a_rollback_will_not_undo(world: ControlPlaneRig) -> None:
     await world.start("")
-    await up(world, "shop", env=["A=1"])
-    (note,) = (await up(world, "shop", env=["A=1"], response_header="A: 1", request_header="B: 1"))["notes"]
+    await up(world, "shop")
+
+    assert not (await up(world, "shop", response_header="A: 1"))["notes"]
+    (note,) = (await up(world, "shop", response_header="A: 1", replicas=2))["notes"]
     assert "`rollback` will not undo it" in note
-    keys = (await world.call("GET", "/web/versions"))["unversioned_keys"]
-    assert keys == ["host", "request-header", "response-header", "replicas"]
+
+
+@scenario
+async def test_plan_says_that_a_switch_doubles_the_replicas(world: ControlPlaneRig) -> None:
+    await world.start("")
+    await up(world, "shop")
+
+    (note,) = (await start_up(world, "?check=true", image="shop:2", compress=True))["plan"]["notes"]
+
+    assert note["code"] == "switches_replicas"
 
 
 @pytest.mark.wording

@@ -26,9 +26,14 @@ async def test_discovered_replicas_do_not_get_the_headers_of_an_upstream(world: 
         await apply(world, table(A) + 'request-header = "X-Key: external"\n')
         await roll_back(world)
         registered = world.lb.directory.services["shop"]
-        assert registered.service.settings.request_header == ("X-Key: external",)
+        assert registered.service.settings.request_header == ("X-Key: own",)
 
         instances = [replica.instance for replica in world.controllers["shop"].fleet.web_replicas]
         lock = mock.Mock(list_instances=mock.AsyncMock(return_value=instances))
         rotation = await FallbackDiscovery(lock).discover(registered)
-        assert [member.request_headers for member in rotation.members] == [("X-Key: own",)]
+        assert [member.request_headers for member in rotation.members] == [None]
+
+        # While the external server is in rotation, the service's headers hold its key.
+        await apply(world, table(A) + 'request-header = "X-Key: other"\n')
+        rotation = await FallbackDiscovery(lock).discover(registered)
+        assert {member.request_headers for member in rotation.members} <= {()}

@@ -67,7 +67,7 @@ async def test_an_edited_start_timeout_restarts_no_replica(world: ControlPlaneRi
     await world.settle()
     await world.restart("kill")
     assert get_running_spec(world).start_timeout == 120
-    await world.call("DELETE", "/shop/deploy")
+    await world.call("DELETE", "/shop/deploy?version=1")
     await world.settle()
     assert get_running_spec(world).start_timeout == 120  # A rollback keeps the newest value.
     assert {*world.engines["shop"].running} == containers

@@ -67,7 +67,7 @@ async def test_a_rollback_keeps_the_timeouts_of_process_types(world: ControlPlan
 async def test_a_restart_does_not_read_the_old_timeout_from_a_replica(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     await deploy_file(world, service_table("shop", start_timeout=120))
-    await roll_back(world)
+    await roll_back(world, "?version=1")
 
     await world.restart("kill")
 

@@ -65,14 +65,18 @@ async def test_rollback_skips_rejected_and_failed_versions(world: ControlPlaneRi
     await deploy(world, image="bad")
     await world.restart("reboot")
     history = await get_history(world)
-    assert (history["current"], history["rollback_target"]) == (3, 1)
+    assert (history["current"], history["rollback_target"]) == (3, None), "the last change has failed"
     assert [(row["cause"], row["commit"], row["rejected"]) for row in history["versions"]] == [
         ("deploy", "0123abc", False),
         ("deploy", None, True),
         ("config", None, False),
     ]
     await roll_back(world)
-    assert world.running_images() == {"shop": ["shop:1"]}
+    assert world.running_images() == {"shop": ["shop:3"]}
+
+    await deploy(world, image="shop:4")
+    await roll_back(world)
+    assert world.running_images() == {"shop": ["shop:3"]}
 
 
 @scenario

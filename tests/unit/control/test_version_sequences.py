@@ -6,12 +6,14 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.config.access_rules import NO_CLIENT_ADDRESS
+from loadbalancer.config.htpasswd import LOCKED_ENTRY
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.state.desired import MAX_DEPLOYMENTS
-from tests.support.control.access import BOB, EVE, get_active_settings
+from tests.support.control.access import EVE, get_active_settings
 from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
 from tests.support.control.versions import SHOP, deploy, get_history, get_outcome, roll_back
 
@@ -106,16 +108,15 @@ async def test_order_of_variables_is_not_drift(world: ControlPlaneRig) -> None:
 
 
 @pytest.mark.parametrize(
-    ("option", "old", "new"),
-    [("allow", "192.0.2.1", "192.0.2.2"), ("basic_auth", EVE, BOB)],
+    ("option", "placeholder"),
+    [("allow", NO_CLIENT_ADDRESS), ("basic_auth", LOCKED_ENTRY)],
     ids=["ip", "user"],
 )
 @scenario
 async def test_status_hides_placeholder_for_nobody(
-    world: ControlPlaneRig, option: str, old: str, new: str
+    world: ControlPlaneRig, option: str, placeholder: str
 ) -> None:
-    await world.start(service_table("shop", **{option: [old]}))
-    await world.apply(service_table("shop", image="nosuch", **{option: [new]}))
+    await world.start(service_table("shop", **{option: [placeholder]}))
     (summary,) = (await world.call("GET", "/shop/status"))["services"][0]["front"]
     assert (summary["rule"], summary["value"]) == (option.replace("_", "-"), "nobody has access")
 

@@ -44,16 +44,6 @@ def test_bake_time(case: str, seconds: float) -> None:
     run(check())
 
 
-@scenario
-async def test_change_that_removes_an_access_control_awaits_the_skew_window() -> None:
-    async with running_fleet(FakeBackend(), replicas=1, skew=3) as (fleet, _):
-        await configure(fleet, controls={"allow": ["192.0.2.0/24"]}, fingerprint="protected")
-        fleet.snapshot.upstreams[0].record_answer(200)
-        await configure(fleet, service=ServiceSpec(command="new"), controls={}, fingerprint="public")
-        await wait_for_stage(fleet, "done")
-        assert not fleet.snapshot.fallbacks
-
-
 @pytest.mark.parametrize("cause", ["errors", "crash", "user"])
 def test_rollback_restores_all_replaced_instances_at_once(cause: str) -> None:
     async def check() -> None:

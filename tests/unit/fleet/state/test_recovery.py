@@ -91,6 +91,8 @@ def test_restores_version_size_and_history(how: str) -> None:
             assert get_images(fleet) == {"shop:2"}
             assert await fleet.members() == ["Server-1", "Server-2", "Server-3", "a", "b"]
             await fleet.roll_back()
+            assert not fleet.is_deploying, "the last deployment has failed, which leaves nothing to undo"
+            await fleet.roll_back(1)
             await wait_until(lambda: not fleet.is_deploying, within=60)
             assert get_images(fleet) == {"shop:1"}
             with raises_code(BadRequestError, ErrorCode.NO_PREVIOUS_VERSION):

@@ -1,7 +1,6 @@
 """The upgrade chain completes what earlier releases saved, and leaves a current state as it is."""
 
 import json
-from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 from unittest import mock
@@ -9,17 +8,21 @@ from unittest import mock
 import pytest
 
 from loadbalancer.backends.docker.legacy_state import merge_legacy_state
+from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import FleetOptions, ServiceConfig
 from loadbalancer.fleet.state import reconfiguration
+from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.desired import DeploymentStage, DesiredFleet
 from loadbalancer.fleet.state.reconfiguration import ConfigRequest
-from loadbalancer.fleet.state.upgrade import SavedFleet, complete_change, upgrade_state
+from loadbalancer.fleet.state.rollback import RollbackRequest, start_rollback
+from loadbalancer.fleet.state.upgrade import SavedFleet, upgrade_state
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 SPEC = ServiceSpec(image="shop:1", heartbeat_path="/up", upstream_protocol="h2c", start_timeout=8)
-OPTIONS = FleetOptions(mock.Mock(), SPEC, controls={"allow_ip": ["10.0.0.0/8"]}, fingerprint="abc")
+SETTINGS = RequestSettings(hosts=("shop",), options={"allow": ["10.0.0.0/8"]})
+OPTIONS = FleetOptions(mock.Mock(), SPEC, config=ServiceConfig(settings=SETTINGS), fingerprint="abc")
 VERSIONS = [{"number": number, "spec": {"image": f"shop:{number}"}} for number in (1, 2)]
 
 
@@ -61,22 +64,69 @@ def test_aborted_change_of_an_earlier_release_stays_aborted() -> None:
     record.update(is_config=True, cause="manual", reason="a user asked for it")
     stored = {"format": 2, "members": [], "versions": VERSIONS, "current": 1, "deployments": [record]}
     desired = load(json.dumps(stored))
-    assert desired.controls.get(1) == OPTIONS.controls
-    change = reconfiguration.begin_change(desired, ConfigRequest.from_options(OPTIONS)).change
-    assert change is not None
-    assert (change.id, change.aborted_fields) == (1, ("image",))
+
+    assert desired.change is not None
+    assert (desired.change.stage, desired.change.fields) == (ChangeStage.ABORTED, ("image",))
+    assert not reconfiguration.needs_attempt(desired, ConfigRequest.from_options(OPTIONS))
 
 
-@pytest.mark.parametrize(("fingerprint", "paths"), [("abc", ("media/",)), ("other", ())])
-def test_change_without_paths_gets_those_of_its_own_options(fingerprint: str, paths: tuple[str, ...]) -> None:
-    saved = reconfiguration.begin_change(DesiredFleet(), ConfigRequest.from_options(OPTIONS))
-    change = complete_change(saved, replace(OPTIONS, persist=("media/",), fingerprint=fingerprint)).change
-    assert change is not None
-    assert change.effective_paths == paths
+def load_with_controls(applied: dict[str, Any], by_version: dict[int, Any]) -> DesiredFleet:
+    """Load the state in which release 1.2.0 leaves a service at version 2."""
+    stored = {
+        "format": 2,
+        "members": [],
+        "replica_headers": [],
+        "versions": VERSIONS,
+        "current": 2,
+        "served": {"1": None, "2": None},
+        "controls": {"applied": applied, "by_version": by_version},
+    }
+    return load(json.dumps(stored))
+
+
+def test_version_without_settings_gets_the_present_ones_and_its_own_controls() -> None:
+    desired = load_with_controls(SETTINGS.access, {1: {"private": ["/debug"]}})
+    moved = SETTINGS.model_copy(update={"hosts": ("store",)})
+    desired = desired.with_settings(2, desired.settings[2].model_copy(update={"effective": moved}))
+
+    restored = start_rollback(desired, RollbackRequest(), 2, NOW, "shop").get_settings(1)
+
+    assert (restored.hosts, restored.access) == (("store",), {"allow": ["10.0.0.0/8"], "private": ["/debug"]})
+
+
+def test_held_control_is_not_mistaken_for_a_configured_one() -> None:
+    desired = load_with_controls({}, {2: SETTINGS.access})
+
+    assert desired.get_settings(2).access == SETTINGS.access
+    assert desired.config is not None
+    assert desired.config.settings.access == {}
+
+
+def test_release_1_2_0_finds_the_controls_of_each_version() -> None:
+    desired = load_with_controls(SETTINGS.access, {1: {"private": ["/debug"]}})
+
+    controls = json.loads(desired.serialize())["controls"]
+
+    assert controls == {
+        "applied": SETTINGS.access,
+        "by_version": {"1": SETTINGS.access | {"private": ["/debug"]}},
+    }
+
+
+def test_equal_settings_are_stored_once() -> None:
+    desired = load_with_controls(SETTINGS.access, {})
+    desired = desired.with_settings(1, desired.settings[2])
+
+    text = desired.serialize()
+
+    assert json.loads(text)["settings"]["2"] == "1"
+    assert load(text).settings == desired.settings
 
 
 async def test_current_state_does_not_depend_on_the_options_or_the_instances() -> None:
-    desired = reconfiguration.record_without_deployment(load("{}", 1), ConfigRequest.from_options(OPTIONS))
+    desired = reconfiguration.record_without_deployment(
+        load("{}", 1), ConfigRequest.from_options(OPTIONS), NOW
+    )
     other = FleetOptions(mock.Mock(), ServiceSpec(heartbeat_path="/other", upstream_protocol="http1"))
     assert load(desired.serialize(), 5, 5, options=other).serialize() == desired.serialize()
 
