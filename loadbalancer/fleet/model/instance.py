@@ -557,7 +557,7 @@ class Instance:
                 http2=self.version.spec.is_http2,
                 version=self.version.number,
                 origin=self.origin,
-                request_headers=self.version.spec.upstream_headers,
+                request_headers=self.version.spec.upstream_headers if self.origin else None,
             )
             self.upstream.record_server_kind(self.server_kind)
         if self.phase is InstancePhase.RESERVE and self.upstream is not None:
