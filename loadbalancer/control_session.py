@@ -10,6 +10,7 @@ import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, closing, nullcontext
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import structlog
@@ -108,6 +109,10 @@ async def _run_standalone(
         else:
             log.error("service failed to start", code=LogCode.SERVICE_START_FAILED, reason=reason)
 
+    def locate_service(name: str) -> Path:
+        service = ServiceSettings(name, context.settings).with_global_settings(context.settings)
+        return location.get_file(service.settings.fleet)
+
     def make_backend(service: ServiceSettings) -> Backend:
         settings = service.settings
         return ProcessBackend(
@@ -117,6 +122,7 @@ async def _run_standalone(
             shut_down=on_start_failure,
             file=location.get_file(settings.fleet),
             withheld=context.withheld_files,
+            locate_service=locate_service,
         )
 
     async def update_keep_time() -> None:

@@ -14,8 +14,12 @@ The modules, in reading order:
 - `withheld_files`: finds the configuration and secret files that are never published.
 - `dockerignore`: tells whether a file is part of a build context.
 - `folder_store`: the on-disk layout of version folders.
-- `persistent_paths`: keeps the paths of `persist` across version folders.
+- `file_kinds`: tells databases and uploads from generated files.
+- `persistent_paths`: links the paths of `persist` in each version folder to the data.
 - `written_files`: finds the files that an application has written into its folder.
+- `build_isolation`: keeps the data out of the reach of a build.
+- `data_merge`: adds the files of earlier folders, or of a renamed service, to the data.
+- `data_comparison`: finds what a switch to another folder does to the data.
 - `folder_manager`: creates, deduplicates and removes version folders.
 - `static_tree`: reads a directory of static files, and resolves its symlinks.
 - `static_store`: the on-disk layout of static files and their manifests.

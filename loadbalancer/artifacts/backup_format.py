@@ -57,7 +57,7 @@ class ServiceBackup(_Document):
         state: Its replicas and versions, or None if it had not started.
         images: The IDs of the images of its versions.
         folder_root: The directory that contained its version folders.
-        persistent_paths: The paths that its folders shared.
+        persistent_paths: Release 1.2.0 wrote the value of `persist` here too. `active` has it.
     """
 
     name: str

@@ -18,27 +18,24 @@ from typing import IO
 
 from loadbalancer.artifacts.backup_format import InvalidBackupError
 from loadbalancer.artifacts.disk import READ_BLOCK_BYTES, check_free_space, flush_files, read_blocks
+from loadbalancer.artifacts.file_kinds import JOURNAL_SUFFIXES
 from loadbalancer.artifacts.folder_store import FolderStore
 from loadbalancer.artifacts.image import encode_tar_member
 from loadbalancer.artifacts.persistent_paths import PersistentPaths
 from loadbalancer.artifacts.uploads import GZIP_WBITS
+from loadbalancer.config.data_paths import is_covered, parse_paths
 from loadbalancer.util import private_files
 
 MAX_RELOCATED_BYTES = 4_000_000
 """Text files up to this size are searched for the old location of the folder."""
 
-_SQLITE_SUFFIXES = ("", "-wal", "-shm", "-journal")
 
-
-def pack_folder(store: FolderStore, name: str, held: Sequence[str] = ()) -> Iterator[bytes]:
-    """Yield the archive of a version folder, without its persistent data. No block is empty.
-
-    Args:
-        held: The paths that stay persistent although a failed change has removed them.
-    """
+def pack_folder(store: FolderStore, name: str, persist: Sequence[str] = ()) -> Iterator[bytes]:
+    """Yield the archive of a version folder, without the data that `persist` names. No block is empty."""
     compressor = zlib.compressobj(1, wbits=GZIP_WBITS)
-    persistent = PersistentPaths(store).list_linked(name, held)
-    skipped = {store.root / name / f"{Path(path)}{end}" for path in persistent for end in _SQLITE_SUFFIXES}
+    linked = PersistentPaths(store).list_linked(name)
+    persistent = [path for path in linked if is_covered(path, parse_paths(persist))]
+    skipped = {store.root / name / f"{path}{end}" for path in persistent for end in ("", *JOURNAL_SUFFIXES)}
     for top in (store.root / name, *store.list_metadata_files(name)):
         yield from filter(None, map(compressor.compress, _encode_tree(store.root, top, skipped)))
     # A removal deletes the manifest first, so this check needs no lock that a slow client could hold.

@@ -8,8 +8,8 @@ is never moved, because the scripts of a virtual environment contain its absolut
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from contextlib import ExitStack, asynccontextmanager
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -17,6 +17,9 @@ import structlog
 from pydantic import BaseModel, ConfigDict, Field
 
 from loadbalancer.artifacts import file_selection
+from loadbalancer.artifacts.build_isolation import BuildIsolation, BuildReport
+from loadbalancer.artifacts.data_comparison import DataRules, FolderData, compare_data
+from loadbalancer.artifacts.data_merge import DataMerge
 from loadbalancer.artifacts.disk import run_disk_io
 from loadbalancer.artifacts.folder_store import FolderStore
 from loadbalancer.artifacts.manifest import (
@@ -27,7 +30,7 @@ from loadbalancer.artifacts.manifest import (
 )
 from loadbalancer.artifacts.persistent_paths import PersistentPaths, choose_archive_path
 from loadbalancer.artifacts.uploads import Blob, UploadStore
-from loadbalancer.artifacts.written_files import list_written_paths
+from loadbalancer.config.data_paths import parse_paths
 from loadbalancer.config.uploaded_options import FOLDER_NAME_PATTERN as FOLDER_NAME_PATTERN
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
@@ -62,29 +65,6 @@ class FolderUploadResult:
     folder: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class FolderData:
-    """What a switch from the running version's folder to another one does to the service's files.
-
-    Args:
-        written: The paths that the application has written, and that are not persistent.
-        diverged: The persistent paths of which the running folder has a copy of its own.
-        unlinked: The paths that are persistent in the running folder, but no longer in `persist`.
-        shadowed: The persistent paths at which the data hides other files of the new folder.
-        seeded: The persistent paths whose first data comes from the new folder.
-        running_folder: The absolute path of the running folder.
-        new_folder: The absolute path of the new folder.
-    """
-
-    written: Sequence[str] = ()
-    diverged: Sequence[str] = ()
-    unlinked: Sequence[str] = ()
-    shadowed: Sequence[str] = ()
-    seeded: Sequence[str] = ()
-    running_folder: str = ""
-    new_folder: str = ""
-
-
 class FolderManager:
     """Creates and cleans up the folders that hold the files of one service's versions.
 
@@ -92,17 +72,27 @@ class FolderManager:
         root: The parent directory, which is created on first use.
         in_use: Returns the names of the folders in which a process is running.
         withheld: The server's configuration and secret files. The caller may add to them later.
+        locate_service: Returns the `root` of another service, given its name.
     """
 
     def __init__(
-        self, root: Path, in_use: Callable[[], Collection[str]], withheld: Collection[Path] = ()
+        self,
+        root: Path,
+        in_use: Callable[[], Collection[str]],
+        withheld: Collection[Path] = (),
+        locate_service: Callable[[str], Path] | None = None,
     ) -> None:
         self._withheld = withheld
         self._store = FolderStore(root)
         self.root = self._store.root
         self._in_use = in_use
+        self._locate_service = locate_service
+        self.get_persist: Callable[[], Sequence[str]] = lambda: ()
+        """Returns the value of `persist` that is in effect. The folders keep no copy of it."""
         self._persistent = PersistentPaths(self._store)
-        self._held_paths: Sequence[str] = ()
+        self._merge = DataMerge(self._store)
+        self._builds: dict[str, BuildIsolation] = {}
+        """The builds that have begun and not ended, by folder."""
         self._link_lock = asyncio.Lock()
         self._retained: Collection[str] | None = None
         """The folders that the desired state refers to, or None until the state is first saved."""
@@ -179,67 +169,102 @@ class FolderManager:
     def has(self, name: str) -> bool:
         return self._store.has(name)
 
-    async def persist(self, paths: Sequence[str], current: str) -> None:
-        """Keep `paths` in every folder that is used from now on. May raise `BackendError`.
+    async def renew(self, name: str) -> str:
+        """Create a folder with the files that were uploaded for the folder `name`, and return its name. May
+        raise `LoadBalancerError`.
+        """
+        self.check_exists(name)
+        async with self._change_lock:
+            renewed = await run_disk_io(
+                self.root, lambda: self._create_folder(self._store.restore_contents(name), is_idle=False)
+            )
+            self._mark_pending(renewed)
+        return renewed
+
+    async def persist(self, entries: Sequence[str], current: str) -> None:
+        """Make the files that the service has written at the paths of `persist` its data. May raise
+        `BackendError`.
 
         Args:
-            current: The folder whose data is taken over, or "" if there is none.
+            current: The folder whose files come first, or "" if there is none. The other folders only add
+                what it lacks.
         """
 
-        def take_over() -> None:
-            if self._persistent.read_paths() == [*paths]:
-                return
-            # The list comes last, so that no other folder can provide the data after a crash in between.
+        def take_over(used: Collection[str]) -> None:
             if current and self.has(current):
                 if self._store.is_shared(current):
                     self._store.unshare(current)
-                self._persistent.link(current, paths, may_replace=False)
-            self._persistent.write_paths(paths)
+                self._persistent.link(current, entries, may_replace=False)
 
-        if paths or self._persistent.exists:
-            async with self._locks[current], self._link_lock:
-                await run_disk_io(self.root, take_over)
+            for name in reversed(self._store.list_names()):
+                if name not in self._builds:
+                    self._merge.merge_folder(name, parse_paths(entries), is_used=name in used)
 
-    def hold_paths(self, paths: Sequence[str]) -> None:
-        """Keep `paths` persistent until the next call, whatever is configured."""
-        self._held_paths = paths
+        if entries:
+            async with self._change_lock, self._locks[current], self._link_lock:
+                await run_disk_io(self.root, partial(take_over, self._in_use()))
 
-    def with_held_paths(self, paths: Sequence[str]) -> list[str]:
-        """Return the configured `paths` together with the held ones. A directory covers its contents."""
-        merged = {Path(path): path for path in (*self._held_paths, *paths)}
-        return [text for path, text in merged.items() if merged.keys().isdisjoint(path.parents)]
+    async def inherit(self, service: str, entries: Sequence[str], current: str) -> None:
+        """Add the data of the removed `service`, from which this one was renamed. The other arguments are as
+        in `persist`.
+        """
+        if self._locate_service is None or not entries:
+            return
 
-    async def mark_built(self, name: str) -> None:
-        """Record that whatever a folder contains now is code or build output."""
-        await run_disk_io(self.root, partial(self._store.mark_built, name))
+        # The key may stay in the file for good, and another service may get the old name.
+        if current and self.has_inherited(service):
+            return
 
-    async def compare_data(
-        self, running: str, new: str, persistent: Sequence[str], ignored: Sequence[str]
-    ) -> FolderData:
-        """Return the effects of a switch from the folder `running` to `new`. Either name may be empty."""
-        paths = self._persistent
-
-        def compare() -> FolderData:
-            result = FolderData(running_folder=str(self.root / running), new_folder=str(self.root / new))
-            if running and self.has(running):
-                result = replace(
-                    result,
-                    written=list_written_paths(self._store, running, [*persistent, *ignored]),
-                    diverged=[path for path in persistent if paths.has_own_copy(running, path)],
-                    unlinked=[path for path in paths.read_linked_paths(running) if path not in persistent],
-                )
-            if new and self.has(new):
-                data = {path: paths.find_data(running, path) for path in persistent}
-                differing = [path for path in persistent if paths.differs_from_data(new, path, data[path])]
-                result = replace(
-                    result,
-                    shadowed=[path for path in differing if data[path]],
-                    seeded=[path for path in differing if not data[path]],
-                )
-            return result
+        # A service that has only moved to another project has its data already.
+        source = FolderStore(self._locate_service(service))
+        if source.root == self.root:
+            return
 
         async with self._link_lock:
-            return await run_disk_io(self.root, compare)
+            is_first_version = not current and not self._in_use()
+            await run_disk_io(
+                self.root,
+                lambda: self._merge.merge_service(
+                    service, source, parse_paths(entries), is_first_version=is_first_version
+                ),
+            )
+
+    def has_inherited(self, service: str) -> bool:
+        return self._merge.has_merged_service(service)
+
+    async def begin_build(self, name: str, entries: Sequence[str]) -> None:
+        """Keep the data away from a folder until `finish_build` or `mark_built`. See `build_isolation`."""
+        async with self._locks[name]:
+            await self._unshare(name)
+            self._builds[name] = BuildIsolation(self._store, name, entries)
+            async with self._link_lock:
+                await run_disk_io(self.root, self._builds[name].begin)
+
+    async def finish_build(self, name: str) -> BuildReport:
+        """Link the data in a folder whose build has succeeded."""
+        async with self._locks[name], self._link_lock:
+            report = await run_disk_io(self.root, self._builds[name].finish)
+            del self._builds[name]
+        return report
+
+    async def mark_built(self, name: str) -> None:
+        """Record that whatever a folder contains now is code, or the output of a build that has ended."""
+        try:
+            await run_disk_io(self.root, partial(self._store.mark_built, name))
+        finally:
+            self._builds.pop(name, None)
+
+    async def compare_data(self, running: str, new: str, rules: DataRules) -> FolderData:
+        """Return the effects of a switch from the folder `running` to `new`. Either name may be empty."""
+
+        def compare(builds: Sequence[BuildIsolation]) -> FolderData:
+            with ExitStack() as stack:
+                for build in builds:
+                    stack.enter_context(build.ignore_access())
+                return compare_data(self._store, running, new, rules)
+
+        async with self._link_lock:
+            return await run_disk_io(self.root, partial(compare, list(self._builds.values())))
 
     async def remove_all(self) -> None:
         """Remove the folders of a deleted service. Its persistent data moves to another directory."""
@@ -269,17 +294,44 @@ class FolderManager:
             BackendError: The folder does not exist, or its files cannot be copied.
         """
         async with self._locks[name]:
-            self.check_exists(name)
-            if self._store.is_shared(name):
-                await run_disk_io(self.root, partial(self._store.unshare, name))
-            if self._persistent.exists:
+            await self._unshare(name)
+            if (entries := self.get_persist()) and name not in self._builds:
                 async with self._link_lock:
-                    await run_disk_io(self.root, partial(self._link, name, is_used=name in self._in_use()))
+                    is_used = name in self._in_use()
+                    await run_disk_io(self.root, partial(self._link, name, entries, is_used=is_used))
             yield self.root / name
 
-    def _link(self, name: str, *, is_used: bool) -> None:
-        paths = self.with_held_paths(self._persistent.read_paths())
-        self._persistent.link(name, paths, may_replace=not is_used)
+    async def _unshare(self, name: str) -> None:
+        self.check_exists(name)
+        if self._store.is_shared(name):
+            await run_disk_io(self.root, partial(self._store.unshare, name))
+
+    def _link(self, name: str, entries: Sequence[str], *, is_used: bool) -> None:
+        if not is_used:
+            self._merge.merge_folder(name, parse_paths(entries), is_used=False)
+        self._persistent.link(name, entries, may_replace=not is_used)
+
+    def release(self, name: str) -> None:
+        """Report that a process in a folder has exited.
+
+        A folder that had its own copy of a persistent path may have written to it until now, so the data gets
+        those files once the last process has gone.
+        """
+
+        async def merge() -> None:
+            async with self._locks[name]:
+                await self._merge_idle_folder(name)
+
+        if name and self.get_persist() and name not in self._in_use():
+            self._cleanup_tasks.start(merge(), "folder cleanup")
+
+    async def _merge_idle_folder(self, name: str) -> bool:
+        """Add a folder's own files to the data, unless it is in use. Return False if that has failed."""
+        paths = parse_paths(self.get_persist())
+        if not paths or name in self._builds or name in self._in_use():
+            return True
+        async with self._link_lock:
+            return await self._try_cleanup(partial(self._merge.merge_folder, name, paths, is_used=False))
 
     def retain(self, names: Collection[str]) -> None:
         """Record which version folders the saved state refers to, and remove the others in the background. A
@@ -337,15 +389,16 @@ class FolderManager:
                     if name in self._pending or name in self._in_use():
                         continue
                     if name not in ((self._retained or ()) if keep is None else keep):
-                        await self._try_cleanup(partial(self._store.remove, name))
-                        del self._locks[name]
+                        if await self._merge_idle_folder(name):
+                            await self._try_cleanup(partial(self._store.remove, name))
+                            del self._locks[name]
                     elif name in idle:
                         await self._try_cleanup(partial(self._store.share, name))
             if has_removed := self._store.list_names() != names:
                 await self._try_cleanup(self._store.collect_garbage)
             return has_removed
 
-    async def _try_cleanup(self, function: Callable[[], None]) -> None:
+    async def _try_cleanup(self, function: Callable[[], None]) -> bool:
         try:
             await run_disk_io(self.root, function)
         except LoadBalancerError as error:
@@ -354,3 +407,5 @@ class FolderManager:
                 code=LogCode.FOLDER_CLEANUP_FAILED,
                 reason=str(error),
             )
+            return False
+        return True

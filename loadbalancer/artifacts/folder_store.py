@@ -4,9 +4,9 @@
     NAME/                   a version folder
     NAME.listing            its manifest; a folder without one is incomplete
     NAME.shared             exists while the folder's files may be hard links into contents/
-    NAME.built              was written when the folder's build ended
+    NAME.built              was written when the commands that prepare the folder ended
 
-`persistent_paths` describes the other files.
+`persistent_paths` and `data_merge` describe the other files.
 
 Programs modify their files: `npm install` its lock file, SQLite its database. With hard links, such a write
 would change every version. A folder therefore has private copies while in use, and hard links only while
@@ -159,6 +159,31 @@ class FolderStore:
             self.remove(name)
             raise
 
+    def restore_contents(self, name: str) -> list[ManifestEntry]:
+        """Return the entries from which `create` can make a version folder again, as it was uploaded.
+
+        A backup has the folder, but not the stored contents. Those are then taken from the folder, with any
+        change that its build has made. Raises the same errors as `add`.
+        """
+        with self._get_manifest_path(name).open("rb") as file:
+            entries = {entry.path: entry for entry in read_manifest(file)}
+
+        present = {entry.path for entry, _, _ in self._list_files(name)}
+        for entry in self.read_entries(name):
+            if os.path.exists(self._get_content_path(entry)):
+                continue
+            if entry.path not in present:
+                del entries[entry.path]
+                continue
+
+            with (self.root / name / entry.path).open("rb") as file:
+                size = os.fstat(file.fileno()).st_size
+                digest = compute_blob(read_blocks(file, size)).digest
+                entries[entry.path] = replace(entry, digest=digest, size=size)
+                file.seek(0)
+                self.add([(entries[entry.path], read_blocks(file, size))])
+        return list(entries.values())
+
     def share(self, name: str) -> None:
         """Save disk space by replacing a version folder's unmodified files with hard links to the copies in
         `contents/`.
@@ -198,6 +223,7 @@ class FolderStore:
         for file in (
             self.root / f"{name}.built",
             self.root / f"{name}.linked",
+            self.root / f"{name}.merged",
             self._get_manifest_path(name),
             self._get_marker_path(name),
             self._reserve_temp_path(name),

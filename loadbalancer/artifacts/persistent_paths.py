@@ -1,24 +1,28 @@
-"""Keeps the paths of `persist` across the version folders of a service.
+"""Links the paths of `persist` in the version folders of a service to its data.
 
     persistent/PATH     the data, or a link to the version folder that holds it
-    persistent.json     the configured paths
     NAME/PATH           a link to persistent/PATH
     NAME.linked         the paths that have been linked in the folder NAME
     NAME.pinned         exists if the folder NAME holds data, so that it is never removed
 
-Existing data is never copied or moved, because a replica may be writing to it. A copy would miss the later
-writes. After a move, old and new SQLite connections would use different journals, which corrupts the
-database. All links are relative, so the whole directory can be moved or restored elsewhere.
+The service's configuration is the only record of which paths are persistent, so every method is given them.
+
+Data that a replica may be writing is never copied or moved. A copy would miss the later writes. After a move,
+old and new SQLite connections would use different journals, which corrupts the database. All links are
+relative, so the whole directory can be moved or restored elsewhere.
 """
 
 import filecmp
 import json
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from pathlib import Path
+from pathlib import Path, PurePath, PurePosixPath
+from typing import Any
 
+from loadbalancer.artifacts.file_kinds import list_journals
 from loadbalancer.artifacts.folder_store import PERSISTENT_DIRECTORY, FolderStore
+from loadbalancer.config.data_paths import PersistentPath
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.util import private_files
@@ -33,113 +37,134 @@ class PersistentPaths:
 
     def __init__(self, store: FolderStore) -> None:
         self._store = store
-        self._data = store.root / PERSISTENT_DIRECTORY
-        self._list_file = self._data.with_suffix(".json")
+        self.directory = store.root / PERSISTENT_DIRECTORY
 
-    @property
-    def exists(self) -> bool:
-        """Whether the service has ever had a persistent path."""
-        return self._data.exists()
-
-    def read_paths(self) -> list[str]:
-        return _read_list(self._list_file)
-
-    def write_paths(self, paths: Sequence[str]) -> None:
-        if not self.exists:
-            private_files.make_folder(self._store.root)
-            self._data.mkdir()
-        private_files.write_atomically(self._list_file, json.dumps(paths).encode())
-
-    def link(self, name: str, paths: Sequence[str], *, may_replace: bool) -> None:
-        """Make `paths` in a version folder lead to the data. The first folder that has a path provides it.
+    def link(self, name: str, entries: Sequence[str], *, may_replace: bool, is_built: bool = False) -> None:
+        """Make paths in a version folder lead to the data. The first folder that has a path provides it.
 
         Args:
-            may_replace: Whether to move the folder's own copy aside. Pass False while a program runs there.
+            entries: The value of `persist`.
+            may_replace: Whether to move the folder's own copy away. Pass False while a program runs there.
+            is_built: Whether only a build has run in the folder, so that none of its files is live data.
         """
-        linked = {*self.read_linked_paths(name)}
-        for path in paths:
-            # If a program has replaced a link, its file is newer than the data. The plan reports that.
-            self._link_path(name, path, may_replace=may_replace and path not in linked)
-        if added := {path for path in paths if self._is_linked(name, path)} - linked:
-            private_files.write_atomically(
-                self._get_record(name), json.dumps(sorted(linked | added)).encode()
-            )
+        linked = set(self.read_linked_paths(name))
+        wanted = [PersistentPath.parse(entry) for entry in entries]
+        for entry in wanted:
+            # If a replica has replaced a link, its file is newer than the data. The plan reports that.
+            has_newer_data = entry.path in linked and not is_built
+            self._link_path(name, entry.path, may_replace=may_replace and not has_newer_data)
+            self._create_data(entry)
 
-    def read_linked_paths(self, name: str) -> list[str]:
-        return _read_list(self._get_record(name))
+        added = {entry.path for entry in wanted if self.is_linked(name, entry.path)} - linked
+        if added:
+            record = json.dumps(sorted(map(str, linked | added)))
+            private_files.write_atomically(self._store.root / f"{name}.linked", record.encode())
 
-    def _get_record(self, name: str) -> Path:
-        return self._store.root / f"{name}.linked"
+    def read_linked_paths(self, name: str) -> list[PurePosixPath]:
+        """Return the paths that have ever been linked in a version folder. A link may have gone since."""
+        return [PurePosixPath(path) for path in read_record(self._store.root / f"{name}.linked", list)]
 
-    def find_data(self, current: str, path: str) -> Path | None:
+    def list_linked(self, name: str) -> list[PurePosixPath]:
+        """Return the paths at which a version folder has the data, or a link to it."""
+        return [path for path in self.read_linked_paths(name) if self.is_linked(name, path)]
+
+    def is_linked(self, name: str, path: PurePath) -> bool:
+        return os.path.realpath(self._store.root / name / path) == os.path.realpath(self.directory / path)
+
+    def locate(self, path: PurePath | str) -> Path:
+        """Return where the data of a persistent path is, or would be."""
+        return (self.directory / path).resolve()
+
+    def has_data(self, path: PurePath) -> bool:
+        """Return whether a persistent path is a file, or a directory with something in it."""
+        data = self.directory / path
+        return any(data.iterdir()) if data.is_dir() else data.exists()
+
+    def find_data(self, current: str, path: PurePath) -> Path | None:
         """Return the data of `path`. Until the path is linked, the folder `current` has it, if any."""
-        places = [self._data, self._store.root / current] if current else [self._data]
+        places = [self.directory, self._store.root / current] if current else [self.directory]
         return next((place / path for place in places if (place / path).exists()), None)
 
-    def differs_from_data(self, name: str, path: str, data: Path | None) -> bool:
-        """Return whether a version folder's own copy of `path` has a file that `data` lacks or differs in."""
+    def find_hidden_files(self, name: str, path: PurePath, data: Path | None) -> Iterator[PurePath]:
+        """Yield the files of a version folder's own copy of `path` that `data` lacks or differs in."""
         folder = self._store.root / name
-        own = folder / REPLACED_DIRECTORY / path if self._is_linked(name, path) else folder / path
+        own = folder / REPLACED_DIRECTORY / path if self.is_linked(name, path) else folder / path
+
         # The pattern skips placeholders such as `.gitkeep`.
         for file in filter(Path.is_file, own.rglob("[!.]*") if own.is_dir() else [own]):
-            kept = data / file.relative_to(own) if data else None
+            relative = file.relative_to(own)
+            kept = data / relative if data else None
             if not (kept and kept.is_file() and filecmp.cmp(file, kept, shallow=False)):
-                return True
-        return False
+                yield path / relative
 
-    def locate(self, path: str) -> Path:
-        """Return where the data of a persistent path is, or would be."""
-        return (self._data / path).resolve()
+    def check_inside(self, name: str, path: PurePath) -> None:
+        """Raise `BackendError` if a link at `path` would not be inside the version folder."""
+        folder = self._store.root / name
+        if not (folder / path).parent.resolve().is_relative_to(folder):
+            raise BackendError(
+                f"persist: {path} is below a link that leaves the folder; remove it from persist",
+                code=ErrorCode.INVALID_OPTION,
+            )
 
-    def list_linked(self, name: str, held: Sequence[str] = ()) -> list[str]:
-        """Return the configured or `held` paths at which a version folder has the data or a link to it."""
-        return [path for path in (*self.read_paths(), *held) if self._is_linked(name, path)]
-
-    def has_own_copy(self, name: str, path: str) -> bool:
-        """Return whether a version folder has something else at `path` than the data that exists for it."""
-        have_both = (self._data / path).exists() and (self._store.root / name / path).exists()
-        return have_both and not self._is_linked(name, path)
-
-    def _is_linked(self, name: str, path: str) -> bool:
-        return os.path.realpath(self._store.root / name / path) == os.path.realpath(self._data / path)
-
-    def _link_path(self, name: str, path: str, *, may_replace: bool) -> None:
+    def replace_with_link(self, name: str, path: PurePath) -> None:
+        """Link `path` in a folder in which nothing runs, and keep what is there in `REPLACED_DIRECTORY`."""
         folder = self._store.root / name
         own = folder / path
-        data = self._data / path
+        if os.path.lexists(own):
+            replaced = folder / REPLACED_DIRECTORY / path
+            if os.path.lexists(replaced):
+                replaced.rename(replaced.with_name(f"{replaced.name}.{new_token(4)}"))
+            move_with_journals(own, replaced)
+
+        own.parent.mkdir(parents=True, exist_ok=True)
+        _make_link(own, self.directory / path)
+
+    def _link_path(self, name: str, path: PurePath, *, may_replace: bool) -> None:
+        own = self._store.root / name / path
+        data = self.directory / path
         if data.is_symlink() and not data.resolve().parent.exists():
             raise BackendError(
                 f"persist: {data.resolve()} is missing; restore it, or delete {data} to start without it",
                 code=ErrorCode.FOLDER_NOT_FOUND,
             )
-        if not self._is_linked(name, path):
-            if not own.parent.resolve().is_relative_to(folder):
-                raise BackendError(
-                    f"persist: {path} is below a link that leaves the folder; remove it from persist",
-                    code=ErrorCode.INVALID_OPTION,
-                )
-            data.parent.mkdir(parents=True, exist_ok=True)
-            own.parent.mkdir(parents=True, exist_ok=True)
-            try:
-                _make_link(own, data)  # A check beforehand could miss a file that a replica is creating.
-            except FileExistsError:
-                if not os.path.lexists(data):
-                    self._store.pin(name)
-                    _make_link(data, own)
-                elif may_replace:
-                    replaced = folder / REPLACED_DIRECTORY / path
-                    replaced.parent.mkdir(parents=True, exist_ok=True)
-                    own.rename(replaced)
-                    _make_link(own, data)
+        if self.is_linked(name, path):
+            return
+
+        self.check_inside(name, path)
+        data.parent.mkdir(parents=True, exist_ok=True)
+        own.parent.mkdir(parents=True, exist_ok=True)
+        with suppress(FileExistsError):  # A check beforehand could miss a file that a replica is creating.
+            _make_link(own, data)
+            return
+
+        if os.path.lexists(data):
+            if may_replace and not self._holds_data(name, path):
+                self.replace_with_link(name, path)
+        elif may_replace and not _contains_link(own):
+            move_with_journals(own, data)
+            _make_link(own, data)
+        else:
+            # The data stays where it is, because a replica may use it, or a move would break its links.
+            self._store.pin(name)
+            _make_link(data, own)
+
+    def _holds_data(self, name: str, directory: PurePath) -> bool:
+        """Return whether a part of the data lives in a folder's own `directory`, which then must not move."""
+        own = self._store.root / name / directory
+        return any(self.locate(path).is_relative_to(own) for path in self.list_linked(name))
+
+    def _create_data(self, entry: PersistentPath) -> None:
+        data = self.directory / entry.path
+
         # A program can create a file through a dangling link, but not a directory.
-        if path.endswith("/") or is_assumed_directory(path):
+        if entry.is_directory:
             with suppress(FileExistsError):
                 data.mkdir(parents=True)
-
-
-def is_assumed_directory(path: str) -> bool:
-    """Return whether a missing path becomes a directory only because its name has no extension."""
-    return not (path.endswith("/") or Path(path).suffix)
+        elif entry.is_declared:
+            # Before the entry declared a file, its name may have made it a directory. That fails for
+            # anything but an empty directory.
+            with suppress(OSError):
+                data.rmdir()
 
 
 def choose_archive_path(root: Path) -> Path | None:
@@ -151,16 +176,28 @@ def choose_archive_path(root: Path) -> Path | None:
     return root.with_name(f"kept-{new_token(4)}-{root.stem}")
 
 
-def _make_link(link: Path, target: Path) -> None:
-    link.symlink_to(os.path.relpath(target, link.parent.resolve()))
+def move_with_journals(source: Path, destination: Path) -> None:
+    """Move a file or directory that no program uses. A database takes its journals along."""
+    destination.parent.mkdir(parents=True, exist_ok=True)
+    for file in (*list_journals(source), source):
+        file.rename(f"{destination}{file.name.removeprefix(source.name)}")
 
 
-def _read_list(file: Path) -> list[str]:
+def read_record(file: Path, kind: type[list[Any]] | type[dict[str, Any]]) -> Any:
+    """Return the JSON list or object in a file, or an empty one if the file does not exist."""
     try:
-        return [*json.loads(file.read_bytes())]
+        return kind(json.loads(file.read_bytes()))
     except FileNotFoundError:
-        return []
+        return kind()
     except (ValueError, TypeError):
         raise BackendError(
             f"{file} is corrupted; delete it, and deploy again", code=ErrorCode.STATE_CORRUPTED
         ) from None
+
+
+def _contains_link(path: Path) -> bool:
+    return path.is_symlink() or (path.is_dir() and any(map(Path.is_symlink, path.rglob("*"))))
+
+
+def _make_link(link: Path, target: Path) -> None:
+    link.symlink_to(os.path.relpath(target, link.parent.resolve()))

@@ -15,6 +15,7 @@ The modules, in reading order:
 - `services`: the complete configuration: global options, services and their routes.
 - `dependencies`: checks and orders the dependencies between services.
 - `rollout_options`: the options that control how a new version is rolled out.
+- `data_paths`: the syntax of `persist`, `disposable` and `renamed-from`.
 - `data_options`: the options that keep and share a service's data.
 - `mounts`: tells which data a volume mount refers to.
 - `admin_paths`: recognizes the paths of the admin API.

@@ -1,10 +1,12 @@
 """The options that keep and share a service's data. `ServiceOptions` inherits them."""
 
+import re
 from pathlib import PurePosixPath
 from typing import Annotated
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field
 
+from loadbalancer.config.data_paths import FILE_PREFIX, parse_paths
 from loadbalancer.config.option_traits import (
     NEEDS_CONTAINERS,
     Data,
@@ -16,16 +18,35 @@ from loadbalancer.config.option_traits import (
 )
 from loadbalancer.config.option_types import split_lines
 
+_FORMER_NAME = re.compile(r"(([a-z0-9][a-z0-9_.-]{0,62})?/)?[a-z0-9][a-z0-9_-]{0,31}")
 
-def check_persistent_paths(paths: tuple[str, ...]) -> tuple[str, ...]:
-    parsed = [*map(PurePosixPath, paths)]
-    for text, path in zip(paths, parsed, strict=True):
-        is_outside = text.startswith(("/", "~")) or ".." in path.parts
-        if is_outside or not path.parts or "*" in text or not text.isprintable():
+
+def _is_inside_folder(text: str) -> bool:
+    path = PurePosixPath(text)
+    is_outside = text.startswith(("/", "~")) or ".." in path.parts
+    return bool(path.parts) and text.isprintable() and not is_outside
+
+
+def check_persistent_paths(entries: tuple[str, ...]) -> tuple[str, ...]:
+    paths = parse_paths(entries)
+    for text, path in zip(entries, paths, strict=True):
+        if "*" in text or not _is_inside_folder(text.removeprefix(FILE_PREFIX)):
             raise ValueError("must name files or directories inside the folder, without wildcards")
-        if outer := {*path.parents} & {*parsed}:
+        if outer := set(path.parents) & set(paths):
             raise ValueError(f"must not name both {min(outer)} and {path}, which is inside it")
-    return paths
+    return entries
+
+
+def _check_disposable_paths(patterns: tuple[str, ...]) -> tuple[str, ...]:
+    if not all(map(_is_inside_folder, patterns)):
+        raise ValueError("must name files or directories inside the folder, such as reports/ or *.csv")
+    return patterns
+
+
+def _check_former_name(text: str) -> str:
+    if not _FORMER_NAME.fullmatch(text):
+        raise ValueError("must be the name of a service, or PROJECT/SERVICE")
+    return text
 
 
 class DataOptions(BaseModel):
@@ -41,6 +62,24 @@ class DataOptions(BaseModel):
         FileOnly(),
         Data(),
     ] = Field((), description="process: file or directory of the folder that is kept across versions")
+    disposable: Annotated[
+        tuple[str, ...],
+        BeforeValidator(split_lines),
+        AfterValidator(_check_disposable_paths),
+        NeedsBackend(("process",), "applies only to processes"),
+        NeedsReplicas(),
+        FileOnly(),
+        Data(),
+    ] = Field((), description="process: path or glob of written files that a new version need not keep")
+    renamed_from: Annotated[
+        Annotated[str, AfterValidator(_check_former_name)] | None,
+        NeedsReplicas(),
+        FileOnly(),
+        Data(),
+        Inheritance.NEVER,
+    ] = Field(
+        None, description="former name, as SERVICE or PROJECT/SERVICE, whose data the service takes over"
+    )
     shared_volume: Annotated[
         tuple[str, ...],
         BeforeValidator(split_lines),

@@ -9,6 +9,7 @@ The modules, in reading order:
 - `change_groups`: makes a change to several services succeed or fail as one. No I/O.
 - `data_checks`: looks at a service's folders for the facts that `data_notes` needs.
 - `data_notes`: finds the steps of a plan that would detach or share data.
+- `renaming`: decides about `renamed-from`, and recognizes a renamed service. No I/O.
 - `projects`: decides which services are wanted when a project changes its own. No I/O.
 - `change_plan`: turns the stored state and a change request into a plan. No I/O.
 - `config_commands`: carries out `apply`, `up` and `down`.

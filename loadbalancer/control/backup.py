@@ -9,6 +9,7 @@ import json
 import os
 import platform
 from collections.abc import AsyncGenerator, Iterator, Sequence
+from pathlib import PurePath
 
 from loadbalancer import __version__
 from loadbalancer.artifacts.backup_format import BACKUP_FORMAT, ExternalData, ServerBackup, ServiceBackup
@@ -17,6 +18,7 @@ from loadbalancer.artifacts.folder_archive import pack_folder
 from loadbalancer.artifacts.folder_manager import FolderManager
 from loadbalancer.artifacts.folder_store import FolderStore
 from loadbalancer.artifacts.persistent_paths import PersistentPaths
+from loadbalancer.config.data_paths import parse_paths
 from loadbalancer.config.services import is_sample
 from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.control.process_context import BalancerProcessContext
@@ -142,12 +144,9 @@ async def _add_versions(
                 problems.append(f"{service.name}: {error}")
     if folders:
         store = FolderStore(backend.folders().root)
-        paths = await run_disk_io(store.root, PersistentPaths(store).read_paths)
-        paths = backend.folders().with_held_paths(paths)
+        paths = parse_paths(backend.folders().get_persist())
         data += await run_disk_io(store.root, lambda: [*_list_folder_data(store, sorted(folders), paths)])
-        service = service.model_copy(
-            update={"folder_root": str(store.root), "persistent_paths": tuple(paths)}
-        )
+        service = service.model_copy(update={"folder_root": str(store.root)})
     return service.model_copy(
         update={
             "state": json.loads(state.serialize()),
@@ -159,11 +158,11 @@ async def _add_versions(
 
 
 def _list_folder_data(
-    store: FolderStore, folders: Sequence[str], persistent_paths: Sequence[str]
+    store: FolderStore, folders: Sequence[str], persistent_paths: Sequence[PurePath]
 ) -> Iterator[ExternalData]:
     for path in persistent_paths:
         if (location := PersistentPaths(store).locate(path)).exists():
-            yield ExternalData(kind="persistent path", name=path, location=str(location))
+            yield ExternalData(kind="persistent path", name=str(path), location=str(location))
     for folder in folders:
         for config in (store.root / folder).glob("*/pyvenv.cfg"):
             python = os.path.realpath(config.with_name("bin") / "python")
@@ -172,7 +171,7 @@ def _list_folder_data(
 
 
 async def _export_folder(folders: FolderManager, name: str) -> AsyncGenerator[bytes]:
-    blocks = pack_folder(FolderStore(folders.root), name, folders.with_held_paths(()))
+    blocks = pack_folder(FolderStore(folders.root), name, folders.get_persist())
     try:
         while block := await asyncio.to_thread(next, blocks, b""):
             yield block

@@ -8,11 +8,11 @@ from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from loadbalancer.api.plan import Action, NoteCode, PlanNote, ServiceChange, list_keys
-from loadbalancer.artifacts.folder_manager import FolderData
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.control import data_notes, projects
+from loadbalancer.control.data_notes import ServiceData
 from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.fleet.model.options import ServiceConfig
 from loadbalancer.fleet.state.desired import DesiredFleet
@@ -52,7 +52,6 @@ class ObservedService:
         runs_sample: Whether it runs the sample program.
         has_other_code: The result of `VersionHistory.has_other_code`, if the request is forced.
         image: The image to which the requested tag points, if it was looked up.
-        data: What the request leaves behind in the running version's folder.
     """
 
     desired: DesiredFleet | None = None
@@ -60,7 +59,6 @@ class ObservedService:
     runs_sample: bool = False
     has_other_code: bool = False
     image: ImageRecord | None = None
-    data: FolderData = field(default_factory=FolderData)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +81,10 @@ class ChangePlan:
 
 
 def plan_change(
-    state: DesiredServices, observed: Mapping[str, ObservedService], request: ChangeRequest
+    state: DesiredServices,
+    observed: Mapping[str, ObservedService],
+    request: ChangeRequest,
+    data: Mapping[str, ServiceData],
 ) -> Generator[None, None, ChangePlan]:
     """Return the plan of `request`, yielding after each service so that the event loop can run.
 
@@ -105,8 +106,8 @@ def plan_change(
             # A service that an earlier command has removed may still be stopping.
             if name in previous or name in request.removed or not (request.project or entry.project):
                 changes.append(_make_change(name, "remove"))
-            if name in observed:
-                notes += data_notes.check_removed_service(name, observed[name].data)
+            if name in data:
+                notes += data_notes.check_removed_service(name, data[name].own)
         elif name in request.specs:
             service = observed.get(name, ObservedService())
             # What a settled service still lacks, because a user has rolled it back, is not something that
@@ -114,13 +115,8 @@ def plan_change(
             before = previous.get(name) if service.is_settled else active.get(name)
             keys = before.diff(entry) if before else []
             notes += data_notes.check_shared_volumes(entry, previous.get(name), writers, owners, dropped)
-            paths = previous[name].persistent_paths if name in previous else state.retired_paths.get(name, [])
-            notes += data_notes.check_detached_paths(entry, previous.get(name), paths, service.data)
-            notes += data_notes.check_added_paths(entry, paths)
             if service.desired is None:
-                if request.project:
-                    others = projects.find_dropped_paths(state, request.project, names, name)
-                    notes += data_notes.check_renamed_paths(entry, others)
+                notes += data_notes.check_service_data(state, entry, request.specs[name], data[name])
                 changes.append(_make_change(name, "add", keys))
                 continue
             spec = request.specs[name]
@@ -133,6 +129,7 @@ def plan_change(
                 has_other_code=service.has_other_code,
             )
             planned = plan_deployment(service.desired, config)
+            notes += data_notes.check_service_data(state, entry, planned and planned.version.spec, data[name])
             change = _describe_update(name, keys, planned)
             applied, running = service.desired.baseline
             if planned is not None and running is not None:

@@ -24,7 +24,6 @@ from loadbalancer.api.plan import (
     format_changes,
     format_note,
 )
-from loadbalancer.artifacts.folder_manager import FolderData
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import EMPTY_CONFIG_MESSAGE, check_services
@@ -34,7 +33,8 @@ from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_
 from loadbalancer.control import projects
 from loadbalancer.control.change_groups import MemberStage
 from loadbalancer.control.change_plan import ChangePlan, ChangeRequest, ObservedService, plan_change
-from loadbalancer.control.data_checks import compare_folders
+from loadbalancer.control.data_checks import DataInspector
+from loadbalancer.control.data_notes import ServiceData
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
 from loadbalancer.control.failure_causes import ConfigFailureCause, log_config_failure
 from loadbalancer.control.process_context import (
@@ -46,6 +46,7 @@ from loadbalancer.control.service_controller import ServiceController
 from loadbalancer.control.service_manager import ServiceManager
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
+from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.log_codes import LogCode
 from loadbalancer.tls import manual_certificates
@@ -74,10 +75,12 @@ class ConfigCommands:
         context: BalancerProcessContext,
         manager: ServiceManager,
         find_platform: Callable[[], Awaitable[str]],
+        make_backend: Callable[[ServiceSettings], Backend],
     ) -> None:
         self._context = context
         self._manager = manager
         self._find_platform = find_platform
+        self._make_backend = make_backend
         self.lock = asyncio.Lock()
         """Serializes changes to the wanted services. It is not held while they are deployed."""
         self.reload_errors: list[str] = []
@@ -377,7 +380,23 @@ class ConfigCommands:
             if name in request.specs or name in request.removed or name == DEFAULT_SERVICE:
                 observed[name] = await _observe(controller, request)
                 await yield_if_needed()
-        return await run_in_steps(plan_change(self._desired, observed, request))
+        data = await self._inspect_data(request)
+        return await run_in_steps(plan_change(self._desired, observed, request, data))
+
+    async def _inspect_data(self, request: ChangeRequest) -> dict[str, ServiceData]:
+        """Look at the files of the services that a request changes or removes."""
+        fleets = {name: controller.fleet for name, controller in self._manager.controllers.items()}
+        inspector = DataInspector(self._desired, fleets, self._context.settings, self._make_backend)
+        names = {*request.specs, *request.names}
+
+        data = {}
+        for entry in request.services:
+            if entry.name in request.specs:
+                data[entry.name] = await inspector.inspect(entry, request.specs[entry.name].files, names)
+        for entry in self._desired.services:
+            if entry.name in request.removed:
+                data[entry.name] = await inspector.inspect(entry, "", names)
+        return data
 
     async def _predict_drift(
         self, entries: Sequence[ServiceEntry], specs: Mapping[str, ServiceSpec], *, force: bool
@@ -412,13 +431,6 @@ async def _observe(controller: ServiceController, request: ChangeRequest) -> Obs
             image = ImageRecord(spec.container_template.image_id)
         elif spec.image and not spec.code and projects.list_rolled_back(fleet.desired):
             image = await fleet.history.find_image(spec)
-    data = FolderData()
-    if spec is not None and request.project:
-        entry = index_by_name(request.services)[controller.active.name]
-        data = await compare_folders(fleet, fleet.running_spec, spec.files, entry.persistent_paths)
-    elif controller.active.name in request.removed:
-        # No later `up` can warn, because a removed service has no running version.
-        data = await compare_folders(fleet, fleet.running_spec, "", controller.active.persistent_paths)
     change = controller.change
     return ObservedService(
         desired=fleet.desired if controller.has_version else None,
@@ -426,7 +438,6 @@ async def _observe(controller: ServiceController, request: ChangeRequest) -> Obs
         runs_sample=controller.runs_sample,
         has_other_code=has_other_code,
         image=image,
-        data=data,
     )
 
 

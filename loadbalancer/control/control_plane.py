@@ -120,7 +120,7 @@ class ControlPlane:
         self._open_storage = open_storage
         self._startup_problems: list[StatusProblem] = []
         self._manager = ServiceManager(context, self._create_controller)
-        self._config = ConfigCommands(context, self._manager, find_platform)
+        self._config = ConfigCommands(context, self._manager, find_platform, self._make_backend)
         rollbacks = RollbackCommands(self._manager, self._config)
         identify = TrustedProxies(settings.trusted_proxies).identify_for_admin
         auth = AdminAuth(settings.admin_token, identify)

@@ -1,36 +1,114 @@
-"""Looks at a service's folders to find what a switch to another version does to its data."""
+"""Looks at the folders of services to find what a change does to their data. `data_notes` says it."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import NamedTuple
 
 from loadbalancer.api.plan import PlanNote
-from loadbalancer.artifacts.folder_manager import FolderData
-from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.control import data_notes
+from loadbalancer.artifacts.data_comparison import FolderData
+from loadbalancer.artifacts.folder_manager import FolderManager
+from loadbalancer.config.global_options import GlobalOptions
+from loadbalancer.config.service_spec import ServiceSpec, get_spec
+from loadbalancer.config.services import ServiceSettings
+from loadbalancer.control import data_notes, renaming
+from loadbalancer.control.data_notes import ServiceData
+from loadbalancer.control.desired_state import DesiredServices, ServiceEntry
 from loadbalancer.errors import LoadBalancerError
+from loadbalancer.fleet.deploy.version_folder import make_data_rules
 from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.state.upgrade import SavedFleet
 
 
-async def compare_folders(
-    fleet: Fleet, running: ServiceSpec, new: str, persistent: Sequence[str]
+class _ServiceFolders(NamedTuple):
+    """The spec that a service runs or ran last, and its folders, unless there is no such service."""
+
+    spec: ServiceSpec
+    get_manager: Callable[[], FolderManager] | None
+
+
+class DataInspector:
+    """Finds the data of running and removed services, for a plan.
+
+    Args:
+        fleets: The fleet of each existing service, by name.
+    """
+
+    def __init__(
+        self,
+        state: DesiredServices,
+        fleets: Mapping[str, Fleet],
+        settings: GlobalOptions,
+        make_backend: Callable[[ServiceSettings], Backend],
+    ) -> None:
+        self._state = state
+        self._fleets = fleets
+        self._settings = settings
+        self._make_backend = make_backend
+
+    async def inspect(self, entry: ServiceEntry, folder: str, names: Collection[str]) -> ServiceData:
+        """Return what becomes of the data if a service gets the options of `entry`.
+
+        Args:
+            folder: The folder of the requested code, or an empty string until it is uploaded.
+            names: All services in the file of `entry`.
+        """
+        if self._settings.effective_backend() != "process":
+            return ServiceData()
+
+        service = await self._find_folders(entry.name)
+        own = await _compare(service, entry, entry.persistent_paths, folder)
+
+        others = {}
+        former = renaming.get_former_name(entry)
+        if former is not None and former.service != entry.name:
+            if _may_inherit(service, entry, former.service):
+                source = await self._find_folders(former.service)
+                others[former.service] = await _compare(source, entry, entry.persistent_paths)
+        elif "code" in entry.options and not service.spec.files:
+            for name in renaming.list_candidates(self._state, entry, names):
+                others[name] = await _compare(await self._find_folders(name), entry, ())
+        return ServiceData(service.spec, own, others)
+
+    async def _find_folders(self, name: str) -> _ServiceFolders:
+        if name in self._fleets:
+            return _ServiceFolders(self._fleets[name].running_spec, self._fleets[name].folders)
+        if name not in self._state.retired:
+            return _ServiceFolders(ServiceSpec(), None)
+
+        # The backend of processes needs no `open` to read its files.
+        backend = self._make_backend(ServiceEntry(name=name).build_service(self._settings))
+        saved = await SavedFleet.load(backend.storage)
+        return _ServiceFolders(get_spec(saved.current_version if saved else None), backend.folders)
+
+
+def _may_inherit(service: _ServiceFolders, entry: ServiceEntry, former: str) -> bool:
+    """Return whether `renamed-from` has yet to take effect. It does so only once."""
+    if service.get_manager is None or not service.spec.files:
+        return not entry.options.keys().isdisjoint(("code", "folder"))
+    return bool(entry.persistent_paths) and not service.get_manager().has_inherited(former)
+
+
+async def _compare(
+    service: _ServiceFolders, entry: ServiceEntry, persist: Sequence[str], folder: str = ""
 ) -> FolderData:
-    """Compare the folder of `running` with the folder `new`, whose name is empty until it is uploaded."""
-    if running.files == new or not (running.files or persistent):
+    if service.get_manager is None or not (service.spec.files or folder):
         return FolderData()
-    static = [directory for _, directory in running.static]
-    return await fleet.folders().compare_data(running.files, new, persistent, static)
+
+    rules = make_data_rules(persist, entry.options.get("disposable", ()), service.spec)
+    return await service.get_manager().compare_data(service.spec.files, folder, rules)
 
 
-async def check_switch(
-    fleet: Fleet, running: ServiceSpec, new: ServiceSpec, persistent: Sequence[str]
-) -> list[PlanNote]:
-    """Return the warnings for `deploy` and `rollback`. These have no plan, so their switch has begun."""
-    notes = [*data_notes.check_detached_volumes("", running, new, running)]
-    try:
-        if running.files:
-            persistent = fleet.folders().with_held_paths(persistent)
-        data = await compare_folders(fleet, running, new.files, persistent)
-    except LoadBalancerError as error:
-        message = f"cannot check whether files are left behind: {error}"
-        return [*notes, PlanNote(service="", code="leaves_files", message=message)]
-    notes += data_notes.check_folder_data("", persistent, data)
+async def check_switch(fleet: Fleet, running: ServiceSpec, new: ServiceSpec) -> list[PlanNote]:
+    """Return the warnings for `deploy` and `rollback`, which ask nothing."""
+    notes = list(data_notes.check_detached_volumes("", running, new, running))
+    if running.files and running.files != new.files:
+        options = fleet.options
+        rules = make_data_rules(options.persist, options.disposable, running)
+        try:
+            data = await fleet.folders().compare_data(running.files, new.files, rules)
+        except LoadBalancerError as error:
+            message = f"cannot check whether files are left behind: {error}"
+            notes.append(PlanNote(service="", code="leaves_files", message=message))
+        else:
+            notes += data_notes.check_new_folder("", options.persist, data)
     return [{**note, "needs_confirmation": False} for note in notes]

@@ -6,21 +6,39 @@ else, the note asks the client for a confirmation.
 
 import json
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import replace
-from pathlib import PurePosixPath
+from dataclasses import dataclass, field, replace
 from posixpath import normpath
 
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.plan import PlanNote, make_data_note
-from loadbalancer.artifacts.folder_manager import FolderData
-from loadbalancer.artifacts.persistent_paths import REPLACED_DIRECTORY, is_assumed_directory
+from loadbalancer.artifacts.data_comparison import FolderData
+from loadbalancer.artifacts.persistent_paths import REPLACED_DIRECTORY
+from loadbalancer.config.data_paths import FILE_PREFIX, FormerName, PersistentPath, is_covered, parse_paths
 from loadbalancer.config.mounts import Mount, list_data_mounts
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.control.desired_state import ServiceEntry, describe_owner
+from loadbalancer.control import renaming
+from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, describe_owner, index_by_name
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError
+from loadbalancer.fleet.deploy.version_folder import needs_rebuild
 
 MAX_LISTED_PATHS = 10
+"""A note names no more paths. If the user keeps those, the next plan names the others."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceData:
+    """What the folders say about a service that a request changes.
+
+    Args:
+        running: The spec that the service runs, or ran before `down`.
+        own: What a switch from that spec's folder does.
+        others: As in `renaming.check_renamed_service`.
+    """
+
+    running: ServiceSpec = field(default_factory=ServiceSpec)
+    own: FolderData = field(default_factory=FolderData)
+    others: Mapping[str, FolderData] = field(default_factory=dict)
 
 
 def check_detached_volumes(
@@ -66,6 +84,7 @@ def check_shared_volumes(
         ConflictError: A project would start to use a volume of another owner.
     """
     declared = {*map(normpath, entry.options.get("shared_volume", ()))}
+    former = renaming.get_former_name(entry)
     for source, is_writable in entry.volumes.items():
         if source in declared:
             continue
@@ -74,9 +93,15 @@ def check_shared_volumes(
         others = [other for other in writers.get(source, ()) if other.name != entry.name]
         owner = owners.get(source, entry.project)
         moves_with_service = previous is not None and previous.project == owner and not is_new
+        if former is not None and former.project == owner:
+            # The volume follows a renamed project, once no service of the old one writes to it.
+            moves_with_service |= all(other.project != owner for other in others)
         remedy = f'to share the data, add shared-volume = "{source}"'
         if owner != entry.project and not moves_with_service:
             message = f"the volume {source} belongs to {describe_owner(owner)}; choose another name; {remedy}"
+            if owner and not others:
+                key = renaming.format_key(entry, FormerName(owner, "SERVICE"))
+                message += f"; if you have renamed that project, add {key}"
             if is_new and entry.project:
                 raise ConflictError(
                     f"volume of the service {entry.name}: {message}", code=ErrorCode.VOLUME_IN_USE
@@ -100,78 +125,130 @@ def index_writers(services: Sequence[ServiceEntry]) -> dict[str, list[ServiceEnt
     return writers
 
 
-def check_detached_paths(
-    entry: ServiceEntry, previous: ServiceEntry | None, previous_paths: Sequence[str], data: FolderData
+def check_service_data(
+    state: DesiredServices, entry: ServiceEntry, planned: ServiceSpec | None, data: ServiceData
 ) -> Iterator[PlanNote]:
-    """Yield notes about the files of process replicas that the next folder will not have."""
-    is_same_file = not entry.project or (previous or entry).project == entry.project
-    data = replace(data, unlinked=[*dict.fromkeys([*previous_paths, *data.unlinked])])
-    return check_folder_data(entry.name, entry.persistent_paths, data, is_edited=is_same_file)
+    """Yield the notes about the files of a service's process replicas.
+
+    Args:
+        planned: The spec of the new version, or None if the request creates none.
+
+    Raises:
+        ConflictError: The service cannot take over the data that `renamed-from` names.
+    """
+    # After a failed change, the wanted options are not those in effect.
+    previous = index_by_name(state.services).get(entry.name)
+    before = previous.persistent_paths if previous else []
+    persist = entry.persistent_paths
+    yield from _check_added_paths(entry, before, data.own)
+
+    # If the service comes from another file, the user has not removed the path, but has never named it.
+    is_edited = not entry.project or (previous or entry).project == entry.project
+    removed = [
+        text for text in before if not is_covered(PersistentPath.parse(text).path, parse_paths(persist))
+    ]
+    for text in removed:
+        message = f"`{text}` is no longer in persist, so new code starts without it; it stays on the server"
+        yield make_data_note(entry.name, "detaches_data", message, is_edited=is_edited)
+
+    yield from _check_merged_files(entry.name, data.own)
+    if entry.project and planned is not None and _changes_folder(entry, data.running, planned):
+        reported = parse_paths(removed)
+        unlinked = [text for text in data.own.unlinked if PersistentPath.parse(text).path not in reported]
+        yield from check_new_folder(entry.name, persist, replace(data.own, unlinked=unlinked))
+
+    yield from renaming.check_renamed_service(state, entry, data.others, has_version=bool(data.running.files))
 
 
-def check_added_paths(entry: ServiceEntry, previous_paths: Sequence[str]) -> Iterator[PlanNote]:
+def _changes_folder(entry: ServiceEntry, running: ServiceSpec, planned: ServiceSpec) -> bool:
+    # Until the code is uploaded, the planned version has no folder, and only its digest tells.
+    is_same_folder = planned.files == running.files or (bool(planned.code) and not planned.files)
+    if planned.code != running.code or not is_same_folder:
+        return True
+    return needs_rebuild(running, planned, entry.options.get("build_command", ""))
+
+
+def _check_added_paths(entry: ServiceEntry, before: Sequence[str], data: FolderData) -> Iterator[PlanNote]:
     """Yield a note for each new persistent path that may be meant as a file, but would become a directory."""
-    for path in entry.persistent_paths:
-        if path not in previous_paths and is_assumed_directory(path):
+    known = parse_paths([*before, *data.linked])
+    for text in entry.persistent_paths:
+        added = PersistentPath.parse(text)
+        if added.path not in known and added.is_directory and not added.is_declared:
             message = (
-                f"`{path}` in persist becomes a directory unless it already exists; "
-                f"write `{path}/` for a directory, or give the name of a file an extension"
+                f"`{text}` in persist becomes a directory unless it already exists; "
+                f"write `{text}/` for a directory, or `{FILE_PREFIX}{text}` for a file"
             )
             yield PlanNote(service=entry.name, code="notice", message=message)
 
 
-def check_folder_data(
-    name: str, persistent: Sequence[str], data: FolderData, *, is_edited: bool = True
-) -> Iterator[PlanNote]:
-    """Yield the notes about a switch to another folder. `is_edited` is true if the user set `persist`."""
-    for path in data.unlinked:
-        if not any(map(PurePosixPath(path).is_relative_to, persistent)):
-            message = (
-                f"`{path}` is no longer in persist, so new code starts without it; it stays on the server"
-            )
-            yield make_data_note(name, "detaches_data", message, is_edited=is_edited)
-    for path in data.diverged:
+def _check_merged_files(name: str, data: FolderData) -> Iterator[PlanNote]:
+    for text in data.recovered:
+        message = f"`{text}` also gets the files that earlier versions have written there"
+        yield PlanNote(service=name, code="notice", message=message)
+    for text in data.conflicting:
         message = (
-            f"the running version's `{path}` is not the persistent copy that the next version gets; "
-            f"it stays in {data.running_folder}, and `exec` can copy it from there"
+            f"an earlier version has other contents in `{text}` than the persistent data; "
+            f"its files are kept in {data.conflicts_folder}"
+        )
+        yield PlanNote(service=name, code="leaves_files", message=message)
+
+
+def check_new_folder(name: str, persist: Sequence[str], data: FolderData) -> Iterator[PlanNote]:
+    """Yield the notes about a switch to another folder."""
+    # The links stay in a folder after a path has left `persist`, so its version may still be writing there.
+    if left := [*data.unlinked, *data.written]:
+        listed = left[:MAX_LISTED_PATHS]
+        kept = [
+            text for text in persist if not is_covered(PersistentPath.parse(text).path, parse_paths(listed))
+        ]
+        message = (
+            f"the running version has written data that the next version lacks: {_list_paths(left)}; "
+            f"to keep it, set persist = {_format_list([*kept, *listed])}; "
+            "if it may be lost, add it to disposable"
+        )
+        yield make_data_note(name, "leaves_files", message, is_edited=False)
+
+    if data.unknown:
+        message = (
+            "the running version has written files that the next version lacks: "
+            f"{_list_paths(data.unknown)}; add them to persist if they are data, or else to disposable"
+        )
+        yield PlanNote(service=name, code="leaves_files", message=message)
+
+    for text in data.diverged:
+        message = (
+            f"the running version has other contents in `{text}` than the persistent data that the next "
+            f"version gets; its files are kept in {data.conflicts_folder}"
         )
         yield make_data_note(name, "detaches_data", message, is_edited=False)
-    for path in data.shadowed:
+
+    for text in data.shadowed:
         message = (
-            f"`{path}` is persistent, so the next version's own files at that path are not used; "
+            f"`{text}` is persistent, so the next version's own files at that path are not used; "
             f"they stay in {data.new_folder}/{REPLACED_DIRECTORY}"
         )
         yield PlanNote(service=name, code="leaves_files", message=message)
-    for path in data.seeded:
-        message = f"the uploaded `{path}` becomes the persistent data, even if this deployment fails"
+
+    for text in data.seeded:
+        message = f"the uploaded `{text}` becomes the persistent data, even if this deployment fails"
         yield PlanNote(service=name, code="seeds_data", message=message)
-    if data.written:
-        listed = data.written[:MAX_LISTED_PATHS]
-        rest = f" and {len(data.written) - len(listed)} more" if listed != data.written else ""
-        message = (
-            f"the running version has written files that no other version gets: {', '.join(listed)}{rest}; "
-            f"to keep them, deploy persist = {json.dumps([*persistent, *listed], ensure_ascii=False)} while "
-            "that version runs (`rollback` can return to it)"
-        )
-        yield PlanNote(service=name, code="leaves_files", message=message)
 
 
 def check_removed_service(name: str, data: FolderData) -> Iterator[PlanNote]:
     if data.written:
         message = (
-            f"has written files outside persist, such as {data.written[0]}; they stay in "
-            f"{data.running_folder}, and a later `up` with other code starts without them"
+            f"has written data outside persist: {_list_paths(data.written)}; it stays in "
+            f"{data.running_folder}, and a later `up` takes it over if persist names it"
         )
         yield PlanNote(service=name, code="leaves_files", message=message)
 
 
-def check_renamed_paths(entry: ServiceEntry, dropped: Mapping[str, Sequence[str]]) -> Iterator[PlanNote]:
-    """Yield a note if a new service seems to be a renamed one, whose persistent paths it does not get."""
-    for other, paths in dropped.items():
-        normalized = {*map(normpath, paths)}
-        if common := sorted(path for path in entry.persistent_paths if normpath(path) in normalized):
-            message = (
-                f"starts without the data in {', '.join(common)}, which stays with the service {other}; "
-                "if you have not renamed that service, this is harmless"
-            )
-            yield make_data_note(entry.name, "detaches_data", message, is_edited=False)
+def _list_paths(paths: Sequence[str]) -> str:
+    listed = ", ".join(text.removeprefix(FILE_PREFIX) for text in paths[:MAX_LISTED_PATHS])
+    if len(paths) > MAX_LISTED_PATHS:
+        return f"{listed} and {len(paths) - MAX_LISTED_PATHS} more"
+    return listed
+
+
+def _format_list(entries: Sequence[str]) -> str:
+    return json.dumps(entries, ensure_ascii=False)

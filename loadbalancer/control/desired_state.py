@@ -275,7 +275,6 @@ class DesiredServices(StoredState):
         retired_projects: The project of each retired service that had one. Its versions hold that project's
             secrets.
         retired_origins: The origin of each retired service that had one.
-        retired_paths: The persistent paths of each retired service that had any.
         volume_owners: The project that first wrote to each volume. See `find_volume_owners`.
     """
 
@@ -286,7 +285,6 @@ class DesiredServices(StoredState):
     retired: tuple[str, ...] = ()
     retired_projects: dict[str, str] = {}  # noqa: RUF012 (pydantic copies it)
     retired_origins: dict[str, ProjectOrigin] = {}  # noqa: RUF012
-    retired_paths: dict[str, list[str]] = {}  # noqa: RUF012
     volume_owners: dict[str, str] = {}  # noqa: RUF012
 
     @property
@@ -304,14 +302,6 @@ class DesiredServices(StoredState):
             name: ServiceOwner(project=project, origin=origins.get(name))
             for name, project in self.projects.items()
             if project
-        }
-
-    @property
-    def persistent_paths(self) -> dict[str, list[str]]:
-        """The persistent paths of each service that is wanted, is being removed or is retired, by name."""
-        entries = (*self.wanted, *self.services)
-        return self.retired_paths | {
-            entry.name: entry.persistent_paths for entry in entries if entry.persistent_paths
         }
 
     def list_route_holders(self, names: Collection[str]) -> list[ServiceEntry]:
@@ -357,9 +347,6 @@ class DesiredServices(StoredState):
                 "retired": tuple(names),
                 "retired_projects": projects,
                 "retired_origins": origins,
-                "retired_paths": {
-                    name: paths for name, paths in self.persistent_paths.items() if name in names
-                },
             }
         )
 

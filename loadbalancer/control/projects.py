@@ -7,10 +7,12 @@ configuration, which `apply`, SIGHUP and a start change. Its project is then the
 from collections.abc import Collection, Sequence
 
 from loadbalancer.api.commands import Command, Message
+from loadbalancer.config.data_paths import FormerName
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import HEARTBEAT_FIELDS, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import DEFAULT_SERVICE, format_route
 from loadbalancer.config.uploaded_options import UploadedCode
+from loadbalancer.control import renaming
 from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, check_routes, index_by_name
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, ConflictError
@@ -46,9 +48,15 @@ def update_project(
     owners = state.projects
     for entry in services:
         if (owner := owners.get(entry.name, "")) not in ("", entry.project):
+            former = FormerName(owner, entry.name)
+            if renaming.get_former_name(entry) == former:
+                continue
             problem = f"the service {entry.name} belongs to the project {owner}"
             remedy = Message(
                 "rename the service, or if this is that project, run: ", Command("up", project=owner)
+            )
+            remedy = Message(
+                remedy, f"; if you have renamed the project, add {renaming.format_key(entry, former)}"
             )
             if entry.name in state.retired:
                 problem += ", which has removed it but keeps its versions"
@@ -105,20 +113,6 @@ def list_dropped(state: DesiredServices, project: str, names: Collection[str], f
         and entry.name not in names
         and file in ("", entry.origin["file"] if entry.origin else "lb.toml")
     ]
-
-
-def find_dropped_paths(
-    state: DesiredServices, project: str, names: Collection[str], added: str
-) -> dict[str, list[str]]:
-    """Return the persistent paths of the services from which the service `added` may have been renamed.
-    These are the project's services that are not among `names`, even after `down`.
-    """
-    # A service that returns to its own data has not been renamed from a removed one.
-    if added in state.retired_paths:
-        dropped = {*list_dropped(state, project, names)}
-    else:
-        dropped = {name for name, owner in state.projects.items() if owner == project and name not in names}
-    return {name: paths for name, paths in state.persistent_paths.items() if name in dropped}
 
 
 def find_deployed_code(desired: DesiredFleet, digest: str) -> UploadedCode | None:

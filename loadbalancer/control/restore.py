@@ -276,7 +276,6 @@ async def _import_folders(
 
     for name in service.folders:
         await run_disk_io(store.root, partial(unpack, name))
-    await backend.folders().persist(service.persistent_paths, "")
 
 
 async def _import_images(

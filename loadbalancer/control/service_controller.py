@@ -267,7 +267,7 @@ class ServiceController:
         return bool(self.wanted and self.wanted.routes and not self.active.routes)
 
     async def check_data(self, running: ServiceSpec, new: ServiceSpec) -> list[PlanNote]:
-        return await check_switch(self.fleet, running, new, self.active.persistent_paths)
+        return await check_switch(self.fleet, running, new)
 
     @property
     def env_sources(self) -> Mapping[str, str]:

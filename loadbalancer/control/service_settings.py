@@ -87,6 +87,8 @@ def build_fleet_options(settings: Settings, rng: random.Random) -> FleetOptions:
         build_command=settings.build_command or "",
         release_command=settings.release_command or "",
         persist=settings.persist,
+        disposable=settings.disposable,
+        renamed_from=settings.renamed_from or "",
         shared_volumes=settings.shared_volume,
         canary=settings.canary,
         bake=settings.bake,

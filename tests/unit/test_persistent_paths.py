@@ -1,60 +1,88 @@
 """Persistent paths in version folders, without replicas."""
 
-import asyncio
-import os
 import shutil
 from pathlib import Path
 
 import pytest
 from pydantic import ValidationError
 
-from loadbalancer.artifacts.folder_manager import FolderManager
 from loadbalancer.config.data_options import DataOptions
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from tests.support.folders import write_files
+from tests.support.version_folders import VersionFolders, read_files
 
 
-@pytest.mark.parametrize("paths", [["/srv/db"], ["../db"], ["."], ["*.db"], ["a\0"], ["data", "data/db"]])
-def test_invalid_paths_are_rejected(paths: list[str]) -> None:
+@pytest.mark.parametrize(
+    ("key", "value"),
+    [
+        *(("persist", [path]) for path in ("/srv/db", "../db", ".", "*.db", "a\0", "file:", "file:/db")),
+        ("persist", ["data", "data/db"]),
+        ("persist", ["data/", "file:data/key"]),
+        ("disposable", ["/tmp"]),
+        ("disposable", ["../*"]),
+        ("renamed_from", "../shop"),
+        ("renamed_from", "a/b/c"),
+        ("renamed_from", "shop/"),
+    ],
+)
+def test_invalid_values_are_rejected(key: str, value: object) -> None:
     with pytest.raises(ValidationError):
-        DataOptions.model_validate({"persist": paths})
+        DataOptions.model_validate({key: value})
 
 
-def test_uploaded_and_older_copies_never_replace_the_data(tmp_path: Path) -> None:
-    code = write_files(tmp_path / "code", {"data/app.db": "uploaded"})
+async def test_entry_says_whether_a_missing_path_is_a_directory(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["media", ".data", "index.d/", "app.db", ".secret_key", "file:Counter"])
+    folder = await folders.start(await folders.upload())
 
-    async def read(name: str) -> str:
-        async with FolderManager(tmp_path / "folders", tuple).use(name) as folder:
-            return (folder / "data/app.db").read_text()
+    write_files(folder, dict.fromkeys(("app.db", ".secret_key", "Counter"), ""))
+    data = {path.name: path.is_dir() for path in (folders.root / "persistent").iterdir()}
+    assert {name for name in data if data[name]} == {"media", ".data", "index.d"}
+    assert {name for name in data if not data[name]} == {"app.db", ".secret_key", "Counter"}
 
-    async def check() -> None:
-        folders = FolderManager(tmp_path / "folders", tuple)
-        folders.retain(())
-        older, current, newer = [await folders.copy(code) for _ in range(3)]
-        (folders.root / current / "data/app.db").write_text("live")
-        await folders.persist(["data/app.db"], current)
-        assert [await read(name) for name in (newer, older, current)] == ["live"] * 3
 
-        shutil.rmtree(folders.root / current)
-        with pytest.raises(BackendError) as raised:
-            await read(newer)
-        assert raised.value.code is ErrorCode.FOLDER_NOT_FOUND
+async def test_declared_file_replaces_only_an_empty_directory(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["empty", "full"])
+    running = await folders.serve({"full/photo": "kept"})
 
-    asyncio.run(check())
+    await folders.persist(["file:empty", "file:full"], running)
+    write_files(folders.root / running, {"empty": "written"})
+    assert read_files(folders.root / "persistent") == {"empty": "written", "full/photo": "kept"}
+
+
+async def test_uploaded_and_older_copies_never_replace_the_data(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    older, current, newer, last = [await folders.upload({"data/app.db": "uploaded"}) for _ in range(4)]
+    write_files(folders.root / current, {"data/app.db": "live"})
+    await folders.persist(["data/app.db"], current)
+    for name in (newer, older, current):
+        assert (await folders.start(name) / "data/app.db").read_text() == "live"
+
+    shutil.rmtree(folders.root / current)
+    with pytest.raises(BackendError) as raised:
+        await folders.start(last)
+    assert raised.value.code is ErrorCode.FOLDER_NOT_FOUND
+
+
+async def test_restart_keeps_a_file_with_which_a_replica_has_replaced_its_link(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["state.json"])
+    running = await folders.serve({"state.json": "old", "new": "new"})
+    (folders.root / running / "new").rename(folders.root / running / "state.json")
+
+    await folders.stop(running)
+    assert (await folders.start(running) / "state.json").read_text() == "new"
+    assert (await folders.compare(running, ["state.json"])).diverged == ["state.json"]
 
 
 async def test_comparison_finds_hidden_and_unlinked_paths(tmp_path: Path) -> None:
-    code = write_files(tmp_path / "code", {"app.py": ""})
-    folders = FolderManager(tmp_path / "folders", tuple)
-    folders.retain(())
-    older, current = [await folders.copy(code) for _ in range(2)]
-    write_files(folders.root / older, {"data/app.db": "real"})
-    write_files(folders.root / current, {"data/app.db": "fresh", "data/photo.jpg": ""})
-    os.utime(folders.root / f"{current}.listing", (0, 0))
-    await folders.persist(["data/app.db"], current)
+    folders = VersionFolders(tmp_path)
+    current = await folders.serve({"data/app.db": "live", "data/photo.jpg": ""})
+    await folders.persist(["data/app.db", "empty/"], current)
+    new = await folders.upload({"data/app.db": "uploaded"})
 
-    rollback = await folders.compare_data(current, older, ["data/app.db"], ())
-    assert rollback.shadowed == ["data/app.db"]
-    assert rollback.written == ["data/photo.jpg"]
-    assert (await folders.compare_data(current, "", (), ())).unlinked == ["data/app.db"]
+    switch = await folders.compare(current, ["data/app.db"], new)
+    assert (switch.shadowed, switch.written, switch.unlinked) == (["data/app.db"], ("data/photo.jpg",), [])
+    assert (await folders.compare(current, [])).unlinked == ["data/app.db"]

@@ -90,6 +90,7 @@ class ProcessBackend(Backend):
             start.
         file: The state file, next to which version folders are stored, or None to persist nothing.
         withheld: The files that a copy of `--folder` leaves out.
+        locate_service: Returns the state file of another service, given its name.
     """
 
     can_attach = True
@@ -104,6 +105,7 @@ class ProcessBackend(Backend):
         shut_down: Callable[[str], None] = lambda reason: None,
         file: Path | None = None,
         withheld: Collection[Path] = (),
+        locate_service: Callable[[str], Path] | None = None,
     ) -> None:
         self._owns_supervisor = supervisor is None
         self._supervisor = supervisor or ProcessSupervisor()
@@ -120,9 +122,12 @@ class ProcessBackend(Backend):
         self._found_jobs: dict[Instance, FoundJob] = {}
         self._job_cleanups = BackgroundTasks(BackendError)
         """Tasks that stop the jobs of an earlier run that cannot be adopted."""
-        self._folders = (
-            FolderManager(file.with_suffix(".folders"), self._folders_in_use, withheld) if file else None
-        )
+        self._folders: FolderManager | None = None
+        if file is not None:
+            locate_folders = locate_service and (lambda name: locate_service(name).with_suffix(".folders"))
+            self._folders = FolderManager(
+                file.with_suffix(".folders"), self._folders_in_use, withheld, locate_folders
+            )
 
     async def open(self) -> None:
         """Open the `ProcessSupervisor` if this backend created it."""
@@ -317,9 +322,9 @@ class ProcessBackend(Backend):
         if self._folders is not None:
             await self._folders.persist(paths, current.files)
 
-    def hold_paths(self, paths: Sequence[str]) -> None:
+    def follow_persist(self, get_persist: Callable[[], Sequence[str]]) -> None:
         if self._folders is not None:
-            self._folders.hold_paths(paths)
+            self._folders.get_persist = get_persist
 
     async def free_space(self, retained: Collection[str]) -> bool:
         return await self.folders().remove_others(retained)
@@ -433,6 +438,8 @@ class ProcessBackend(Backend):
             await self._remove(process)
         if self._processes.get(instance.id) is process:
             del self._processes[instance.id]
+        if self._folders is not None:
+            self._folders.release(instance.version.spec.files)
         log_tail = exit_reasons.extract_log_tail(process.list_exit_lines())
         instance.mark_exited("", log_tail)
         if not (instance.identity.is_job or instance.identity.is_worker or status is None):

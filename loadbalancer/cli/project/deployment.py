@@ -147,7 +147,9 @@ class ProjectDeployment:
         """Follow the changes that the server has accepted, and check that the services serve."""
         # Only now can the server compare the uploaded files with the persistent data.
         notes = [note for note in read_plan(applied)["notes"] if note not in self._printed_notes]
-        print_notes(note for note in notes if note["code"] in ("leaves_files", "seeds_data"))
+        for note in notes:
+            if note["code"] in ("leaves_files", "seeds_data"):
+                print_notes([{**note, "needs_confirmation": False}])
         failures = follow_changes(applied, self._client, printers)
         if failures:
             print_finished(self._client, printers)

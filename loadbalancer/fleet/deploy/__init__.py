@@ -5,6 +5,7 @@ The modules, in reading order:
 - `request`: the parameters of a deployment.
 - `deployer`: accepts and records deployments and rollbacks.
 - `preparation`: resolves a new version, runs its commands and stores its static files.
+- `version_folder`: takes over the data of process replicas, and repeats a build whose variables change.
 - `rollout`: the state machine that decides each step. No I/O.
 - `run`: the in-memory state of the rollout in progress.
 - `runner`: applies the state machine's decisions, and saves its progress.

@@ -18,11 +18,11 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_sp
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.api_views import PreDeployState
+from loadbalancer.fleet.deploy.version_folder import describe_build, renew_folder, take_over_data
 from loadbalancer.fleet.jobs import Job, JobKind, JobRequest, JobRunner, JobStatus
 from loadbalancer.fleet.model.backend import Backend, resolve_version
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
 from loadbalancer.fleet.model.options import FleetOptions
-from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.shared_replicas import inherit_replicas
@@ -133,9 +133,13 @@ class VersionPreparation:
             BackendError: The code or the static files are missing, or a command has not succeeded.
         """
         base = desired.baseline[1]
-        await self._backend.persist(options.persist, get_spec(desired.current_version))
+        await take_over_data(self._backend, options, get_spec(desired.current_version))
+        renewed, rebuild_note = await renew_folder(self._backend, options, new, base)
+
         # A first version or a fresh copy of `--folder` has no dependencies installed yet.
-        needs_setup = base is None or (new.cause == "config" and new.spec.needs_folder_copy)
+        is_fresh_copy = new.cause == "config" and new.spec.needs_folder_copy
+        needs_setup = base is None or is_fresh_copy or (renewed is not new and bool(new.spec.folder))
+        new = renewed
         before = before or (options.before if needs_setup else "")
         self.note = BEFORE_SKIPPED_NOTE if options.before and not before else None
         await wait_for_first(self.cancelled, work=self._resolve(new, base))
@@ -159,14 +163,31 @@ class VersionPreparation:
             log.warning("command skipped", code=LogCode.BEFORE_COMMAND_SKIPPED, reason=self.note)
         if hint := describe_postdeploy(new.spec):
             log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=hint)
-            self.note = f"{self.note}; {hint}" if self.note else hint
+            self._add_note(hint)
+        if rebuild_note:
+            log.warning("command skipped", code=LogCode.CONFIG_WARNING, reason=rebuild_note)
+            self._add_note(rebuild_note)
         prepared = {desired.current, base and base.number, *desired.served}
         built = {version.spec.files for version in desired.versions if version.number in prepared}
         if requests := plan_commands(options, new, before, built, timeout):
             self.respond()  # The caller polls for the commands' output.
-            await self._run_commands(requests, new, options.timing)
+            try:
+                await self._run_commands(requests, new, options)
+            finally:
+                # What these commands have written is no data, because the folder has not served yet.
+                if new.spec.files and new.spec.files not in built:
+                    await self._backend.folders().mark_built(new.spec.files)
         await self._store_static_files(new)
         return new
+
+    async def _finish_build(self, folder: str) -> None:
+        report = await self._backend.folders().finish_build(folder)
+        for note in describe_build(report):
+            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
+            self._add_note(note)
+
+    def _add_note(self, note: str) -> None:
+        self.note = f"{self.note}; {note}" if self.note else note
 
     async def _resolve(self, new: ServiceVersion, base: ServiceVersion | None) -> None:
         kept = None
@@ -181,7 +202,7 @@ class VersionPreparation:
             await wait_for_first(self.cancelled, work=self._static_files.prepare(version))
 
     async def _run_commands(
-        self, requests: Sequence[JobRequest], version: ServiceVersion, timing: FleetTiming
+        self, requests: Sequence[JobRequest], version: ServiceVersion, options: FleetOptions
     ) -> None:
         """Run the commands one after the other, once the service's dependencies are ready."""
         log.info("pre-deploy command started", code=LogCode.PRE_DEPLOY_STARTED, version=version.number)
@@ -194,7 +215,9 @@ class VersionPreparation:
                 if not await wait_for_first(self.cancelled, work=ready):
                     return
             for request in requests:
-                job = self._job_runner.start(request, version, timing.stop)
+                if request.kind is JobKind.BUILD:
+                    await self._backend.folders().begin_build(version.spec.files, options.persist)
+                job = self._job_runner.start(request, version, options.timing.stop)
                 self.jobs.append(job)
                 try:
                     await wait_for_first(job.finished, self.cancelled)
@@ -213,7 +236,7 @@ class VersionPreparation:
                     suffix = " (--before-timeout)" if result.status is JobStatus.TIMED_OUT else ""
                     raise BackendError(result.reason.wrap(prefix, suffix), code=ErrorCode.PRE_DEPLOY_FAILED)
                 if request.kind is JobKind.BUILD:
-                    await self._backend.folders().mark_built(version.spec.files)
+                    await self._finish_build(version.spec.files)
             ending = "done"
         finally:
             self._command_state = ending

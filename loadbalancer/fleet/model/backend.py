@@ -155,11 +155,15 @@ class Backend(Protocol):
         )
 
     async def persist(self, paths: Sequence[str], current: ServiceSpec) -> None:
-        """Keep `paths` across version folders, starting with the data of the `current` version."""
+        """Make the files at `paths` the data of all versions, starting with those of the `current` one."""
+        return
+
+    def follow_persist(self, get_persist: Callable[[], Sequence[str]]) -> None:
+        """Link the paths that `get_persist` returns, whenever a process starts in a version folder."""
         return
 
     def hold_paths(self, paths: Sequence[str]) -> None:
-        """See `FolderManager.hold_paths`."""
+        """Do nothing. Release 1.2.0 called this method where `follow_persist` now suffices."""
         return
 
     async def copy_from_image(self, version: ServiceVersion, path: str, archive: IO[bytes]) -> str | None:

@@ -53,6 +53,8 @@ class FleetOptions:
         release_command: Command that runs once for each new version. May be empty. It is not part of a
             version, so that a rollback cannot make later deployments skip it.
         persist: The paths that all version folders share. A rollback keeps them, so it detaches no data.
+        disposable: The patterns of the written files that a new folder may lack.
+        renamed_from: The service whose data this one takes over, or empty.
         request_headers: The configured `--request-header` values.
         copies_state: Whether the replicas hold replicated state in memory.
         keep_versions: How many of the versions that have served are retained, including the current one.
@@ -86,6 +88,8 @@ class FleetOptions:
     build_command: str = ""
     release_command: str = ""
     persist: tuple[str, ...] = ()
+    disposable: tuple[str, ...] = ()
+    renamed_from: str = ""
     log_size: int = 0
     start_first: frozenset[str] = frozenset()
     request_headers: tuple[str, ...] = field(default=(), repr=False)

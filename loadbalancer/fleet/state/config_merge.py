@@ -144,7 +144,9 @@ def describe_version_changes(
     changes += [f"cron job {key.removeprefix('cron.')} changed" for key in fields if key.startswith("cron.")]
     if older.image == newer.image and not older.has_same_image(newer):
         changes.append("another build of the image")
-    if has_new_upload or older.spec.files != newer.spec.files:
+    # A changed variable builds the same code again, in another folder.
+    has_same_code = bool(newer.spec.code) and older.spec.code == newer.spec.code
+    if has_new_upload or (older.spec.files != newer.spec.files and not has_same_code):
         changes.append("new code")
     old_template, new_template = older.spec.container_template, newer.spec.container_template
     if (old_template and old_template.settings) != (new_template and new_template.settings):

@@ -3,10 +3,10 @@
 import json
 from pathlib import Path
 
-from tests.support.deployments import FILE_SERVER, assert_succeeds
+from tests.support.deployments import FILE_SERVER, assert_succeeds, url_of
 from tests.support.folders import write_files
-from tests.support.harness import LoadBalancer
-from tests.support.shop_project import run_in
+from tests.support.harness import LoadBalancer, loadbalancer
+from tests.support.shop_project import describe, run_in
 
 
 def make_project_file(output: str) -> str:
@@ -21,7 +21,7 @@ skew-window = 0
 """
 
 
-def test_only_a_changed_build_command_builds_the_same_files_again(tmp_path: Path) -> None:
+def test_changed_build_command_builds_the_same_files_again(tmp_path: Path) -> None:
     project = write_files(tmp_path / "shop", {"site/index.html": "shop"})
     with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
         for output, version in (("debug", 1), ("debug", 1), ("minified", 2)):
@@ -29,3 +29,30 @@ def test_only_a_changed_build_command_builds_the_same_files_again(tmp_path: Path
             assert_succeeds(run_in(project, lb, "up"))
             assert lb.call("GET", "/built.txt").body.decode() == f"{output}\n"
             assert [replica["version"] for replica in lb.state().values()] == [version]
+
+
+def test_changed_variable_builds_again(tmp_path: Path) -> None:
+    project = write_files(tmp_path / "shop", {"site/index.html": "shop"})
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        target = ("--service", "shop", "--url", url_of(lb))
+
+        def deploy_variable(value: str) -> str:
+            result = loadbalancer("deploy", "--env", f"API={value}", "--bake", "0", *target)
+            assert_succeeds(result)
+            return result.stderr
+
+        for value, version in (("old", 1), ("new", 2), ("new", 2)):
+            (project / "lb.toml").write_text(f'{make_project_file("$API")}env = "API={value}"')
+            assert_succeeds(run_in(project, lb, "up"))
+            assert lb.call("GET", "/built.txt").body.decode() == f"{value}\n"
+            assert describe(lb, "versions")["current"] == version
+
+        assert_succeeds(loadbalancer("rollback", *target))
+        assert lb.call("GET", "/built.txt").body == b"old\n"
+        deploy_variable("newer")
+        assert lb.call("GET", "/built.txt").body == b"newer\n"
+
+        # `deploy` asks nothing, so it must not leave a database behind for the sake of a build.
+        write_files(Path(describe(lb, "versions")["versions"][0]["folder"]), {"orders.db": "rows"})
+        assert "orders.db" in deploy_variable("newest")
+        assert lb.call("GET", "/orders.db").body == b"rows"

@@ -73,8 +73,9 @@ def roll_back(lb: LoadBalancer) -> None:
     assert_succeeds(loadbalancer("rollback", "--service", "shop", "--url", url_of(lb)))
 
 
-def find_folder(lb: LoadBalancer) -> Path:
-    return Path(next(row["folder"] for row in describe(lb, "versions")["versions"] if row["current"]))
+def find_folder(lb: LoadBalancer, service: str = "shop") -> Path:
+    versions = describe(lb, "versions", service)["versions"]
+    return Path(next(row["folder"] for row in versions if row["current"]))
 
 
 @pytest.mark.parametrize(
@@ -112,21 +113,57 @@ def test_no_acknowledged_row_is_lost(tmp_path: Path, mode: str, deployments: int
             assert database.execute("select count(*) from rows").fetchone() == (len(acknowledged),)
 
 
-def test_following_the_warning_recovers_the_files(tmp_path: Path) -> None:
+def list_uploads(lb: LoadBalancer, service: str = "shop") -> list[int]:
+    return sorted(int(path.name) for path in (find_folder(lb, service) / "media").iterdir())
+
+
+def test_following_the_advice_loses_no_file(tmp_path: Path) -> None:
     with LoadBalancer(replicas=1) as lb:
         assert_succeeds(up(lb, tmp_path, 0, ""))
         get(lb, "/7")
-        assert re.findall(r"persist = \[.*\]", up(lb, tmp_path, 1, "").stderr) == [PERSIST]
-        roll_back(lb)
-        assert "db.sqlite3" not in up(lb, tmp_path, 1, PERSIST).stderr
-        assert get(lb, "/").json == [7]
-
-        folder = find_folder(lb)
-        (folder / "media").unlink()
+        assert_succeeds(up(lb, tmp_path, 1, "", "--yes"))
         get(lb, "/8")
-        assert up(lb, tmp_path, 2, PERSIST).error_code is ErrorCode.CONFIRMATION_REQUIRED
-        assert find_folder(lb) == folder
-        assert_succeeds(up(lb, tmp_path, 2, PERSIST, "--yes"))
+
+        refused = up(lb, tmp_path, 2, "")
+        assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
+        (advice,) = re.findall(r"persist = \[.*\]", refused.stderr)
+        get(lb, "/9")
+        assert_succeeds(up(lb, tmp_path, 2, advice))
+        assert (get(lb, "/").json, list_uploads(lb)) == ([8, 9], [7, 8, 9])
+
+        # Two databases cannot be merged, so the older one is only kept.
+        (older,) = find_folder(lb).parent.glob("conflicts/*/db.sqlite3")
+        with closing(sqlite3.connect(older)) as database:
+            assert database.execute("select * from rows").fetchall() == [(7,)]
+
+
+def test_renamed_project_takes_its_data_along(tmp_path: Path) -> None:
+    with LoadBalancer(replicas=1) as lb:
+        assert_succeeds(up(lb, tmp_path, 0, PERSIST))
+        get(lb, "/7")
+        assert_succeeds(run_in(tmp_path, lb, "down"))
+
+        renamed = f'[project]\nname = "store"\n{TABLE.replace("service.shop", "service.web")}{PERSIST}\n'
+        refused = run_in(write_files(tmp_path, {"lb.toml": renamed}), lb, "up")
+        assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
+        (advice,) = re.findall(r'renamed-from = ".*"', refused.stderr)
+        assert_succeeds(run_in(write_files(tmp_path, {"lb.toml": renamed + advice}), lb, "up"))
+
+        assert lb.call("DELETE", "/lb/retired/shop").status == 200
+        assert (get(lb, "/8").json, list_uploads(lb, "web")) == ([7, 8], [7, 8])
+        assert "warning" not in run_in(tmp_path, lb, "up").stderr
+
+
+def test_up_after_down_asks_before_it_leaves_data_behind(tmp_path: Path) -> None:
+    with LoadBalancer(replicas=1) as lb:
+        assert_succeeds(up(lb, tmp_path, 0, ""))
+        get(lb, "/7")
+        assert_succeeds(run_in(tmp_path, lb, "down"))
+
+        assert "db.sqlite3" not in up(lb, tmp_path, 0, "", "--dry-run").stderr
+        assert up(lb, tmp_path, 1, "").error_code is ErrorCode.CONFIRMATION_REQUIRED
+        assert_succeeds(up(lb, tmp_path, 1, PERSIST))
+        assert (get(lb, "/").json, list_uploads(lb)) == ([7], [7])
 
 
 def test_every_command_names_the_files_that_it_leaves_behind(tmp_path: Path) -> None:
@@ -134,9 +171,9 @@ def test_every_command_names_the_files_that_it_leaves_behind(tmp_path: Path) -> 
     with LoadBalancer(replicas=1) as lb:
         write_files(tmp_path, {"media/logo": "first"})
         assert "`media` becomes the persistent data" in up(lb, tmp_path, 0, options).stderr
-        assert "`media`" not in up(lb, tmp_path, 1, options).stderr
+        assert "`media`" not in up(lb, tmp_path, 1, options, "--yes").stderr
         write_files(tmp_path, {"media/logo": "second"})
-        warnings = up(lb, tmp_path, 2, options).stderr
+        warnings = up(lb, tmp_path, 2, options, "--yes").stderr
         assert f"{find_folder(lb)}/.replaced-by-persist" in warnings
         target = ("--service", "shop", "--url", url_of(lb))
         for result in (
@@ -164,12 +201,12 @@ def test_up_replaces_a_lost_folder(tmp_path: Path) -> None:
 def test_failed_up_removes_no_path(tmp_path: Path) -> None:
     with LoadBalancer(replicas=1) as lb:
         assert_succeeds(up(lb, tmp_path, 0, ""))
-        assert_succeeds(up(lb, tmp_path, 1, ""))
+        assert_succeeds(up(lb, tmp_path, 1, "", "--yes"))
         assert_succeeds(up(lb, tmp_path, 1, PERSIST))
         get(lb, "/7")
         assert up(lb, tmp_path, 2, "", mode="invalid syntax").error_code is ErrorCode.DEPLOYMENT_FAILED
         assert get(lb, "/").json == [7]
-        roll_back(lb)
+        assert_succeeds(loadbalancer("rollback", "1", "--service", "shop", "--url", url_of(lb)))
         assert get(lb, "/").json == [7]
 
         write_files(tmp_path, {"app.py": APP.replace("MODE", "wal")})
@@ -180,15 +217,4 @@ def test_failed_up_removes_no_path(tmp_path: Path) -> None:
         assert get(lb, "/").json == [7]
 
         assert_succeeds(up(lb, tmp_path, 3, ""))
-        assert get(lb, "/").json == []
-
-
-def test_failed_up_restores_no_path_that_was_removed_earlier(tmp_path: Path) -> None:
-    with LoadBalancer(replicas=1) as lb:
-        assert_succeeds(up(lb, tmp_path, 0, PERSIST))
-        get(lb, "/7")
-        assert_succeeds(up(lb, tmp_path, 1, ""))
-        roll_back(lb)
-        assert up(lb, tmp_path, 2, "", mode="invalid syntax").error_code is ErrorCode.DEPLOYMENT_FAILED
-        assert_succeeds(loadbalancer("rollback", "2", "--service", "shop", "--url", url_of(lb)))
         assert get(lb, "/").json == []

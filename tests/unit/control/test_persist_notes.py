@@ -1,75 +1,114 @@
-"""What the plan of `up` says about the paths of `persist`."""
+"""What the plan of `up` says about the files of process replicas, given what their folders contain."""
 
 from typing import Any
 
 import pytest
 
-from tests.support.control.rig import ControlPlaneRig, scenario
+from loadbalancer.api.status import ProjectOrigin
+from loadbalancer.artifacts.data_comparison import FolderData
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.control.data_notes import ServiceData, check_service_data
+from loadbalancer.control.desired_state import DesiredServices, ServiceEntry
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import ConflictError
+
+RUNNING = ServiceSpec(code="a", files="folder")
+EDITED = ServiceSpec(code="b")
+WITH_VARIABLE = ServiceSpec(code="a", files="folder", env=(("A", "1"),))
 
 
-async def up(
-    world: ControlPlaneRig, project: str, name: str, paths: list[str], query: str = "", **edits: str
-) -> Any:
-    options = {"command": "serve", "host": name, "replicas": 1, "persist": paths, **edits}
-    body = {"services": {name: {"options": options}}, "names": [name]}
-    status, message = await world.admin_request("PUT", f"/lb/projects/{project}{query}", body)
-    assert status == 200, message
-    await world.settle()
-    return message["plan"]["notes"]
+def make_origin(checkout: str) -> ProjectOrigin:
+    return {"file": "lb.toml", "checkout": checkout, "repository": [], "commits": [], "hosts": []}
 
 
-@scenario
-async def test_rename_after_down_needs_a_confirmation(world: ControlPlaneRig) -> None:
-    await world.start("", backend="process")
-    await up(world, "shop", "old", ["app.db"])
-    await world.admin_request("DELETE", "/lb/projects/shop?services=old")
-    await world.restart("kill", backend="process")
-
-    (note,) = await up(world, "shop", "new", ["app.db"], "?check=true")
-    assert (note["code"], note["needs_confirmation"]) == ("detaches_data", True)
-    assert not await up(world, "shop", "old", ["app.db"], "?check=true")
-    assert not await up(world, "blog", "new", ["app.db"], "?check=true")
-
-    await up(world, "shop", "new", ["app.db"])
-    await world.admin_request("DELETE", "/lb/projects/shop?services=new")
-    assert not await up(world, "shop", "new", ["app.db"], "?check=true")
-    for name in ("old", "new"):
-        await world.admin_request("DELETE", f"/lb/retired/{name}")
-    assert not await up(world, "shop", "new", ["app.db"], "?check=true")
+def make_entry(
+    name: str = "web", project: str = "shop", checkout: str = "here", **options: Any
+) -> ServiceEntry:
+    return ServiceEntry(name=name, project=project, origin=make_origin(checkout), options=options)
 
 
-@scenario
-async def test_new_path_without_an_extension_gets_a_note_once(world: ControlPlaneRig) -> None:
-    await world.start("", backend="process")
-    paths = [".secret_key", "media/", "app.db"]
-    (note,) = await up(world, "shop", "web", paths)
-    assert ".secret_key" in note["message"]
-    assert not await up(world, "shop", "web", paths)
+def list_marks(
+    state: DesiredServices, entry: ServiceEntry, planned: ServiceSpec | None, data: ServiceData
+) -> list[str]:
+    notes = check_service_data(state, entry, planned, data)
+    return ["asks" if note.get("needs_confirmation") else note["code"] for note in notes]
 
 
-@scenario
-async def test_paths_are_compared_with_those_before_down(world: ControlPlaneRig) -> None:
-    await world.start("", backend="process")
-    await up(world, "shop", "old", ["media"])
-    await world.admin_request("DELETE", "/lb/projects/shop?services=old")
-    await world.settle()
-    for name, paths in (("old", []), ("new", ["media/"])):
-        (note,) = await up(world, "shop", name, paths, "?check=true")
-        assert note["code"] == "detaches_data"
+@pytest.mark.parametrize(
+    ("planned", "build_command", "marks"),
+    [
+        (None, "make", []),
+        (EDITED, "", ["asks"]),
+        (ServiceSpec(code="a"), "make", []),
+        (WITH_VARIABLE, "", []),
+        (WITH_VARIABLE, "make", ["asks"]),
+    ],
+)
+def test_plan_asks_if_data_stays_in_a_folder_that_is_left(
+    planned: ServiceSpec | None, build_command: str, marks: list[str]
+) -> None:
+    entry = make_entry(build_command=build_command)
+    data = ServiceData(RUNNING, FolderData(written=["media/"]))
+    assert list_marks(DesiredServices(services=(entry,)), entry, planned, data) == marks
 
 
-@pytest.mark.parametrize("stage", ["failed", "done"])
-@scenario
-async def test_path_counts_for_a_rename_until_its_removal_is_done(world: ControlPlaneRig, stage: str) -> None:
-    await world.start("", backend="process")
-    await up(world, "shop", "old", ["app.db", "media/"])
-    command = "crash" if stage == "failed" else "serve"
-    for variable in ("A=1", "A=2"):
-        await up(world, "shop", "old", ["media/"], command=command, env=variable, bake="10")
-        assert world.controllers["old"].status.stage == stage
-    await world.restart("kill", backend="process")
-    notes = await up(world, "shop", "new", ["app.db"], "?check=true")
-    assert [note["needs_confirmation"] for note in notes] == ([True] if stage == "failed" else [])
+def test_files_of_unknown_kind_only_cause_a_warning() -> None:
+    entry = make_entry()
+    data = ServiceData(RUNNING, FolderData(unknown=["notes.txt"]))
+    assert list_marks(DesiredServices(services=(entry,)), entry, EDITED, data) == ["leaves_files"]
 
-    await world.admin_request("DELETE", "/lb/projects/shop?services=old")
-    assert await up(world, "shop", "new", ["app.db"], "?check=true") == notes
+
+@pytest.mark.parametrize(("before", "mark"), [(["media"], "detaches_data"), ([], "asks")])
+def test_detaching_a_path_asks_unless_this_change_removes_it(before: list[str], mark: str) -> None:
+    state = DesiredServices(services=(make_entry(persist=before),))
+    data = ServiceData(RUNNING, FolderData(unlinked=["media/"]))
+    assert list_marks(state, make_entry(), EDITED, data) == [mark]
+
+
+def test_new_path_whose_kind_is_a_guess_gets_a_note_once() -> None:
+    entry = make_entry(persist=["COUNT", ".secret_key", "media/", "app.db", "file:Other"])
+    (note,) = check_service_data(DesiredServices(), entry, EDITED, ServiceData())
+    assert "file:COUNT" in note["message"]
+    assert not list_marks(DesiredServices(services=(entry,)), entry, EDITED, ServiceData())
+
+
+REMOVED = DesiredServices(
+    retired=("old",), retired_projects={"old": "shop"}, retired_origins={"old": make_origin("here")}
+)
+
+
+@pytest.mark.parametrize(
+    ("project", "checkout", "persist", "marks"),
+    [
+        ("shop", "elsewhere", ["media/"], ["asks"]),
+        ("store", "here", ["media/photos/"], ["asks"]),
+        ("blog", "elsewhere", ["media/"], ["detaches_data"]),
+        ("shop", "here", [], ["detaches_data"]),
+        ("blog", "elsewhere", ["other/"], []),
+    ],
+)
+def test_plan_names_the_data_of_a_likely_former_name(
+    project: str, checkout: str, persist: list[str], marks: list[str]
+) -> None:
+    entry = make_entry("new", project, checkout, persist=persist)
+    data = ServiceData(others={"old": FolderData(linked=["media/"])})
+    assert list_marks(REMOVED, entry, EDITED, data) == marks
+
+
+def test_takeover_asks_about_the_paths_that_it_leaves_out() -> None:
+    entry = make_entry("new", persist=["media/"], renamed_from="old")
+    data = ServiceData(others={"old": FolderData(unlinked=["app.db"])})
+    assert list_marks(REMOVED, entry, EDITED, data) == ["notice", "asks"]
+
+
+@pytest.mark.parametrize(
+    ("state", "project"),
+    [(REMOVED, "shop.staging"), (DesiredServices(services=(make_entry("old"),)), "shop")],
+)
+def test_takeover_refuses_a_running_service_and_an_unnamed_project(
+    state: DesiredServices, project: str
+) -> None:
+    entry = make_entry("new", project, persist=["media/"], renamed_from="old")
+    with pytest.raises(ConflictError) as raised:
+        list_marks(state, entry, EDITED, ServiceData(others={"old": FolderData()}))
+    assert raised.value.code is ErrorCode.SERVICE_IN_USE

@@ -52,6 +52,21 @@ async def test_volume_keeps_its_owner_until_the_project_is_forgotten(world: Cont
     assert list_marks(await up(world, "blog", "two", volume="data:/db")) == []
 
 
+@pytest.mark.parametrize("name", ["one", "two"])
+@scenario
+async def test_renamed_project_takes_its_volume_along(world: ControlPlaneRig, name: str) -> None:
+    await world.start("")
+    await up(world, "shop", "one", volume="data:/db")
+    await up(world, "store", "two", volume="data:/db", renamed_from="shop/one")
+    assert world.last_error_code is ErrorCode.VOLUME_IN_USE
+
+    await world.admin_request("DELETE", "/lb/projects/shop?services=one")
+    assert isinstance(await up(world, "store", name, volume="data:/db"), str)
+    for _ in range(2):
+        assert list_marks(await up(world, "store", name, volume="data:/db", renamed_from="shop/one")) == []
+    assert list(world.running_images()) == [name]
+
+
 @pytest.mark.parametrize("order", [*permutations(("shop", "shop.staging", "blog"))], ids="-".join)
 @scenario
 async def test_clashing_volume_stays_with_the_first_project(

@@ -1,0 +1,79 @@
+"""Which of the files that an application writes count as data, and the entries that would keep them."""
+
+from pathlib import Path
+
+import pytest
+
+from loadbalancer.artifacts.data_comparison import DataRules
+from loadbalancer.config.data_options import check_persistent_paths
+from tests.support.version_folders import VersionFolders
+
+CODE = {"static/site.css": "", "static/uploads/sample.png": "", "static/img/logo.png": "", "seed.db": "seed"}
+
+
+@pytest.mark.parametrize(
+    ("file", "entry"),
+    [
+        ("db.sqlite3", "db.sqlite3"),
+        ("seed.db", "seed.db"),
+        ("todos.json", "todos.json"),
+        ("instance/app.db", "instance/"),
+        ("media/2026/notes.log", "media/"),
+        ("static/uploads/7/page.html", "static/uploads/7/"),
+        ("static/uploads/7.png", "static/uploads/"),
+        ("static/img/7.png", "static/img/"),
+        ("dist/uploads/7", "dist/"),
+        ("pg/PG_VERSION", "pg/"),
+    ],
+)
+async def test_databases_and_uploads_are_data(tmp_path: Path, file: str, entry: str) -> None:
+    folders = VersionFolders(tmp_path)
+    running = await folders.serve({file: "written"}, CODE)
+    assert (await folders.compare(running, [])).written == (entry,)
+    assert (await folders.compare(running, [entry])).written == ()
+
+
+async def test_generated_files_and_logs_are_not_named(tmp_path: Path) -> None:
+    files = """
+        app.log app.log.1 nohup.out logs/access server.pid celerybeat-schedule.db tmp/x.png .cache/x.db
+        static/bundle.js static/site.css.map static/manifest.json sitemap.xml generated/report.pdf
+        build/static/media/logo.png storage/logs/app storage/framework/cache/x __pycache__/app.pyc
+    """
+    folders = VersionFolders(tmp_path)
+    data = await folders.compare(await folders.serve(dict.fromkeys(files.split(), "written"), CODE), [])
+    assert (data.written, data.unknown) == ((), ())
+
+
+async def test_other_files_are_unknown_unless_they_hold_a_database(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    running = await folders.serve({"notes.txt": "", "COUNT": "", "store": "SQLite format 3\0"})
+    data = await folders.compare(running, [])
+    assert (data.written, data.unknown) == (("file:store",), ("file:COUNT", "notes.txt"))
+
+
+async def test_static_directory_holds_generated_files_but_may_hold_uploads(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    running = await folders.serve({"public/admin/icon.png": "", "public/uploads/7.png": ""})
+    data = await folders.manager.compare_data(running, "", DataRules(static=["public"]))
+    assert (data.written, data.unknown) == (("public/uploads/",), ())
+
+
+async def test_write_to_a_journal_counts_for_its_database(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    running = await folders.serve({"seed.db-wal": "row"}, CODE)
+    assert (await folders.compare(running, [])).written == ("seed.db",)
+    assert (await folders.compare(running, ["seed.db"])).written == ()
+
+
+async def test_entries_are_valid_together(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    running = await folders.serve({"static/uploads/7/a.png": "", "static/uploads/b.png": ""}, CODE)
+    assert check_persistent_paths(tuple((await folders.compare(running, [])).written)) == ("static/uploads/",)
+
+
+@pytest.mark.parametrize("patterns", [["media/", "notes.txt", "a/[1].db"], ["med*", "*.txt", "*.db"], ["*"]])
+async def test_disposable_paths_are_not_named(tmp_path: Path, patterns: list[str]) -> None:
+    folders = VersionFolders(tmp_path)
+    running = await folders.serve({"media/a/b": "", "notes.txt": "", "a/[1].db": ""})
+    data = await folders.manager.compare_data(running, "", DataRules(disposable=patterns))
+    assert (data.written, data.unknown) == ((), ())
