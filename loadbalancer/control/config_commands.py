@@ -24,7 +24,6 @@ from loadbalancer.api.plan import (
     format_changes,
     format_note,
 )
-from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import EMPTY_CONFIG_MESSAGE, check_services
 from loadbalancer.config.published_directories import identify_directory, is_in_working_directory
@@ -428,7 +427,7 @@ async def _observe(controller: ServiceController, request: ChangeRequest) -> Obs
     if request.force and spec is not None and controller.has_version:
         has_other_code = await fleet.history.has_other_code(spec, is_project=bool(request.project))
         if spec.container_template is not None:
-            image = ImageRecord(spec.container_template.image_id)
+            image = spec.container_template.image_record
         elif spec.image and not spec.code and projects.list_rolled_back(fleet.desired):
             image = await fleet.history.find_image(spec)
     change = controller.change
