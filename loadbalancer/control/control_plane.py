@@ -149,6 +149,7 @@ class ControlPlane:
                 lambda name, options, key: self._run_to_completion(rollbacks.roll_back(name, options, key)),
             ),
             backups=self._create_backup_commands(),
+            backend=settings.effective_backend(),
         )
         self._admin = create_admin_app(admin_context, role, needs_token=bool(settings.admin_token))
 
