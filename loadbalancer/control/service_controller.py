@@ -30,6 +30,7 @@ from loadbalancer.control.service_settings import (
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import EngineUnavailableError, LoadBalancerError
 from loadbalancer.fleet.autoscaler import RequestDemand
+from loadbalancer.fleet.deploy.new_hosts import NewHostCheck
 from loadbalancer.fleet.event_recorder import EventRecorder
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
@@ -164,6 +165,7 @@ class ServiceController:
                 entry.name, spec, config, context.settings, context.rng
             ),
             on_config_change=self._follow_config,
+            new_hosts=NewHostCheck(context.settings, context.certificates),
         )
         metrics.attach_fleet(self.fleet)
         self.sampler = TrafficSampler(self.fleet, metrics)

@@ -6,6 +6,7 @@ The modules, in reading order:
 - `deployer`: accepts and records deployments and rollbacks.
 - `preparation`: resolves a new version, runs its commands and stores its static files.
 - `version_folder`: takes over the data of process replicas, and repeats a build whose variables change.
+- `new_hosts`: obtains the certificates for a new version's hosts.
 - `rollout`: the state machine that decides each step. No I/O.
 - `run`: the in-memory state of the rollout in progress.
 - `runner`: applies the state machine's decisions, and saves its progress.

@@ -18,6 +18,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_sp
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.api_views import PreDeployState
+from loadbalancer.fleet.deploy.new_hosts import NewHostCheck
 from loadbalancer.fleet.deploy.version_folder import describe_build, renew_folder, take_over_data
 from loadbalancer.fleet.jobs import Job, JobKind, JobRequest, JobRunner, JobStatus
 from loadbalancer.fleet.model.backend import Backend, resolve_version
@@ -84,7 +85,9 @@ class VersionPreparation:
         static_files: StaticFilePublisher,
         check_hostnames: Callable[[ServiceSpec], None],
         list_dependencies: ListDependencies = list,
+        new_hosts: NewHostCheck | None = None,
     ) -> None:
+        self._new_hosts = new_hosts or NewHostCheck()
         self._list_dependencies = list_dependencies
         self._backend = backend
         self._job_runner = job_runner
@@ -144,6 +147,7 @@ class VersionPreparation:
         self.note = BEFORE_SKIPPED_NOTE if options.before and not before else None
         await wait_for_first(self.cancelled, work=self._resolve(new, base))
         new = self.resolved or new
+        await self._obtain_certificates(new, desired)
 
         # A version that keeps the running replicas has nothing to build and nothing to migrate.
         if base is not None and self.resolved is not None and not self.cancelled.done():
@@ -196,6 +200,22 @@ class VersionPreparation:
         resolved = await resolve_version(self._backend, new, kept)
         self._check_hostnames(resolved.spec)
         self.resolved = resolved
+
+    async def _obtain_certificates(self, new: ServiceVersion, desired: DesiredFleet) -> None:
+        if desired.current_version is None or self.cancelled.done():
+            return
+        current = desired.get_settings(desired.current)
+        hosts = self._new_hosts.list_missing(current, desired.get_settings(new.number))
+        if not hosts:
+            return
+
+        note = self.note
+        self.note = f"waiting for the certificate of {', '.join(hosts)}"
+        self.respond()  # An order may take minutes, so the caller polls.
+        try:
+            await wait_for_first(self.cancelled, work=self._new_hosts.obtain(hosts))
+        finally:
+            self.note = note
 
     async def _store_static_files(self, version: ServiceVersion) -> None:
         if version.spec.static and not self.cancelled.done():
