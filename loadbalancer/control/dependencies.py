@@ -63,9 +63,10 @@ def _observe(name: str, controller: ServiceController) -> DependencyState:
     fleet = controller.fleet
     if fleet.phase is FleetPhase.CLOSING:
         return DependencyState(name, is_healthy=False, failure="it is stopping")
-    if not controller.has_version:
-        is_waiting = controller.failure is not None and not fleet.is_deploying
-        failure = strip_log_tail(str(controller.failure)) if is_waiting else ""
+
+    # A first version that waits for the other services of its change is not current yet, but it does serve.
+    if not (controller.has_version or fleet.is_rollout_complete):
+        failure = "" if fleet.is_deploying else strip_log_tail(controller.status.message)
         return DependencyState(name, is_healthy=False, failure=failure)
     members = fleet.all_members
     healthy_types = {replica.identity.process for replica in members if _is_healthy(replica)}

@@ -22,6 +22,7 @@ class RouteClaim:
         configured: Those that its configuration names.
         awaited: Those that its change or rollback in progress will claim.
         is_serving: Whether it can handle requests now.
+        has_version: Whether it has a version, even one whose deployment may still fail.
         is_leaving: Whether its configuration is gone.
     """
 
@@ -40,6 +41,12 @@ def assign_routes(claims: Mapping[str, RouteClaim]) -> dict[str, list[RouteKey]]
     owners = {route: name for route, name in holders.items() if route in claims[name].claimed}
 
     released = [route for route in holders if route not in owners]
+
+    # A first version may have taken a part of another service's requests before it was withdrawn.
+    for route, name in holders.items():
+        if not claims[name].has_version and not _is_free(route, name, holders, released):
+            owners.pop(route, None)
+
     for name, claim in claims.items():
         for route in claim.claimed:
             if holders.get(route) == name:

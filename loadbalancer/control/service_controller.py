@@ -215,7 +215,7 @@ class ServiceController:
             configured=self.wanted.routes if self.wanted else (),
             awaited=self._list_awaited_routes(),
             is_serving=claimed == held or (self.is_open and self._observe_replicas()[0]),
-            has_version=self.has_version or not self.is_open,
+            has_version=self.fleet.version is not None or not self.is_open,
             is_leaving=is_leaving,
         )
 
@@ -232,7 +232,7 @@ class ServiceController:
     def make_entry(self, routes: Sequence[RouteKey]) -> ServiceEntry:
         """Return the value that `active` gets with these routes."""
         entry = self.live_entry.with_routes(routes)
-        is_new = self.active.is_new and not (self.is_open and self._observe_replicas()[0])
+        is_new = self.active.is_new and not (self.has_version and self._observe_replicas()[0])
         if entry.is_new != is_new:
             entry = entry.model_copy(update={"is_new": is_new})
         return entry
@@ -411,7 +411,9 @@ class ServiceController:
         if starting:
             return False, next((str(worker.failure) for worker in starting if worker.failure), "")
         if snapshot.upstreams or snapshot.busy or not self.fleet.size:
-            return self.has_version, ""
+            # The first version of a service has no replicas yet when its rollout begins.
+            is_first_serving = bool(snapshot.upstreams) or self.fleet.is_rollout_complete
+            return self.has_version or is_first_serving, ""
         if all(replica.failure or replica.serving_instance for replica in self.fleet.web_members):
             return False, self.fleet.replica_problem or "no replica is accepting requests"
         return False, ""

@@ -139,7 +139,7 @@ def _follow_services(result: RollbackResult, client: AdminClient) -> None:
     errors = []
     for planned in result["services"]:
         name = planned["service"]
-        service_client = client.for_service(name) if client.service or len(printers) > 1 else client
+        service_client = client.for_service(name) if len(printers) > 1 or get_scope() else client
         if "deployment" not in planned:
             print_result(
                 f"{name_version(planned['to_version'] or 0, name)} keeps serving, with its restored settings."

@@ -32,6 +32,7 @@ from loadbalancer.fleet.deploy.request import DeploymentRequest
 from loadbalancer.fleet.deploy.rollback_note import describe_rollback_effects
 from loadbalancer.fleet.deploy.runner import RolloutRunner
 from loadbalancer.fleet.health.container_healthcheck import require_healthchecks
+from loadbalancer.fleet.jobs import JobKind
 from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.process_plan import choose_versions
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
@@ -141,6 +142,12 @@ class Deployer:
     def is_preparing(self) -> bool:
         """Whether an image pull or a pre-deploy command is in progress."""
         return self._store.desired.preparing is not None
+
+    @property
+    def is_migrating(self) -> bool:
+        """Whether a pre-deploy command other than a build is running."""
+        jobs = self._preparation.jobs
+        return any(job.request.kind is not JobKind.BUILD and not job.finished.done() for job in jobs)
 
     @property
     def is_running(self) -> bool:

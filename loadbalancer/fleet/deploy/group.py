@@ -15,7 +15,7 @@ from loadbalancer.fleet.deploy.runner import RolloutRunner
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.state import reconfiguration
-from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.desired import DesiredFleet, RollbackCause
 from loadbalancer.fleet.state.rollback import RollbackRequest
 from loadbalancer.fleet.state.store import StateStore
 
@@ -36,11 +36,32 @@ class GroupFollower:
         self._deployer = deployer
 
     async def step(self) -> None:
+        if self._runner.decision.failure and self._deployer.is_preparing:
+            await self._store.update(self._cancel_preparation)
+
         run = self._runner.run
         if run is not None and run.decision.failure and run.state_machine.is_rolling_forward:
             await self._follow_failure(run)
+
         if self._end_waiting_change(self._store.desired) is not self._store.desired:
             await self._store.update(self._end_waiting_change)
+
+    def _cancel_preparation(self, desired: DesiredFleet) -> DesiredFleet:
+        """Stop preparing a version whose change has failed elsewhere, so that no needless migration begins.
+
+        A migration that has begun runs to its end, because half of one is worse. The rollout then returns.
+        """
+        record = desired.preparing
+        decision = self._runner.decision
+        if record is None or record.cause or not decision.failure or self._deployer.is_migrating:
+            return desired
+        if desired.change is None or not desired.change.is_waiting_for(record.id):
+            return desired
+
+        if decision.is_aborted:
+            return self._deployer.plan_rollback(desired, RollbackRequest())
+        cause = RollbackCause.OTHER_SERVICE_FAILED
+        return desired.record(record.update(record.since, reason=decision.failure, cause=cause))
 
     def _end_waiting_change(self, desired: DesiredFleet) -> DesiredFleet:
         """Finish or fail a change that needs no version, once the other services have decided it."""

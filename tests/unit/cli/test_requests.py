@@ -20,7 +20,7 @@ from loadbalancer.cli.errors import (
 )
 from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions
-from tests.support.cli.responses import make_deployment
+from tests.support.cli.responses import make_deployment, make_rollback
 from tests.support.harness import loadbalancer
 
 URL = "http://127.0.0.1:1"
@@ -32,7 +32,6 @@ RESPONSE = {
     "processes": [{"name": "web", "replicas": [{"hostname": "a b", "state": "up"}]}],
     "versions": [],
     "services": [],
-    "has_failed": False,
     "certificates": [],
     "changes": ["api: image"],
     "after_restart": ["port", "via"],
@@ -78,6 +77,8 @@ def call() -> Iterator[mock.Mock]:
 
 
 def last_request(call: mock.Mock, command: str) -> tuple[str, str, Any]:
+    is_rollback = command.startswith("rollback")
+    call.return_value = make_rollback(RESPONSE) | {"versions": []} if is_rollback else RESPONSE
     done = loadbalancer(*shlex.split(command), "--url", URL, "--token", "sesame")
     assert done.returncode == 0, done.stderr
     # `rollback` ends by asking for the drift, and `deploy` for the URL.

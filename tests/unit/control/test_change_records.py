@@ -181,7 +181,7 @@ async def test_revoked_password_returns_only_on_request(world: ControlPlaneRig) 
     )
     assert (await world.call("GET", "/shop/versions"))["held_controls"] == ["basic-auth"]
     (problem,) = (await world.call("GET", "/shop/status"))["problems"]
-    assert (problem["level"], "rollback 1 --restore-access" in problem["hint"]) == ("warn", True)
+    assert (problem["level"], "rollback 1 --restore-access" in problem["remedy"]) == ("warn", True)
 
     await world.call("POST", "/shop/rollback", {"version": 1, "restore_access": True})
     assert get_active_settings(world).basic_auth == (ANN_ENTRY,)
