@@ -133,7 +133,7 @@ class PersistentPaths:
         self.check_inside(name, path)
         data.parent.mkdir(parents=True, exist_ok=True)
         own.parent.mkdir(parents=True, exist_ok=True)
-        with suppress(FileExistsError):  # A check beforehand could miss a file that a replica is creating.
+        with suppress(FileExistsError):  # An earlier check could miss a file that a replica is creating.
             _make_link(own, data)
             return
 

@@ -64,8 +64,11 @@ class WrittenFiles:
 
         is_data: dict[PurePath, bool] = {}
         for file in self._walk(skipped):
+            if not self.is_written(file):
+                continue
+
             path = file_kinds.strip_journal_suffix(self._folder / file).relative_to(self._folder)
-            if is_covered(path, skipped) or is_disposable(path, disposable) or not self.is_written(file):
+            if is_covered(path, skipped) or is_disposable(path, disposable):
                 continue
 
             kind = file_kinds.classify_file(self._folder, path, is_static=is_covered(path, static))

@@ -11,12 +11,13 @@ from loadbalancer.config.service_spec import ServiceSpec, get_spec
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.control import data_notes, renaming
 from loadbalancer.control.data_notes import ServiceData
-from loadbalancer.control.desired_state import DesiredServices, ServiceEntry
+from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.fleet.deploy.version_folder import make_data_rules
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.state.upgrade import SavedFleet
+from loadbalancer.util.time_slicing import yield_if_needed
 
 
 class _ServiceFolders(NamedTuple):
@@ -41,6 +42,7 @@ class DataInspector:
         make_backend: Callable[[ServiceSettings], Backend],
     ) -> None:
         self._state = state
+        self._active = index_by_name(state.services)
         self._fleets = fleets
         self._settings = settings
         self._make_backend = make_backend
@@ -52,6 +54,7 @@ class DataInspector:
             folder: The folder of the requested code, or an empty string until it is uploaded.
             names: All services in the file of `entry`.
         """
+        await yield_if_needed()
         if self._settings.effective_backend() != "process":
             return ServiceData()
 
@@ -67,7 +70,7 @@ class DataInspector:
         elif "code" in entry.options and not service.spec.files:
             for name in renaming.list_candidates(self._state, entry, names):
                 others[name] = await _compare(await self._find_folders(name), entry, ())
-        return ServiceData(service.spec, own, others)
+        return ServiceData(service.spec, own, others, self._active.get(entry.name))
 
     async def _find_folders(self, name: str) -> _ServiceFolders:
         if name in self._fleets:

@@ -17,7 +17,7 @@ from loadbalancer.config.data_paths import FILE_PREFIX, FormerName, PersistentPa
 from loadbalancer.config.mounts import Mount, list_data_mounts
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.control import renaming
-from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, describe_owner, index_by_name
+from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, describe_owner
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.deploy.version_folder import needs_rebuild
@@ -28,17 +28,20 @@ MAX_LISTED_PATHS = 10
 
 @dataclass(frozen=True, slots=True)
 class ServiceData:
-    """What the folders say about a service that a request changes.
+    """What a plan needs to know about the data of a service that it changes.
 
     Args:
         running: The spec that the service runs, or ran before `down`.
         own: What a switch from that spec's folder does.
         others: As in `renaming.check_renamed_service`.
+        active: The options in effect, or None for a new service. After a failed change, they are not the
+            wanted ones.
     """
 
     running: ServiceSpec = field(default_factory=ServiceSpec)
     own: FolderData = field(default_factory=FolderData)
     others: Mapping[str, FolderData] = field(default_factory=dict)
+    active: ServiceEntry | None = None
 
 
 def check_detached_volumes(
@@ -136,8 +139,7 @@ def check_service_data(
     Raises:
         ConflictError: The service cannot take over the data that `renamed-from` names.
     """
-    # After a failed change, the wanted options are not those in effect.
-    previous = index_by_name(state.services).get(entry.name)
+    previous = data.active
     before = previous.persistent_paths if previous else []
     persist = entry.persistent_paths
     yield from _check_added_paths(entry, before, data.own)

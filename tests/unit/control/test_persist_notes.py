@@ -49,27 +49,26 @@ def test_plan_asks_if_data_stays_in_a_folder_that_is_left(
 ) -> None:
     entry = make_entry(build_command=build_command)
     data = ServiceData(RUNNING, FolderData(written=["media/"]))
-    assert list_marks(DesiredServices(services=(entry,)), entry, planned, data) == marks
+    assert list_marks(DesiredServices(), entry, planned, data) == marks
 
 
 def test_files_of_unknown_kind_only_cause_a_warning() -> None:
     entry = make_entry()
     data = ServiceData(RUNNING, FolderData(unknown=["notes.txt"]))
-    assert list_marks(DesiredServices(services=(entry,)), entry, EDITED, data) == ["leaves_files"]
+    assert list_marks(DesiredServices(), entry, EDITED, data) == ["leaves_files"]
 
 
 @pytest.mark.parametrize(("before", "mark"), [(["media"], "detaches_data"), ([], "asks")])
 def test_detaching_a_path_asks_unless_this_change_removes_it(before: list[str], mark: str) -> None:
-    state = DesiredServices(services=(make_entry(persist=before),))
-    data = ServiceData(RUNNING, FolderData(unlinked=["media/"]))
-    assert list_marks(state, make_entry(), EDITED, data) == [mark]
+    data = ServiceData(RUNNING, FolderData(unlinked=["media/"]), active=make_entry(persist=before))
+    assert list_marks(DesiredServices(), make_entry(), EDITED, data) == [mark]
 
 
 def test_new_path_whose_kind_is_a_guess_gets_a_note_once() -> None:
     entry = make_entry(persist=["COUNT", ".secret_key", "media/", "app.db", "file:Other"])
     (note,) = check_service_data(DesiredServices(), entry, EDITED, ServiceData())
     assert "file:COUNT" in note["message"]
-    assert not list_marks(DesiredServices(services=(entry,)), entry, EDITED, ServiceData())
+    assert not list_marks(DesiredServices(), entry, EDITED, ServiceData(active=entry))
 
 
 REMOVED = DesiredServices(
