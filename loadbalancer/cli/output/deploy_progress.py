@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from loadbalancer.advice import advise_on_drift
@@ -30,6 +31,9 @@ RESTARTED_MESSAGE = "the load balancer restarted and kept its existing replicas;
 
 POLL_SECONDS = 0.1
 """The interval between polls of a deployment, which is the precision of the printed times."""
+
+RESTORE_TIMEOUT_SECONDS = 300.0
+"""How long a failed deployment waits for the previous version to start again."""
 
 SAVE_TIMEOUT_SECONDS = 30.0
 """How long `rollback` waits for a slow write of the state."""
@@ -65,9 +69,24 @@ def wait_for_deployment(
         if output := format_pre_deploy_output(final):
             print(output, file=sys.stderr)
         steps.print_failure(final)
-        message = describe_failure(final, is_rollback=is_rollback, service=client.service)
+        is_down = final["state"] == "rolled-back" and final["from"] is not None and _stays_down(client)
+        message = describe_failure(final, is_rollback=is_rollback, service=client.service, is_down=is_down)
         raise CommandError(message, code=ErrorCode.DEPLOYMENT_FAILED)
     return 0
+
+
+def _stays_down(client: AdminClient) -> bool:
+    """Return whether the previous version fails to serve again. After `stop-first`, it has to start first,
+    and the failed version may have left data that it rejects.
+    """
+    states = []
+    with suppress(CommandError), Step("waiting for the previous version"):
+        for _ in waiting.poll(RESTORE_TIMEOUT_SECONDS):
+            status = client.get_status()
+            states = [row["state"] for row in status["services"] if row["service"] == status["service"]]
+            if states != ["starting"]:
+                break
+    return states in (["starting"], ["down"])
 
 
 def follow_deployment(
@@ -162,11 +181,14 @@ def describe_deployment(state: DeploymentSchema) -> str:
     return f"deployment of {version}: {state['state']}{progress}{reason}{delay}"
 
 
-def describe_failure(state: DeploymentSchema, *, is_rollback: bool, service: str = "") -> str:
+def describe_failure(
+    state: DeploymentSchema, *, is_rollback: bool, service: str = "", is_down: bool = False
+) -> str:
     """Say what visitors get after a deployment that has not reached its goal, and what to do next.
 
     Args:
         is_rollback: Whether the deployment was a user's rollback to an earlier version.
+        is_down: Whether the previous version has failed to serve again.
     """
     number = state["to"]["version"]
     subject = name_version(number, service)
@@ -188,6 +210,9 @@ def describe_failure(state: DeploymentSchema, *, is_rollback: bool, service: str
         text = f"{subject} was rolled back."
     if state.get("lacks_route"):
         text += " The service has no route, so no version is serving."
+    elif state["from"] is not None and is_down:
+        command = format_command("status", service=service)
+        text += f" Version {state['from']['version']} does not serve either; to see why, run: {command}"
     elif state["from"] is not None:
         text += f" Version {state['from']['version']} is still serving."
 
@@ -195,7 +220,7 @@ def describe_failure(state: DeploymentSchema, *, is_rollback: bool, service: str
     is_static = cause == "check_failed" and not state["total"] and "failure" not in state
     if cause not in ("manual", "preparation_failed", "shutdown", "other_service_failed") and not is_static:
         command = format_command("logs", "--version", str(number), service=service)
-        text += f"\nFor its output, run: {command}"
+        text += f"\nFor {f'the output of version {number}' if is_down else 'its output'}, run: {command}"
     return text
 
 

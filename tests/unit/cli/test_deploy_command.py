@@ -25,6 +25,12 @@ from loadbalancer.error_codes import ErrorCode
 from tests.support.cli.responses import make_deployment, make_rollback
 
 
+@pytest.fixture(autouse=True)
+def empty_status(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a failed deployment, the client asks whether the previous version serves."""
+    monkeypatch.setattr(AdminClient, "get_status", lambda client, **options: {"services": []})
+
+
 def test_bare_variable_is_inherited_or_unset(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -109,6 +115,21 @@ def test_failure_says_whether_it_has_rolled_back(
     with pytest.raises(CommandError) as failure:
         wait_for_deployment(make_deployment(stage, reason="it died") | fields, AdminClient(""), "done")
     assert ("Version 1 is still serving" in str(failure.value)) == is_rolled_back
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize("outcome", ["serving", "down"])
+def test_failure_waits_for_the_previous_version(outcome: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("time.sleep", lambda seconds: None)
+    states = ["starting", "starting", outcome]
+
+    def get_status(client: AdminClient) -> Any:
+        return {"service": "shop", "services": [{"service": "shop", "state": states.pop(0)}]}
+
+    monkeypatch.setattr(AdminClient, "get_status", get_status)
+    with pytest.raises(CommandError) as failure:
+        wait_for_deployment(make_deployment("rolled-back", reason="it died"), AdminClient(""), "done")
+    assert (states, "still serving" in str(failure.value)) == ([], outcome == "serving")
 
 
 FAILED_CHECK = {"outcome": "failed", "message": "GET /: 500", "output": "KeyError", "seconds": 0.1}
