@@ -82,8 +82,10 @@ def ailing(images: None) -> Iterator[str]:
     docker("rmi", "--force", tag)
 
 
-@pytest.fixture(scope="module")
-def own_image(tmp_path_factory: pytest.TempPathFactory) -> None:
+@pytest.fixture
+def own_image(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The image that `up` adds to a project, in pure Python, because compiling takes minutes."""
+    monkeypatch.setenv("LOADBALANCER_COMPILE", "0")
     build_own_image(tmp_path_factory)
 
 

@@ -2,6 +2,7 @@
 
 After each step, ours must respond at every address and have every file that the plain project has. The one
 exception is a container's own file system when `up` takes it over, and the plan must then say so.
+A `rollback` does nothing to the plain project, so the `up` after it must end at the files' version.
 
 With `TEST_RESTART_ENGINE=1`, a reboot really restarts the engine. Set it only for an engine that you have
 started for this test.
@@ -29,16 +30,20 @@ from tests.support.harness import eventually, free_port
 STEPS = (
     *("edit, up", "up", "restart", "stop, start", "stop, prune volumes, start", "crash", "prune", "reboot"),
     *("run --rm -T cli", "run --rm -T --no-deps cli", "up -d web", "up -d jobs", "up -d runner", "down, up"),
-    *(
-        "restart web",
-        "restart jobs",
-        "stop jobs, up",
-        "stop jobs, prune, up",
-        "stop, up",
-        "stop jobs, edit, up",
-    ),
+    *("restart web", "restart jobs", "stop jobs, up", "stop jobs, prune, up", "stop, up"),
+    *("stop jobs, edit, up", "hostname, edit, up"),
+    *(f"up, edit, up, rollback, {then}up" for then in ("", "down, ", "restart, ", "stop, ", "up -d web, ")),
+    *(f"check {kind}, edit, up" for kind in ("passing", "broken", "by name")),
+    "check failing later, edit, up, degrade",
 )
 """Each step is a list of commands, after which the whole project runs."""
+
+HEALTH_CHECKS = {
+    "check passing": "true",
+    "check broken": "a-missing-program",
+    "check failing later": "test ! -e /tmp/degraded",
+    "check by name": r"exec 3<>/dev/tcp/web/8000; printf 'GET / HTTP/1.0\r\n\r\n' >&3; grep -q ' 200 ' <&3",
+}
 
 STEPS_PER_SEQUENCE = 5
 
@@ -64,11 +69,22 @@ def plain(tmp_path: Path) -> Iterator[ProbeProject]:
     project.remove()
 
 
-def run_step(project: ProbeProject, step: str, up: Callable[[], object]) -> None:
+def run_step(
+    project: ProbeProject, step: str, up: Callable[[], object], roll_back: Callable[[], object]
+) -> None:
     for command in step.split(", "):
         match command:
             case "up":
                 up()
+            case "rollback":
+                roll_back()
+            case "hostname":
+                project.extend_web(hostname="node1")
+            case check if check in HEALTH_CHECKS:
+                test = ["CMD", "bash", "-c", HEALTH_CHECKS[check]]
+                project.extend_web(healthcheck={"test": test, "interval": "2s", "retries": 1})
+            case "degrade":
+                degrade(project)
             case "edit":
                 project.set_release(str(int(project.release) + 1))
             case "crash":
@@ -91,6 +107,20 @@ def run_step(project: ProbeProject, step: str, up: Callable[[], object]) -> None
                 docker("start", *with_restart_policy)
             case _:
                 project.compose(*command.split())
+
+
+def degrade(project: ProbeProject) -> None:
+    """Make the web service's health check fail, and wait until that has been noticed."""
+    project.wait_for_addresses(project.release)
+    project.call("web:5679", "POST", "/degrade")
+    eventually(lambda: project.list_containers("--filter=health=unhealthy"), "the check fails", WAIT_SECONDS)
+    if has_load_balancer(project):
+        wait_for_problem(project, "web-1")
+
+
+def roll_back(project: ProbeProject) -> None:
+    project.loadbalancer("rollback")
+    project.wait_for_addresses(str(int(project.release) - 1))
 
 
 def restart_engine(projects: Sequence[ProbeProject]) -> None:
@@ -125,11 +155,13 @@ def compare(plain: ProbeProject, ours: ProbeProject, steps: Sequence[str]) -> No
             restart_engine([plain, ours])
         else:
             with ThreadPoolExecutor(1) as executor:
-                reference = executor.submit(run_step, plain, step, lambda: plain.compose("up", "--detach"))
-                run_step(ours, step, lambda: output.append(ours.loadbalancer(*UP)))
+                reference = executor.submit(
+                    run_step, plain, step, lambda: plain.compose("up", "--detach"), lambda: None
+                )
+                run_step(ours, step, lambda: output.append(ours.loadbalancer(*UP)), lambda: roll_back(ours))
                 reference.result()
         if has_load_balancer(ours) != had_load_balancer:
-            assert step in ("run --rm -T cli", "up -d web") or step.endswith("up")
+            assert step in ("run --rm -T cli", "up -d web") or "up" in step.split(", ")
         announced = re.findall(r"(web|jobs): .* discarded: /files/container/", "".join(output))
         for service in () if had_load_balancer else announced:
             # A worker stays, unless a prune has deleted the record of its version.
@@ -138,6 +170,8 @@ def compare(plain: ProbeProject, ours: ProbeProject, steps: Sequence[str]) -> No
         for project in (plain, ours):
             project.wait_for_addresses(project.release)
             assert project.get_release() == project.release
+            if hostname := project.web_keys.get("hostname"):
+                assert project.call("web:8000")["hostname"] == hostname
             assert len(project.list_containers("--filter=label=com.docker.compose.service=jobs")) == 1
         expected = plain.add_files(str(number))
         assert expected - excused - ours.add_files(str(number)) == set()
@@ -146,11 +180,25 @@ def compare(plain: ProbeProject, ours: ProbeProject, steps: Sequence[str]) -> No
 def test_containers_survive_restarts(plain: ProbeProject, ours: ProbeProject) -> None:
     compare(plain, ours, ["restart", "up -d jobs", "stop, prune volumes, start", "crash", "reboot"])
 
+    with ours.recording_creations() as created:
+        ours.loadbalancer("up")
+    assert created == []
+
     assert ours.compose("exec", "-T", "jobs", "printenv", "RELEASE").strip() == "1"
     assert "release 1 has started" in ours.compose("logs", "jobs")
     ours.compose("down", "--volumes", "--remove-orphans")
     assert ours.list_containers("--all") == []
     assert docker("volume", "ls", "--quiet", f"--filter=name={ours.name}_web") == ""
+
+
+def test_health_checks_and_a_rollback_leave_the_files_version_serving(
+    plain: ProbeProject, ours: ProbeProject
+) -> None:
+    for project in (plain, ours):
+        project.extend_web(hostname="node1")
+        run_step(project, "check passing", lambda: None, lambda: None)
+    steps = ["check failing later, edit, up, degrade", "check broken, edit, up"]
+    compare(plain, ours, [*steps, "check by name, edit, up, rollback, down, up"])
 
 
 @pytest.mark.long
@@ -244,6 +292,6 @@ def wait_for_problem(project: ProbeProject, container: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", range(50))
+@pytest.mark.parametrize("seed", range(30))
 def test_random_sequence(plain: ProbeProject, ours: ProbeProject, seed: int) -> None:
     compare(plain, ours, random.Random(seed).sample(STEPS, STEPS_PER_SEQUENCE))

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.docker.user_project import DOCKERFILE, UserProject
-from tests.support.harness import request
+from tests.support.harness import eventually, request
 
 COMPOSE_FILE = """\
 services:
@@ -38,16 +38,30 @@ def test_a_database_is_discarded_only_with_consent(project: UserProject) -> None
 
 
 @pytest.mark.long
-def test_a_failed_up_and_a_repeated_down_say_what_they_have_removed(project: UserProject) -> None:
+def test_the_question_comes_before_the_dependencies_change(project: UserProject) -> None:
+    project.write("Dockerfile", DOCKERFILE + "WORKDIR /data\n")
+    project.write("compose.yaml", COMPOSE_FILE + "  cache: {build: db, command: worker}\n")
+    project.loadbalancer("up")
+    project.add_row()
+    cache = project.get_start("cache")
+
+    edit = "services: {cache: {environment: [A=1]}}\nx-loadbalancer: {heartbeat-path: /health}"
+    project.write("compose.override.yaml", edit)
+    assert LOSS in project.loadbalancer("up", status=1)
+    assert project.get_start("cache") == cache
+    project.check_rows()
+
+
+@pytest.mark.long
+def test_a_failed_up_keeps_the_counts_and_a_repeated_down_says_so(project: UserProject) -> None:
     worker = "  mailer:\n    build: .\n    command: worker\n"
     scaled = "    deploy: {replicas: 2}\n"
     project.write("compose.yaml", COMPOSE_FILE + scaled + worker + scaled)
     project.loadbalancer("up", "--worker", "mailer")
     project.write("compose.yaml", COMPOSE_FILE + worker)
     project.write("release", "store fails")
-    output = project.loadbalancer("up", status=1)
-    assert "ledger: the change to replicas stays in effect" in output
-    assert "mailer: the change to replicas from 2 to 1 stays in effect" in output
+    project.loadbalancer("up", status=1)
+    eventually(lambda: project.read_releases("ledger") == ["one"] * 4, "all replicas run as before")
 
     assert "ledger: removed" in project.loadbalancer("down")
     assert "already removed" in project.loadbalancer("down")

@@ -42,6 +42,7 @@ volumes:
 """
 
 WITH_SQLITE = """\
+x-loadbalancer: {bake: 1}
 services:
   notes:
     build: .
@@ -101,7 +102,11 @@ def test_the_old_version_outlasts_every_failure(project: UserProject) -> None:
     starts = [project.get_start("db"), project.get_start("web")]
     replicas = project.list_replicas("web")
     with project.steady_requests():
-        project.loadbalancer("up")
+        migrated = project.get_start("migrate")
+        with project.recording_creations() as created:
+            project.loadbalancer("up")
+        assert created == []
+        assert project.get_start("migrate") != migrated, "as with Compose, each `up` runs the migration"
         project.write("Dockerfile", DOCKERFILE + "COPY missing /\n")
         project.loadbalancer("up", status=1)
         project.write("Dockerfile", DOCKERFILE)

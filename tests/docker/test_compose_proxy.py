@@ -5,6 +5,7 @@ from tests.support.docker.user_project import BASE_IMAGE, UserProject
 from tests.support.harness import eventually, request
 
 COMPOSE_FILE = """\
+x-loadbalancer: {bake: 1}
 services:
   nginx:
     build: nginx

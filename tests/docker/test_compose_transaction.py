@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import docker
+from loadbalancer.backends.docker.container_config import LABEL_VERSION
 from loadbalancer.cli.compose.connection import PENDING_SUFFIX
 from loadbalancer.cli.compose.image import ensure_image
 from loadbalancer.cli.compose.transaction import UNDO_LABEL
@@ -31,7 +32,7 @@ networks: {back: {}}
 
 WORKER = "services: {jobs: {build: ., entrypoint: [sleep, '900'], stop_grace_period: 1s}}"
 
-NEVER_HEALTHY = "services: {notes: {healthcheck: {test: [CMD, 'false'], start_period: 1h}}}"
+NEVER_LISTENS = "services: {notes: {entrypoint: [bash, -c, 'sleep 900'], stop_grace_period: 1s}}"
 
 SHOP = """\
 services:
@@ -107,7 +108,7 @@ def test_the_old_site_outlasts_a_fault_in_the_first_up(project: UserProject, ste
         run_with_fault(project, step, f'docker "$@"; kill -{"HUP" if number % 2 else "INT"} $PPID', 130)
         check_restored()
 
-    project.write("compose.override.yaml", NEVER_HEALTHY)
+    project.write("compose.override.yaml", NEVER_LISTENS)
     has_replica = f"docker ps -q --filter label=loadbalancer.fleet={project.name}-notes.notes | grep -q ."
     watcher = f"while kill -0 $PPID && ! {has_replica}; do sleep 0.5; done; kill -TERM $PPID"
     run_with_fault(project, "start *", f'({watcher}) >/dev/null 2>&1 & docker "$@"', 130)
@@ -128,6 +129,23 @@ def test_the_old_site_outlasts_a_fault_in_the_first_up(project: UserProject, ste
     for name in ("notes", "api", f"{project.name}-notes-1"):
         docker("exec", replica, "bash", "-c", f": </dev/tcp/{name}/8000")
     project.check_rows()
+
+
+@pytest.mark.long
+def test_a_deployment_continues_after_ctrl_c(project: UserProject) -> None:
+    project.write("compose.yaml", NOTES)
+    project.write("compose.override.yaml", "x-loadbalancer: {bake: 10}")
+    for version, release in enumerate(("one", "two"), 1):
+        project.write("release", release)
+        labels = f"-f label=loadbalancer.fleet={project.name}-notes.notes -f label={LABEL_VERSION}={version}"
+        watcher = (
+            f"while kill -0 $PPID && ! docker ps -q {labels} | grep -q .; do sleep 0.1; done; kill -INT $PPID"
+        )
+        run_with_fault(project, "compose*build*", f'({watcher}) >/dev/null 2>&1 & docker "$@"', 130)
+
+        check_serving(project, release)
+        project.loadbalancer("up")
+        assert count_versions(project) == version
 
 
 @pytest.mark.long

@@ -1,7 +1,8 @@
 """A service that shows what survives in a Compose project. The arguments are its ports.
 
 `POST /NAME` creates that file in each directory below `/files`, and `GET /` lists them all. `POST /exit`
-ends the program. `/via/HOST:PORT/PATH` passes a request on. Port 22 greets first, as SSH does, and echoes.
+ends the program, and `POST /degrade` creates `/tmp/degraded`, for a health check to find.
+`/via/HOST:PORT/PATH` passes a request on. Port 22 greets first, as SSH does, and echoes.
 """
 
 import json
@@ -42,10 +43,14 @@ class HttpHandler(BaseHTTPRequestHandler):
     def use_files(self) -> tuple[int, bytes]:
         if self.path == "/exit":
             os._exit(1)
-        if self.command == "POST":
+        if self.path == "/degrade":
+            Path("/tmp/degraded").touch()
+        elif self.command == "POST":
             create_files(self.path.removeprefix("/"))
         files = [str(file.relative_to(FILES)) for file in FILES.glob("*/*")]
-        return 200, json.dumps({"release": RELEASE, "files": files}).encode()
+        return 200, json.dumps(
+            {"release": RELEASE, "hostname": socket.gethostname(), "files": files}
+        ).encode()
 
     do_GET = do_POST = respond  # noqa: N815
 

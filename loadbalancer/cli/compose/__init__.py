@@ -2,7 +2,11 @@
 
 The modules, in reading order:
 
-- `deployment`: the steps of `up`.
+- `deployment`: plans `up`, and asks its questions.
+- `execution`: carries the plan out.
+- `fingerprint`: whether the project is as the previous `up` has left it.
+- `dependencies`: starts the services that a deployment needs, and waits for them.
+- `templates`: the containers from which replicas are cloned.
 - `transaction`: replaces containers, and restores them after a failure.
 - `successor`: creates the load balancer's container beside the one that it replaces.
 - `removal`: the steps of `down`.

@@ -4,80 +4,65 @@ With the containerd image store, even a cached build gives a new ID. That ID wou
 the web service, and would make some releases of Compose recreate a database.
 """
 
-import json
-from collections.abc import Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
-from loadbalancer.backends.docker.images import RETAINED_REPOSITORY
 from loadbalancer.cli.compose import model as queries
-from loadbalancer.cli.compose.connection import SERVICE_LABEL, run_docker
-from loadbalancer.cli.compose.plan import get_fleet
+from loadbalancer.cli.compose.connection import run_docker
+from loadbalancer.cli.compose.image import Image, inspect_images
+from loadbalancer.cli.compose.observed import ObservedProject
 from loadbalancer.cli.compose.project import ComposeProject
 from loadbalancer.cli.errors import CommandError
-from loadbalancer.config.image_record import ImageRecord, compute_content_digest
+from loadbalancer.config.image_record import compute_content_digest
 
 _PREVIOUS_REPOSITORY = "loadbalancer-previous"
 
 
-def build_images(project: ComposeProject, webs: Iterable[str], failure: str) -> None:
-    """Run `docker compose build`. Where the result equals an image in use, give the name back to that image.
-
-    Args:
-        webs: The web services, whose saved versions count as in use.
-        failure: The message of the `CommandError` if the build fails.
-    """
+def build_images(project: ComposeProject, observed: ObservedProject) -> None:
+    """Run `docker compose build`. If a result equals an image in use, that image gets the name back."""
     services = [name for name, service in project.model["services"].items() if "build" in service]
     if not services:
         return
-    found = project.inspect_services(services)
-    of_containers = _find_images(
-        container["Image"]
-        for name in services
-        for container in found[name]
-        if SERVICE_LABEL not in container["Config"]["Labels"]  # No build replaces a load balancer's image.
-    )
+
+    containers = [container for name in services for container in observed.list_plain(name)]
+    of_containers = sorted({container["Image"] for container in containers})
     try:
-        # A build deletes the image whose last tag it takes.
-        for number, image in enumerate(of_containers):
-            run_docker("tag", image.id, f"{_format_prefix(project)}{number}")
-        names = ", ".join(services)
-        with ThreadPoolExecutor(1) as executor:
-            # These images have tags of their own, so they can be looked up during the build.
-            of_versions = executor.submit(_find_retained, project, webs)
-            project.run("build", failure=failure, step=(f"building {names}", f"built {names}"))
-        for name in {queries.get_image(project.model, service) for service in services}:
-            _restore_name(name, [*of_versions.result(), *of_containers])
+        # A build deletes the image whose last tag it takes. The images of versions have tags of their own.
+        for number, id in enumerate(of_containers):
+            with suppress(CommandError):  # The containerd store lets a container outlive its image.
+                run_docker("tag", id, f"{_format_prefix(project)}{number}")
+
+        listed = ", ".join(services)
+        project.run(
+            "build",
+            failure="the build has failed, and nothing was deployed",
+            step=(f"building {listed}", f"built {listed}"),
+        )
+
+        names = {queries.get_image(project.model, service) for service in services}
+        if in_use := [*_list_version_images(observed), *of_containers]:
+            images = inspect_images([*names, *in_use])
+            for name in names & images.keys():
+                _restore_name(name, in_use, images)
     finally:
-        remove_previous_tags(project)
+        if of_containers:
+            remove_previous_tags(project)
 
 
-def _restore_name(name: str, in_use: Sequence[ImageRecord]) -> None:
-    for built in _find_images([name]):
-        equal = [image.id for image in in_use if image.has_same_content(built)]
-        if equal and built.id not in equal:
-            run_docker("tag", equal[0], name)
+def _list_version_images(observed: ObservedProject) -> Iterator[str]:
+    """Yield the IDs of the images of the saved versions, starting with the current one."""
+    for saved in observed.saved.values():
+        for version in filter(None, (saved.current_version, *saved.versions)):
+            for kind in version.spec.process_types:
+                if template := version.spec.for_process(kind).container_template:
+                    yield template.image_id
 
 
-def _find_retained(project: ComposeProject, webs: Iterable[str]) -> list[ImageRecord]:
-    ids = []
-    for web in webs:
-        reference = f"{RETAINED_REPOSITORY}:{get_fleet(project.name, web)}.*"
-        ids += run_docker("images", "--quiet", "--no-trunc", f"--filter=reference={reference}").split()
-    return _find_images(ids)
-
-
-def _find_images(names: Iterable[str]) -> list[ImageRecord]:
-    """Return the images that exist. The containerd store lets a container outlive its image."""
-    unique = [*dict.fromkeys(names)]
-    if not unique:
-        return []
-    try:
-        found = json.loads(run_docker("image", "inspect", "--", *unique))
-    except CommandError:
-        # One missing image fails the whole command.
-        return [image for name in unique for image in _find_images([name])] if len(unique) > 1 else []
-    return [ImageRecord(details["Id"], compute_content_digest(details)) for details in found]
+def _restore_name(name: str, in_use: Sequence[str], images: Mapping[str, Image]) -> None:
+    content = compute_content_digest(images[name])
+    equal = [id for id in in_use if id in images and compute_content_digest(images[id]) == content]
+    if equal and images[name]["Id"] != equal[0]:
+        run_docker("tag", equal[0], name)
 
 
 def remove_previous_tags(project: ComposeProject) -> None:

@@ -19,6 +19,7 @@ from loadbalancer.cli.compose.connection import (
     list_load_balancers,
     read_remembered_options,
     read_remembered_projects,
+    read_state_file,
     run_docker,
 )
 from loadbalancer.cli.errors import CommandError
@@ -29,7 +30,7 @@ LABEL_ORDER = "loadbalancer.choices.order"
 """A label cannot change, so each write creates a volume with the next number. The highest number counts."""
 LABEL_TEXT = "loadbalancer.choices.text"
 
-_COPY_PATH = f"{STATE_DIRECTORY}/compose-choices.json"
+_COPY_FILE = "compose-choices.json"
 
 
 class ComposeOptions(BaseModel):
@@ -88,6 +89,7 @@ class Choices(BaseModel):
         original_names: The first name of each web service that has been renamed.
         directory: The project's directory. Release 1.1.0 did not store it.
         selected_files: The result of `list_selected_files`, which that release did not store either.
+        fingerprint: What the last successful `up` has left; see the module of that name.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -97,6 +99,7 @@ class Choices(BaseModel):
     original_names: dict[str, str] = {}
     directory: str | None = None
     selected_files: tuple[str, ...] | None = None
+    fingerprint: str = ""
 
     def get_original_name(self, web: str) -> str:
         return self.original_names.get(web, web)
@@ -159,17 +162,16 @@ def write_choices(project: str, choices: Choices) -> None:
 def write_copy(container: str, choices: Choices) -> None:
     """Copy the choices into the state volume of a running load balancer."""
     script = 'printf %s "$1" > "$0.new" && mv "$0.new" "$0"'
-    run_docker("exec", container, "sh", "-c", script, _COPY_PATH, choices.model_dump_json())
+    run_docker(
+        "exec", container, "sh", "-c", script, f"{STATE_DIRECTORY}/{_COPY_FILE}", choices.model_dump_json()
+    )
 
 
 def _read_copy(project: str) -> Choices:
     for container in list_load_balancers(project):
         # Release 1.1.0 made no copy. `identity.check_options` then refuses to deploy with other files.
         with suppress(CommandError, ValidationError):
-            # The container may be stopped, and on some engines, `docker cp` fails for this container.
-            image = run_docker("container", "inspect", "--format={{.Image}}", container.name)
-            options = ("--rm", "--network=none", f"--volumes-from={container.name}:ro", "--entrypoint=cat")
-            return Choices.model_validate_json(run_docker("run", *options, image, _COPY_PATH))
+            return Choices.model_validate_json(read_state_file(container.name, _COPY_FILE))
     return Choices()
 
 

@@ -49,21 +49,6 @@ def _find_kept_count(web: WebPlan, process: ProcessPlan, observed: ObservedProje
     return count if str(applied) == str(process.options["replicas"]) and count != applied else None
 
 
-def list_scaled_workers(web: WebPlan, before: ObservedProject, after: ObservedProject) -> Iterator[PlanNote]:
-    """Yield a note for each worker whose replica count has changed although its deployment has failed."""
-    if before.find_load_balancer(web.fleet) is None or web.fleet not in before.saved.keys() & after.saved:
-        return
-    for worker in web.workers:
-        old = before.saved[web.fleet].worker_counts.get(worker.name)
-        new = after.saved[web.fleet].worker_counts.get(worker.name, old)
-        if old is not None and new != old:
-            message = (
-                f"the change to replicas from {old} to {new} stays in effect, because it is not part of a "
-                "version; to undo it, edit the file and run `up` again"
-            )
-            yield PlanNote(service=worker.service, code="notice", message=message)
-
-
 def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -> Iterator[PlanNote]:
     """Yield the steps of a plan that detach or share data, or that disconnect a service."""
     for name in plan.services:
@@ -76,10 +61,26 @@ def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -
         if own is not None and get_service(own) != web.web.service:
             message = f"is treated as {get_service(own)} renamed, and keeps its versions and its data"
             yield PlanNote(service=web.web.service, code="notice", message=message)
+        yield from _compare_hostname(plan, web, observed)
         yield from _list_abandoned_volumes(web, observed)
         yield from _list_undeleted_volumes(web, observed)
         for process in web.processes:
             yield from _compare_replicas(process, observed.list_containers(plan, process.service))
+
+
+def _compare_hostname(plan: Plan, web: WebPlan, observed: ObservedProject) -> Iterator[PlanNote]:
+    """Releases up to 1.2.0 gave `hostname` only to the load balancer. Some programs name their data by it."""
+    name = web.web.service
+    hostname = plan.model["services"][name].get("hostname")
+    own = observed.find_load_balancer(web.fleet)
+    if own is None or hostname is None or own["Config"]["Hostname"] != hostname:
+        return
+
+    for replica in observed.list_replicas(web.fleet, WEB)[:1]:
+        if (old := replica["Config"]["Hostname"]) != hostname:
+            message = f"gets its hostname {hostname}, and no longer finds data that it has stored under {old}"
+            has_data = any(mount.is_writable for mount in mounts.list_container_mounts([replica]))
+            yield make_data_note(name, "detaches_data", message, is_edited=not has_data)
 
 
 def _compare_former_worker(

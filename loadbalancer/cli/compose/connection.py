@@ -14,6 +14,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -106,6 +107,18 @@ def _run_docker(args: Sequence[str], timeout: float | None, stderr: int) -> str:
         reason = " ".join((result.stderr or result.stdout).split())
         raise CommandError(f"docker {args[0]} failed: {reason}", code=ErrorCode.DOCKER_ERROR)
     return result.stdout.strip()
+
+
+def read_state_file(container: str, path: str) -> str:
+    """Return a file from the state volume of a load balancer, or raise `CommandError`."""
+    path = f"{STATE_DIRECTORY}/{path}"
+    with suppress(CommandError):
+        return run_docker("exec", container, "cat", path)
+
+    # The container may be stopped, and on some engines, `docker cp` fails for this container.
+    image = run_docker("container", "inspect", "--format={{.Image}}", container)
+    options = ("--rm", "--network=none", f"--volumes-from={container}:ro", "--entrypoint=cat")
+    return run_docker("run", *options, image, path)
 
 
 def find_engine_socket() -> str:

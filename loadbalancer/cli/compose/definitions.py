@@ -1,5 +1,6 @@
-"""The Compose services that `up` adds to a project: the load balancer, the templates and the gate. No I/O."""
+"""The Compose services that `up` adds to a project: the load balancer and the templates. No I/O."""
 
+import copy
 import hashlib
 import json
 import math
@@ -20,6 +21,7 @@ from loadbalancer.cli.compose.connection import (
 from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
 from loadbalancer.cli.compose.plan import Plan, WebPlan
 from loadbalancer.cli.compose.settings import EXTENSION
+from loadbalancer.config.container_template import COMPOSE_VARIABLE
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.net.hostnames import is_loopback
 from loadbalancer.net.relay import PORTS_VARIABLE
@@ -27,7 +29,6 @@ from loadbalancer.net.relay import PORTS_VARIABLE
 DIGEST_LABEL = "loadbalancer.compose.digest"
 """The label with a hash of the load balancer's definition. Its container stays while this is unchanged."""
 
-GATE_SERVICE = "loadbalancer-gate"
 TEMPLATE_SUFFIX = "-loadbalancer-template"
 
 PRIVATE_NETWORKS = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")
@@ -38,7 +39,7 @@ MIN_STOP_GRACE_SECONDS = 600
 their timeouts change.
 """
 
-_ADDRESS_KEYS = ("ports", "expose", "labels", "container_name", "hostname")
+_ADDRESS_KEYS = ("ports", "expose", "labels", "container_name")
 """The keys that belong to the web service's address, and therefore move to the load balancer."""
 
 _OWN_PATHS = (
@@ -51,21 +52,18 @@ _SPARE_HTTP_PORT = 20080
 """The container port of the redirect to HTTPS, if the web service itself listens on port 80."""
 
 
-def build_own_model(
-    plan: Plan, web: WebPlan, image: str, engine_socket: str, volumes: Mapping[str, str] | None = None
-) -> Model:
+def build_own_model(plan: Plan, web: WebPlan, image: str, engine_socket: str) -> Model:
     """Return the project with the load balancer in place of the web service.
 
     It has no `depends_on`, because Compose 2.26 recreates a service together with its migration.
 
     Args:
         engine_socket: The path of the Docker socket on the engine's machine.
-        volumes: The existing anonymous volumes of the web service, by mount point.
     """
     name = web.web.service
     original = plan.model["services"][name]
     volume = get_state_volume(web.original_service)
-    service = {key: original[key] for key in (*_ADDRESS_KEYS, "networks") if key in original}
+    service = {key: original[key] for key in (*_ADDRESS_KEYS, "hostname", "networks") if key in original}
     if web.settings.uses_https:
         others = [port for port in original.get("ports", ()) if _stays_published(web, port["target"])]
         service["ports"] = [*list_https_ports(web), *others]
@@ -90,15 +88,23 @@ def build_own_model(
     networks = [plan.model["networks"][network] for network in sorted(original.get("networks", ()))]
     digest = hashlib.sha256(json.dumps([service, networks], sort_keys=True).encode()).hexdigest()
     service["labels"] = {**original.get("labels", {}), SERVICE_LABEL: web.web.name, DIGEST_LABEL: digest}
-    declared: dict[str, Any] = {volume: {}}
-    for mount in mounts:  # The digest omits these names, because a new volume has none yet.
-        if source := (volumes or {}).get(mount["target"]):
-            mount["source"] = source
-            declared[source] = {"name": source, "external": True}
     return {
         **_with_services(plan.model, {name: service}),
-        "volumes": {**plan.model.get("volumes", {}), **declared},
+        "volumes": {**plan.model.get("volumes", {}), volume: {}},
     }
+
+
+def attach_volumes(own_model: Model, web: str, volumes: Mapping[str, str]) -> Model:
+    """Return a copy in which the load balancer mounts the existing anonymous `volumes`, by mount point.
+
+    Its digest omits their names, because a new volume has none yet.
+    """
+    model = copy.deepcopy(own_model)
+    for mount in model["services"][web]["volumes"]:
+        if isinstance(mount, dict) and (source := volumes.get(mount["target"])):
+            mount["source"] = source
+            model["volumes"][source] = {"name": source, "external": True}
+    return model
 
 
 def can_hold_volume(target: str) -> bool:
@@ -137,7 +143,7 @@ def build_environment(plan: Plan, web: WebPlan) -> dict[str, str]:
     variables = {
         f"LB_{name.upper()}": _format_value(value) for name, value in options.items() if value is not None
     }
-    variables[STATE_COPY_VARIABLE] = "1"
+    variables |= {COMPOSE_VARIABLE: "1", STATE_COPY_VARIABLE: "1"}
     if relayed := list_relayed_ports(web):
         variables[PORTS_VARIABLE] = " ".join(map(str, relayed))
     return variables
@@ -229,18 +235,15 @@ def _select_aliasing_links(links: Iterable[str]) -> Iterable[str]:
     return (link for link in links if len({*link.split(":")}) > 1)
 
 
-def build_gate_model(plan: Plan, image: str) -> Model:
-    """Return the project with a service that does nothing, but has the dependencies of the deployment. To run
-    it, Compose starts them, waits for their health checks and runs the migrations.
-    """
-    gate = {
-        "image": image,
-        "pull_policy": "never",
-        "entrypoint": ["true"],
-        "network_mode": "none",
-        "depends_on": plan.needs,
-    }
-    return _with_services(plan.model, {GATE_SERVICE: gate})
+def list_referenced_services(plan: Plan, web: WebPlan) -> set[str]:
+    """Return the services of Compose whose containers the templates name, as with `volumes_from`."""
+    names = set()
+    for process in web.processes:
+        service = plan.model["services"][process.service]
+        entries = (*_select_aliasing_links(service.get("links", ())), *service.get("volumes_from", ()))
+        names |= {entry.partition(":")[0] for entry in entries}
+        names |= {(service.get(key) or "").removeprefix("service:") for key in ("ipc", "pid")}
+    return names.intersection(plan.before)
 
 
 def _with_services(model: Model, services: dict[str, Service]) -> Model:

@@ -52,8 +52,14 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
         yield _describe_process(worker, f"worker {web.web.name}.{worker.name}")
     if change is ContainerChange.KEEP:
         return
+
+    service = plan.model["services"][name]
     if relayed := definitions.list_relayed_ports(web):
         yield f"it relays these TCP ports to a replica: {', '.join(map(str, relayed))}"
+    if len(plan.model["services"]) > 1:
+        yield f"other services reach no further port of {name}; if one needs another, add it to `expose`"
+        if hostname := service.get("hostname"):
+            yield f"the hostname {hostname} also names the replicas, so calls to it bypass the load balancer"
     if web.settings.uses_https:
         ports = ", ".join(re.sub(r":\d+", "", port) for port in definitions.list_https_ports(web))
         yield f"it serves HTTPS, and publishes {ports} instead of the service's port"
@@ -63,6 +69,11 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
         yield (
             "it replaces X-Forwarded-For and X-Forwarded-Proto; if a proxy on the host or elsewhere sets "
             f"them, add trusted-proxies to {EXTENSION}"
+        )
+    if plan.proxies:
+        yield (
+            f"it adds the address of {plan.proxies[0]} to X-Forwarded-For, so an application that counts "
+            "its proxies must trust one more"
         )
     options = web.web.options
     yield (
@@ -78,6 +89,12 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
         yield f"{name} starts again after a reboot, but these services need a `restart` policy: {stopped}"
     yield "the Docker socket is mounted into the load balancer, which gives it root access to the machine"
     yield f"`docker compose exec {name}` will enter the load balancer; use `loadbalancer exec` instead"
+    if targets := [volume["target"] for volume in service.get("volumes", ()) if volume.get("source")]:
+        yield (
+            f"{queries.get_container_name(plan.model, name)} will be the load balancer, so a backup with "
+            f"--volumes-from or `docker cp` finds no files at {', '.join(targets)}; mount that data by "
+            "its own name, or use `loadbalancer exec`"
+        )
     yield (
         f"`docker compose run` or `up` of a service that depends on {name} will remove the load balancer, "
         "unless you pass --no-deps"
@@ -123,7 +140,7 @@ def list_warnings(plan: Plan, managed: set[str]) -> Iterator[str]:
     """Yield what may surprise the user.
 
     Args:
-        managed: The web services and the workers of the whole project.
+        managed: The services that need no advice to become workers, because they are, or have ended.
     """
     services = plan.model["services"]
     for web in plan.webs:
@@ -131,8 +148,9 @@ def list_warnings(plan: Plan, managed: set[str]) -> Iterator[str]:
         if suggested := suggest_workers(plan.model, name, managed):
             workers = [*(worker.service for worker in web.workers), *suggested]
             yield (
-                f"{', '.join(suggested)}: has the image of {name}, but will not roll back with it; for a "
-                f"worker, run: loadbalancer up {name} --worker {' --worker '.join(workers)}"
+                f"{', '.join(suggested)}: has the image of {name}, but will not roll back with it; if it "
+                f"keeps running, as a worker does, run: loadbalancer up {name} --worker "
+                + " --worker ".join(workers)
             )
         for process in web.processes:
             for source in _list_source_mounts(services[process.service]):

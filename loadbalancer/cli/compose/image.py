@@ -1,22 +1,21 @@
 """Builds the load balancer's image from the installed package, without a checkout.
 
-The build uses `Dockerfile.lb`, but its stage `wheel` copies a wheel that is made here from the
-installed sources. That wheel is pure Python. Installed compiled modules may be for another Python or another
-machine than the image, and compiling them again takes minutes.
+The build uses `Dockerfile.lb` and the installed sources. It takes the installation's compiled modules if they
+work in the image, and compiles the sources otherwise. If that fails too, the image is pure Python.
 """
 
-from __future__ import annotations
-
-import base64
-import hashlib
 import io
+import json
+import os
 import re
 import subprocess
+import sys
 import tarfile
-import zipfile
-from collections.abc import Mapping
+from collections.abc import Iterable
 from functools import cache
+from importlib.metadata import distributions
 from pathlib import Path
+from typing import Any
 
 import click
 
@@ -24,6 +23,7 @@ import loadbalancer
 from loadbalancer.cli.compose.connection import run_docker
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.steps import Step
+from loadbalancer.cli.server.release import Release, pack_release
 from loadbalancer.cli.shared_options import env_option_kwargs
 from loadbalancer.error_codes import ErrorCode
 
@@ -37,81 +37,102 @@ IMAGE_OPTION = click.option(
 
 REPOSITORY = "loadbalancer"
 
-_PACKAGE = Path(loadbalancer.__file__).parent
+Image = dict[str, Any]
+"""The output of `docker image inspect` for one image."""
 
-_BUILD_FILES = ("Dockerfile.lb", "docker-entrypoint.sh", "requirements/runtime.lock", "requirements/uv.lock")
-"""`hatch_build.py` puts these files of a checkout into the wheel."""
+_SITE_PACKAGES = Path(loadbalancer.__file__).parent.parent
 
-_WHEEL_STAGE = re.compile(r"^FROM \S+ AS wheel\n.*?(?=^FROM )", re.MULTILINE | re.DOTALL)
-
-_EXPOSE = re.compile(r"^EXPOSE .*\n", re.MULTILINE)
+_EXPOSE = re.compile(rb"^EXPOSE .*\n", re.MULTILINE)
 """The image must expose no port of its own, because Traefik would send requests to the lowest one."""
 
-_SKIPPED_FOLDERS = {"__pycache__", "_bundled"}
-_SKIPPED_SUFFIXES = {".so", ".pyd", ".pyc"}
+_IMAGE_PYTHON = re.compile(rb"^ARG BASE_IMAGE=python:(\d+)\.(\d+)", re.MULTILINE)
+
+# The import fails the build if the modules are for another CPU or C library than the image has.
+_ADD_MODULES = b"""\
+COPY compiled /opt/venv/lib/python%b.%b/site-packages
+RUN python -c 'import loadbalancer.net._speedups, loadbalancer.proxy.server'
+"""
 
 
 def choose_image(prebuilt: str | None) -> str:
     """Return `prebuilt`, or else a name whose tag changes with the content of the installed package."""
-    if prebuilt:
-        return prebuilt
-    digest = hashlib.sha256()
-    for name, content in sorted((_read_package() | _read_build_files()).items()):
-        digest.update(name.encode() + b"\0" + hashlib.sha256(content).digest())
-    return f"{REPOSITORY}:{loadbalancer.__version__.partition('+')[0]}-{digest.hexdigest()[:12]}"
+    return prebuilt or f"{REPOSITORY}:{_get_release().name}"
 
 
-def has_image(name: str) -> bool:
-    """Return whether the Docker Engine has the image `name`."""
+def inspect_images(names: Iterable[str]) -> dict[str, Image]:
+    """Return those of the images that exist, by the given name or ID."""
+    unique = list(dict.fromkeys(names))
     try:
-        run_docker("image", "inspect", "--format={{.Id}}", "--", name)
+        return dict(zip(unique, json.loads(run_docker("image", "inspect", "--", *unique)), strict=True))
     except CommandError:
-        run_docker("version")  # This raises the error if the Engine was unreachable.
-        return False
-    return True
+        # One missing image fails the whole command.
+        if len(unique) < 2:
+            return {}
+        return {name: image for name in unique for image in inspect_images([name]).values()}
 
 
 def ensure_image(prebuilt: str | None) -> str:
     """Return the name from `choose_image`, after building or pulling that image if it is missing."""
     name = choose_image(prebuilt)
-    if has_image(name):
+    if inspect_images([name]):
         return name
     if prebuilt:
         with Step(f"pulling the load balancer's image {name}") as step:
             run_docker("pull", "--", name)
             step.finish("pulled the load balancer's image")
         return name
+
     with Step("building the load balancer's image, which takes about a minute at first") as step:
-        _build_image(name)
-        step.finish("built the load balancer's image")
+        is_compiled = _get_release().is_compiled and _try_compiled_builds(name, step)
+        if not is_compiled and (output := _build_image(name, make_build_context(), compiles=False)):
+            raise CommandError(
+                f"{output}\ncannot build the load balancer's image, which needs Docker Hub and PyPI; see the "
+                "output above, or pass a prebuilt image with --lb-image",
+                code=ErrorCode.DOCKER_ERROR,
+            )
+        step.finish(f"built the load balancer's image{'' if is_compiled else ' in pure Python'}")
     return name
 
 
-def _build_image(name: str) -> None:
+def _try_compiled_builds(name: str, step: Step) -> bool:
+    """Return whether a compiled image could be built."""
+    if _find_compiled_modules():
+        failure = _build_image(name, make_build_context(with_modules=True), compiles=False)
+        if not failure:
+            return True
+
+    step.update("compiling the load balancer once, which takes minutes; LOADBALANCER_COMPILE=0 skips it")
+    if failure := _build_image(name, make_build_context(), compiles=True):
+        print(f"{failure}\nwarning: compiling has failed, so the image will be slower", file=sys.stderr)
+        step.update("building the load balancer's image in pure Python")
+    return not failure
+
+
+def _build_image(name: str, context: bytes, *, compiles: bool) -> str:
+    """Return the end of the build's output if it fails, and otherwise an empty string."""
     # A builder in a container keeps the image to itself without --load, which the legacy builder lacks.
     options = ["--load"] if "--load" in run_docker("build", "--help") else []
-    argv = ["docker", "build", *options, "--force-rm", "--tag", name, "-"]
-    result = subprocess.run(
-        argv, input=make_build_context(), stdout=subprocess.PIPE, stderr=subprocess.STDOUT
-    )
+    options += ["--force-rm", f"--build-arg=LOADBALANCER_COMPILE={int(compiles)}", "--tag", name]
+    argv = ["docker", "build", *options, "-"]
+    result = subprocess.run(argv, input=context, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+
     # If two projects build at once, the engine may refuse the second tag. Both images have the same content.
-    if result.returncode and not has_image(name):
-        output = "\n".join(result.stdout.decode(errors="replace").splitlines()[-30:])
-        raise CommandError(
-            f"{output}\ncannot build the load balancer's image, which needs Docker Hub and PyPI; see the "
-            "output above, or pass a prebuilt image with --lb-image",
-            code=ErrorCode.DOCKER_ERROR,
-        )
+    if not result.returncode or inspect_images([name]):
+        return ""
+    return "\n".join(result.stdout.decode(errors="replace").splitlines()[-30:]) or "docker build has failed"
 
 
-def make_build_context() -> bytes:
-    """Return a tar archive for `docker build`. The same package always gives the same bytes."""
-    files = dict(_read_build_files())
-    dockerfile = _EXPOSE.sub("", files.pop("Dockerfile.lb").decode())
-    files["Dockerfile"] = _WHEEL_STAGE.sub(
-        "FROM scratch AS wheel\nCOPY *.whl /wheel/\n\n", dockerfile
-    ).encode()
-    files[f"loadbalancer-{loadbalancer.__version__}-py3-none-any.whl"] = _make_wheel(_read_package())
+def make_build_context(*, with_modules: bool = False) -> bytes:
+    """Return a tar archive for `docker build`, to which `with_modules` adds the compiled modules."""
+    files = _read_sources()
+    # Git may have converted the line ends on Windows, and a shell script must not have them.
+    files["docker-entrypoint.sh"] = files["docker-entrypoint.sh"].replace(b"\r\n", b"\n")
+    files["Dockerfile"] = _EXPOSE.sub(b"", files.pop("Dockerfile.lb").replace(b"\r\n", b"\n"))
+    if with_modules:
+        files["Dockerfile"] += _ADD_MODULES % _get_image_python()
+        for name in _find_compiled_modules():
+            files[f"compiled/{name}"] = (_SITE_PACKAGES / name).read_bytes()
+
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
         for name, content in files.items():
@@ -122,53 +143,30 @@ def make_build_context() -> bytes:
     return buffer.getvalue()
 
 
-def _make_wheel(package: Mapping[str, bytes]) -> bytes:
-    """Return a wheel (PEP 427) of the files in `package`. The lock file gives the dependencies."""
-    version = loadbalancer.__version__
-    info = f"loadbalancer-{version}.dist-info"
-    files = {
-        **package,
-        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: loadbalancer\nVersion: {version}\n".encode(),
-        f"{info}/WHEEL": b"Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
-        f"{info}/entry_points.txt": b"[console_scripts]\nloadbalancer = loadbalancer.cli.main:main\n",
-    }
-    record = ""
-    for name, content in files.items():
-        digest = base64.urlsafe_b64encode(hashlib.sha256(content).digest()).decode().rstrip("=")
-        record += f"{name},sha256={digest},{len(content)}\n"
-    files[f"{info}/RECORD"] = f"{record}{info}/RECORD,,\n".encode()
-    buffer = io.BytesIO()
-    with zipfile.ZipFile(buffer, "w") as wheel:
-        for name, content in files.items():
-            member = zipfile.ZipInfo(name)
-            member.external_attr = 0o644 << 16
-            wheel.writestr(member, content, zipfile.ZIP_DEFLATED)
-    return buffer.getvalue()
+def _find_compiled_modules() -> list[str]:
+    """Return the installation's compiled modules if they are for Linux and for the image's Python."""
+    suffix = re.compile(r"\.cpython-{}{}-\w+-linux-gnu\.so$".format(*map(int, _get_image_python())))
+    installed = distributions(name="loadbalancer", path=[str(_SITE_PACKAGES)])
+    return [str(file) for package in installed for file in package.files or () if suffix.search(file.name)]
+
+
+def _get_image_python() -> tuple[bytes, bytes]:
+    major, minor = _IMAGE_PYTHON.findall(_read_sources()["Dockerfile.lb"])[0]
+    return major, minor
+
+
+def _read_sources() -> dict[str, bytes]:
+    with tarfile.open(fileobj=io.BytesIO(_get_release().archive)) as archive:
+        return {member.name: file.read() for member in archive if (file := archive.extractfile(member))}
+
+
+def _get_release() -> Release:
+    return _pack_release(is_compiled=os.environ.get("LOADBALANCER_COMPILE") != "0")
 
 
 @cache
-def _read_package() -> dict[str, bytes]:
-    """Return the package's source files by their path in a wheel, without the bundled programs."""
-    files = {}
-    for path in sorted(_PACKAGE.rglob("*")):
-        name = path.relative_to(_PACKAGE.parent)
-        is_skipped = path.suffix in _SKIPPED_SUFFIXES or any(
-            part in _SKIPPED_FOLDERS or part.startswith(".") for part in name.parts
-        )
-        if not is_skipped and path.is_file():
-            files[name.as_posix()] = path.read_bytes()
-    return files
-
-
-@cache
-def _read_build_files() -> dict[str, bytes]:
-    installed = _PACKAGE / "_bundled" / "image"
-    folder = installed if installed.is_dir() else _PACKAGE.parent
+def _pack_release(*, is_compiled: bool) -> Release:
     try:
-        # Git may have converted the line ends on Windows, and a shell script must not have them.
-        return {name: (folder / name).read_bytes().replace(b"\r\n", b"\n") for name in _BUILD_FILES}
-    except OSError as error:
-        raise CommandError(
-            f"this installation cannot build the load balancer's image ({error.filename}: {error.strerror}); "
-            "pass a prebuilt image with --lb-image"
-        ) from None
+        return pack_release(is_compiled=is_compiled)
+    except CommandError as error:
+        raise CommandError(f"{error}, or pass a prebuilt image with --lb-image") from None

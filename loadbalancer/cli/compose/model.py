@@ -44,6 +44,11 @@ def get_image(model: Model, name: str) -> str:
     return str(model["services"][name].get("image") or f"{model['name']}-{name}")
 
 
+def get_container_name(model: Model, service: str) -> str:
+    """Return the name that Compose gives to the first container of a service."""
+    return str(model["services"][service].get("container_name") or f"{model['name']}-{service}-1")
+
+
 def count_replicas(service: Service) -> int:
     deploy = service.get("deploy") or {}
     return int(deploy.get("replicas", service.get("scale", 1)) or 0)

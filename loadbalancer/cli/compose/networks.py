@@ -6,7 +6,6 @@ replicas keep the network in use, so the removal fails, and the services stay st
 
 from loadbalancer.backends.docker import compose_labels
 from loadbalancer.cli.compose.connection import run_docker
-from loadbalancer.cli.compose.definitions import GATE_SERVICE
 from loadbalancer.cli.compose.model import ProjectRefusedError
 from loadbalancer.cli.compose.project import ComposeProject
 from loadbalancer.error_codes import ErrorCode
@@ -37,7 +36,7 @@ def _list_edited_networks(project: ComposeProject) -> list[str]:
     if not existing or not networks:
         return []
     # Only Compose knows how it computes the hash, so a dry run asks it what a container would need.
-    service = {"image": GATE_SERVICE, "pull_policy": "never", "networks": [*networks]}
-    model = {"services": {GATE_SERVICE: service}, "networks": networks}
+    service = {"image": "unused", "pull_policy": "never", "networks": [*networks]}
+    model = {"services": {"loadbalancer-probe": service}, "networks": networks}
     affected = project.dry_run_model(model, "up", "--no-start")
     return [name for name in existing if f"Network {name}" in affected]

@@ -20,8 +20,9 @@ from loadbalancer.backends.docker.container_config import (
     get_container_env,
     get_labels,
 )
-from loadbalancer.cli.compose.connection import PENDING_SUFFIX, SERVICE_LABEL, run_docker
-from loadbalancer.cli.compose.plan import Plan
+from loadbalancer.backends.docker.state_copy import STATE_COPY_FOLDER
+from loadbalancer.cli.compose.connection import PENDING_SUFFIX, SERVICE_LABEL, read_state_file, run_docker
+from loadbalancer.cli.compose.plan import Plan, get_fleet
 from loadbalancer.cli.compose.project import ComposeProject, Container
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.config.service_spec import WEB
@@ -54,6 +55,15 @@ class ObservedProject:
             for container in self.containers
             if service in (None, get_service(container)) and not is_load_balancer(container)
         ]
+
+    def list_completed(self) -> set[str]:
+        """Return the services of plain Compose that have ended successfully while others still run."""
+        if not any(map(is_running, self.containers)):
+            return set()  # `docker compose stop` gives the same exit status.
+        states = {get_service(container): container["State"] for container in self.list_plain()}
+        return {
+            name for name, state in states.items() if state["Status"] == "exited" and not state["ExitCode"]
+        }
 
     def list_pending(self) -> list[Container]:
         """Return the load balancers whose transaction has not ended."""
@@ -105,8 +115,15 @@ def is_running(container: Container) -> bool:
     return bool(container["State"]["Running"])
 
 
-def observe_project(project: ComposeProject, fleets: Collection[str]) -> ObservedProject:
-    """Ask the engine about a project, whose load balancers have the fleet names in `fleets`."""
+def get_health(container: Container) -> str:
+    """Return `starting`, `healthy` or `unhealthy`, or an empty string if there is no health check."""
+    return str((container["State"].get("Health") or {}).get("Status", ""))
+
+
+def observe_project(project: ComposeProject) -> ObservedProject:
+    """Ask the engine about a project."""
+    services = {*project.model["services"], *map(project.stored.get_original_name, project.stored.webs)}
+    fleets = {get_fleet(project.name, name) for name in services}
     for _ in range(2):
         with suppress(CommandError):  # A job's container can vanish between the listing and the inspection.
             return _observe(project, fleets)
@@ -145,10 +162,23 @@ def _observe(project: ComposeProject, fleets: Collection[str]) -> ObservedProjec
     others = [] if own else [row.id for row in of_compose if row.directory == project.directory]
     ids = [*own, *replicas, *others]
     inspected = sorted(json.loads(run_docker("container", "inspect", *ids)), key=get_name) if ids else []
+    containers = [container for container in inspected if container["Id"] in own]
+
+    saved = _read_saved_states(fleets)
+    for container in filter(is_load_balancer, containers):
+        # A prune deletes the state's volumes, and the load balancer then continues from its own copy.
+        fleet = get_container_env(container).get("LB_FLEET", "")
+        if fleet not in saved:
+            path = f"{STATE_COPY_FOLDER}/{fleet}.{get_labels(container)[SERVICE_LABEL]}/state.json"
+            with suppress(CommandError, ValidationError):
+                desired = DesiredFleet.model_validate_json(read_state_file(get_name(container), path))
+                if desired.current:
+                    saved[fleet] = desired
+
     return ObservedProject(
-        containers=[container for container in inspected if container["Id"] in own],
+        containers=containers,
         replicas=[container for container in inspected if container["Id"] in replicas],
-        saved=_read_saved_states(fleets),
+        saved=saved,
         other_projects=[container for container in inspected if container["Id"] in others],
     )
 

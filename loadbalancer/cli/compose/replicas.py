@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from loadbalancer.backends.docker import anonymous_volumes, compose_labels
 from loadbalancer.backends.docker.container_config import LABEL_NUMBER, get_labels, parse_replica_identity
 from loadbalancer.cli.compose.connection import run_docker
+from loadbalancer.cli.compose.model import get_container_name
 from loadbalancer.cli.compose.observed import ObservedProject, is_running
 from loadbalancer.cli.compose.plan import WebPlan
 from loadbalancer.cli.compose.project import ComposeProject, Container
@@ -83,7 +84,7 @@ def identify_workers(project: ComposeProject, web: WebPlan, templates: dict[str,
     hashes = project.read_config_hashes() if web.workers else {}
     for name in (worker.service for worker in web.workers):
         service = project.model["services"][name]
-        hostnames = [name, service.get("container_name", f"{project.name}-{name}-1")]
+        hostnames = [name, get_container_name(project.model, name)]
         aliases = tuple(
             (project.model["networks"][network]["name"], alias)
             for network, attachment in service.get("networks", {}).items()

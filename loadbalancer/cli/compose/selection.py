@@ -116,7 +116,15 @@ def _guess_web(model: Model, workers: Collection[str]) -> str:
     candidates = published or applications or [*services]
     if not candidates:
         raise ProjectRefusedError("the project has no active service; pass --profile")
-    candidates.sort(key=lambda name: not services[name].get("expose"))
+
+    # The main application usually has a telling name, or shares its image with a worker.
+    candidates.sort(
+        key=lambda name: (
+            name not in ("web", "app"),
+            not services[name].get("expose"),
+            not suggest_workers(model, name, ()),
+        )
+    )
     example = candidates[0]
     options = "".join(f" --worker {name}" for name in suggest_workers(model, example, ()))
     raise ProjectRefusedError(

@@ -14,17 +14,12 @@ from loadbalancer.backends.docker import compose_labels
 from loadbalancer.backends.docker.container_config import get_labels
 from loadbalancer.cli.compose.connection import PENDING_SUFFIX
 from loadbalancer.cli.compose.definitions import TEMPLATE_SUFFIX
-from loadbalancer.cli.compose.model import Model
+from loadbalancer.cli.compose.model import Model, get_container_name
 from loadbalancer.cli.compose.observed import get_name, get_service
 from loadbalancer.cli.compose.project import ComposeProject, Container
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.error_codes import ErrorCode
-
-
-def get_final_name(model: Model, service: str) -> str:
-    """Return the name that Compose gives to the first container of a service."""
-    return str(model["services"][service].get("container_name") or f"{model['name']}-{service}-1")
 
 
 def create_successor(
@@ -41,7 +36,7 @@ def create_successor(
         replaced: The containers that it replaces, starting with that of the web service.
         labels: Further labels for the container.
     """
-    name = get_final_name(model, service)
+    name = get_container_name(model, service)
     definition = {**model["services"][service], "container_name": name}
     # Otherwise the template takes the final name, which proves that the name is free.
     if name in map(get_name, replaced):

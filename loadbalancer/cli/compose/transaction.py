@@ -138,8 +138,8 @@ class Transaction:
             raise ConcurrentUpError from None  # A rollback would undo the other transaction.
         try:
             self.roll_back()
-            state = "running" if self._record.running else "stopped"
-            outcome = f"`up` has kept the previous containers, which are {state} as before"
+            state = "started them again" if self._record.running else "left them stopped"
+            outcome = f"`up` has kept the previous containers, and has {state}"
         except CommandError as failure:
             outcome = f"`up` cannot restore the previous containers ({failure}); run `loadbalancer up` again"
         if isinstance(error, DetachedError) and not self._record.is_takeover:

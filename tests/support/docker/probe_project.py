@@ -1,5 +1,6 @@
 """A Compose project whose services report their files, and which addresses they can reach."""
 
+import json
 import socket
 from http.client import HTTPException
 from pathlib import Path
@@ -12,6 +13,7 @@ from tests.support.harness import eventually, free_port, request
 
 # Port 22 is published as in Gitea. Only the runner's settings name port 5679, as in n8n.
 COMPOSE_FILE = """\
+x-loadbalancer: {bake: 1}
 x-service: &service
   image: ${COMPOSE_PROJECT_NAME}-probe
   restart: unless-stopped
@@ -64,6 +66,8 @@ class ProbeProject(UserProject):
         self._ssh_port = free_port()
         self._runner_port = free_port()
         self._volumes: set[str] = set()
+        self.web_keys: dict[str, object] = {}
+        """The keys that `extend_web` has added to the web service."""
         for folder in ("web", "jobs"):
             (self.directory / folder).mkdir()
         self.write("compose.yaml", COMPOSE_FILE)
@@ -77,6 +81,10 @@ class ProbeProject(UserProject):
         self.release = release
         ports = f"PORT={self.port}\nSSH_PORT={self._ssh_port}\nRUNNER_PORT={self._runner_port}\n"
         self.write(".env", f"{ports}RELEASE={release}\n")
+
+    def extend_web(self, **keys: object) -> None:
+        self.web_keys |= keys
+        self.write("compose.override.yaml", json.dumps({"services": {"web": self.web_keys}}))
 
     def call(self, address: str, method: str = "GET", path: str = "/") -> dict[str, Any]:
         """Let the runner send a request. The result is empty if that fails."""

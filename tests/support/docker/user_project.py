@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import sys
 import threading
+import time
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -96,6 +97,16 @@ class UserProject:
     def get_start(self, service: str) -> str:
         """Return the ID and the start time of a service's container."""
         return docker("inspect", "--format={{.Id}} {{.State.StartedAt}}", f"{self.name}-{service}-1")
+
+    @contextmanager
+    def recording_creations(self) -> Iterator[list[str]]:
+        """Yield a list that gets the names of the project's containers that the block has created."""
+        created: list[str] = []
+        since = time.time()
+        yield created
+        filters = ("--filter=event=create", f"--filter=label=com.docker.compose.project={self.name}")
+        period = (f"--since={since}", f"--until={time.time()}")
+        created += docker("events", *period, *filters, "--format={{.Actor.Attributes.name}}").split()
 
     def add_row(self) -> None:
         row = uuid.uuid4().hex[:8]

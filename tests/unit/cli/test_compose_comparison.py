@@ -11,13 +11,16 @@ from loadbalancer.backends.docker.compose_labels import LABEL_ONE_OFF
 from loadbalancer.backends.docker.container_config import LABEL_NUMBER, LABEL_PROCESS
 from loadbalancer.cli.compose import (
     comparison,
+    dependencies,
     description,
+    fingerprint,
     host_ports,
     identity,
     orphans,
     restarts,
     selection,
     tables,
+    templates,
     upgrades,
 )
 from loadbalancer.cli.compose import project as projects
@@ -39,6 +42,8 @@ INHERITED = f"{'a' * 64}:/data"
 OPTIONS = ComposeOptions(files=("/srv/shop/compose.yaml",))
 STORED = Choices(options=OPTIONS, webs={"web": ()}, directory="/srv/shop")
 PAST = "2020-01-01T00:00:00.123456789Z"
+IMAGE_ID = f"sha256:{'0' * 64}"
+EXITED = {"Running": False, "Status": "exited", "ExitCode": 0}
 
 
 def bind(source: str) -> dict[str, str]:
@@ -64,7 +69,8 @@ def make_container(service: str, *binds: str, labels: dict[str, str] | None = No
         "Id": service,
         "Name": f"/shop-{service}-1",
         "Created": PAST,
-        "State": {"Running": True, "StartedAt": PAST},
+        "Image": IMAGE_ID,
+        "State": {"Running": True, "Status": "running", "StartedAt": PAST},
         "Config": {
             "Image": "old",
             "Env": [],
@@ -74,6 +80,12 @@ def make_container(service: str, *binds: str, labels: dict[str, str] | None = No
         "Mounts": [{"Destination": mount.split(":")[1]} for mount in binds],
         "NetworkSettings": {"Networks": {"shop_default": {}}},
     }
+
+
+def make_own() -> Container:
+    own = make_container("web", labels={SERVICE_LABEL: "web"})
+    own["Config"]["Env"] = ["LB_FLEET=shop-web"]
+    return own
 
 
 def compare(plan: Plan, observed: ObservedProject, stored: Choices = STORED) -> list[tuple[str, bool]]:
@@ -182,16 +194,27 @@ def test_the_files_of_a_worker_of_release_1_1_are_checked_before_it_is_replaced(
     assert [process.service for process in found] == ["web", "jobs"]
 
 
-@pytest.mark.parametrize(("counts", "named"), [({"jobs": 3}, ["jobs"]), ({"jobs": 1}, []), ({}, [])])
-def test_a_worker_that_a_failed_deployment_has_scaled_is_named(
-    counts: dict[str, int], named: list[str]
+@pytest.mark.parametrize(
+    ("used", "binds", "confirmations"),
+    [("node1", ["shop_data:/data"], []), ("web-1", [], [False]), ("web-1", ["shop_data:/data"], [True])],
+)
+def test_a_hostname_that_an_earlier_release_has_dropped_is_announced(
+    used: str, binds: list[str], confirmations: list[bool]
 ) -> None:
-    plan = build_plan(make_plan(jobs={}).model, {"web": ("jobs",)}, {}, {})
-    own = make_container("web", labels={SERVICE_LABEL: "web"})
-    own["Config"]["Env"] = ["LB_FLEET=shop-web"]
-    before = ObservedProject([own], saved={"shop-web": DesiredFleet.model_construct(worker_counts=counts)})
-    after = replace(before, saved={"shop-web": DesiredFleet.model_construct(worker_counts={"jobs": 1})})
-    assert [note["service"] for note in comparison.list_scaled_workers(plan.webs[0], before, after)] == named
+    own = make_own()
+    own["Config"]["Hostname"] = "node1"
+    replica = make_container("web", *binds, labels={"loadbalancer.fleet": "shop-web.web"})
+    replica["Config"]["Hostname"] = used
+    plan = make_plan(web={"hostname": "node1", "volumes": [DATA]})
+    assert compare(plan, ObservedProject([own], [replica])) == [
+        ("detaches_data", one) for one in confirmations
+    ]
+
+
+def test_a_service_that_has_ended_is_no_worker_unless_the_whole_project_is_stopped() -> None:
+    setup = make_container("setup") | {"State": EXITED}
+    assert ObservedProject([setup, make_container("web")]).list_completed() == {"setup"}
+    assert ObservedProject([setup]).list_completed() == set()
 
 
 def test_the_data_of_a_stopped_replica_is_reported() -> None:
@@ -249,6 +272,78 @@ def test_the_plan_states_the_limits_of_a_request_and_the_forwarding_headers() ->
 
 def test_the_plan_names_the_services_that_a_reboot_leaves_stopped() -> None:
     assert "policy: db\n" in describe(make_plan(db={}, cache={"restart": "always"}))
+
+
+# An unchanged project, and dependencies
+
+
+def test_any_difference_from_the_previous_up_is_a_change() -> None:
+    plan = make_plan(db={})
+    web = plan.webs[0]
+    table = tables.read_table(plan, web, "/srv/shop")
+    spec = tables.load_spec(plan, web, table)
+
+    def observe(current: ServiceSpec = spec, **database: object) -> ObservedProject:
+        saved = DesiredFleet(versions=(ServiceVersion(spec=current),), current=1)
+        return ObservedProject([make_own(), make_container("db") | database], saved={"shop-web": saved})
+
+    images = {"shop-web": {"Id": IMAGE_ID}, "shop-db": {"Id": IMAGE_ID}}
+    stored = fingerprint.compute(plan, observe(), templates.get_planned(plan, web, table))
+    assert fingerprint.is_unchanged(stored, plan, observe(), images)
+
+    assert spec.container_template
+    older = spec.container_template.model_copy(update={"body": "{}"})
+    rolled_back = observe(spec.model_copy(update={"container_template": older}))
+    for observed in (rolled_back, observe(Id="recreated"), replace(observe(), saved={})):
+        assert not fingerprint.is_unchanged(stored, plan, observed, images)
+    for name in images:
+        assert not fingerprint.is_unchanged(stored, plan, observe(), images | {name: {"Id": "rebuilt"}})
+    assert not fingerprint.is_unchanged(stored, make_plan(db={"command": "edited"}), observe(), images)
+    assert not fingerprint.is_unchanged("", plan, observe(), images)
+
+
+def running(health: str) -> dict[str, Any]:
+    return {"Status": "running", "Health": {"Status": health} if health else None}
+
+
+@pytest.mark.parametrize(
+    ("keys", "state", "is_settled"),
+    [
+        ({}, running(""), True),
+        ({}, running("healthy"), True),
+        ({}, running("starting"), False),
+        ({}, EXITED, False),
+        ({"pull_policy": "daily"}, running(""), False),
+    ],
+)
+def test_compose_still_starts_and_pulls_an_unchanged_service(
+    keys: Service, state: object, is_settled: bool
+) -> None:
+    observed = ObservedProject([make_container("db") | {"State": state}])
+    assert fingerprint.is_settled(make_plan(db=keys), observed, "db") is is_settled
+
+
+@pytest.mark.parametrize("is_required", [True, False])
+@pytest.mark.parametrize(
+    ("condition", "states", "fails"),
+    [
+        ("service_started", [], False),
+        ("service_healthy", [running("starting"), running("healthy")], False),
+        ("service_healthy", [running("starting"), running("unhealthy")], True),
+        ("service_healthy", [running("")], True),
+        ("service_healthy", [EXITED], True),
+        ("service_completed_successfully", [running(""), {"Status": "restarting"}, EXITED], False),
+        ("service_completed_successfully", [running(""), EXITED | {"ExitCode": 3}], True),
+    ],
+)
+def test_a_dependency_is_awaited_until_its_condition_is_decided(
+    condition: str, states: list[object], fails: bool, is_required: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dependencies, "POLL_SECONDS", 0)
+    remaining = list(states)
+    needs = {"db": {"condition": condition, "required": is_required}}
+    failure = dependencies.wait_for(needs, lambda names: {"db": [{"State": remaining.pop(0)}]})
+    assert (bool(failure), remaining) == (fails and is_required, [])
 
 
 # Orphans and ports

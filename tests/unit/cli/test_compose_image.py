@@ -3,7 +3,6 @@
 import io
 import os
 import tarfile
-import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,31 +10,43 @@ import pytest
 
 from loadbalancer.cli.compose import image
 from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.server import release
 from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import expect_error
+from tests.support.releases import ROOT
 
-
-def clear_caches() -> None:
-    image._read_package.cache_clear()
-    image._read_build_files.cache_clear()
+FITTING = "loadbalancer/net/_speedups.cpython-313-x86_64-linux-gnu.so"
 
 
 def write(file: Path, content: bytes) -> None:
     file.parent.mkdir(parents=True, exist_ok=True)
     file.write_bytes(content)
-    clear_caches()
+    image._pack_release.cache_clear()
+
+
+def install_module(package: Path, name: str) -> None:
+    write(package.parent / name, b"binary")
+    write(package.parent / "loadbalancer-1.dist-info/RECORD", f"{name},,\n".encode())
+
+
+def read_context(*, with_modules: bool = False) -> dict[str, bytes]:
+    with tarfile.open(fileobj=io.BytesIO(image.make_build_context(with_modules=with_modules))) as archive:
+        return {member.name: file.read() for member in archive if (file := archive.extractfile(member))}
 
 
 @pytest.fixture
 def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """A small installed package with the real build files."""
     folder = tmp_path / "loadbalancer"
-    for name, content in image._read_build_files().items():
-        write(folder / "_bundled" / "image" / name, content)
+    for name in release.BUILD_FILES:
+        write(folder / "_bundled" / "image" / name, (ROOT / name).read_bytes())
     write(folder / "app.py", b"pass\n")
-    monkeypatch.setattr(image, "_PACKAGE", folder)
+    monkeypatch.setattr("loadbalancer.__file__", str(folder / "__init__.py"))
+    monkeypatch.setattr(release, "PROGRAMS", ())
+    monkeypatch.setattr(image, "_SITE_PACKAGES", tmp_path)
+    monkeypatch.delenv("LOADBALANCER_COMPILE", raising=False)
     yield folder
-    clear_caches()
+    image._pack_release.cache_clear()
 
 
 @pytest.mark.parametrize(
@@ -54,13 +65,12 @@ def test_compiled_installation_gives_same_image(package: Path) -> None:
     assert (image.choose_image(None), image.make_build_context()) == before
 
 
-def test_context_compiles_nothing_and_exposes_no_port(package: Path) -> None:
-    with tarfile.open(fileobj=io.BytesIO(image.make_build_context())) as archive:
-        files = {member.name: file.read() for member in archive if (file := archive.extractfile(member))}
-    assert not [word for word in (b"gcc", b"EXPOSE") if word in files["Dockerfile"]]
-    (wheel,) = (content for name, content in files.items() if name.endswith(".whl"))
-    with zipfile.ZipFile(io.BytesIO(wheel)) as contents:
-        assert [name for name in contents.namelist() if ".dist-info/" not in name] == ["loadbalancer/app.py"]
+def test_context_exposes_no_port_and_can_carry_the_compiled_modules(package: Path) -> None:
+    install_module(package, FITTING)
+    files = read_context()
+    assert b"EXPOSE" not in files["Dockerfile"]
+    assert "loadbalancer/app.py" in files
+    assert read_context(with_modules=True).keys() - files.keys() == {f"compiled/{FITTING}"}
 
 
 def test_prebuilt_image_needs_no_build_files(package: Path) -> None:
@@ -72,11 +82,37 @@ def test_prebuilt_image_needs_no_build_files(package: Path) -> None:
 
 def install_docker(folder: Path, monkeypatch: pytest.MonkeyPatch, build: str) -> None:
     """Provide a `docker` that runs `build` for a build, and has the image once the file `built` exists."""
-    cases = f'"image inspect") test -e built ;; "build --force-rm") {build} ;;'
+    cases = f'"image inspect") test -e built && echo "[{{}}]" ;; "build --force-rm") {build} ;;'
     (folder / "docker").write_text(f'#!/bin/sh\ncase "$1 $2" in {cases} esac\n')
     (folder / "docker").chmod(0o755)
     monkeypatch.setenv("PATH", str(folder), prepend=os.pathsep)
     monkeypatch.chdir(folder)
+
+
+@pytest.mark.parametrize(
+    ("module", "choice", "attempts"),
+    [
+        (FITTING, "", ["copied"]),
+        (FITTING, "", ["copied", "compiled"]),
+        (FITTING, "", ["copied", "compiled", "pure"]),
+        (FITTING.replace("313", "311"), "", ["compiled"]),
+        ("loadbalancer/net/_speedups.cpython-313-darwin.so", "", ["compiled", "pure"]),
+        (FITTING, "0", ["pure"]),
+    ],
+)
+def test_the_fastest_build_that_works_is_kept(
+    module: str, choice: str, attempts: list[str], package: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    install_module(package, module)
+    monkeypatch.setenv("LOADBALANCER_COMPILE", choice)
+    build = (
+        "kind=pure; tar t | grep -q ^compiled/ && kind=copied; case $3 in *=1) kind=compiled;; esac; "
+        f"echo $kind >> attempts; test $kind = {attempts[-1]} && touch built"
+    )
+    install_docker(package.parent, monkeypatch, build)
+
+    assert image.ensure_image(None) == image.ensure_image(None)
+    assert Path("attempts").read_text().split() == attempts
 
 
 def test_image_of_a_concurrent_build_is_used(package: Path, monkeypatch: pytest.MonkeyPatch) -> None:

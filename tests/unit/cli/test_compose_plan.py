@@ -88,6 +88,13 @@ def test_several_candidates_are_listed_with_the_command(ports: list[Any]) -> Non
     assert (raised.value.exit_code, raised.value.code) == (2, ErrorCode.MISSING_PARAMETER)
 
 
+@pytest.mark.parametrize("main", ["web", "zine"])
+def test_the_example_names_the_main_application(main: str) -> None:
+    model = make_model(**{main: make_web(), "streaming": make_web(image="other"), "jobs": {"image": "shop"}})
+    with pytest.raises(ProjectRefusedError, match=f"loadbalancer up {main} --worker jobs"):
+        select_webs(model, {}, (), ())
+
+
 def test_stored_services_need_not_be_named_again() -> None:
     model = make_model(web=make_web(), admin=make_web(), celery={"image": "shop"}, beat={"image": "shop"})
     stored = {"web": ("celery", "deleted")}
@@ -180,9 +187,6 @@ def test_dependencies_start_first_and_dependents_afterwards() -> None:
     plan = plan_for(model, "celery")
     assert plan.needs == {"migrate": COMPLETED, "cache": HEALTHY, "certs": COMPLETED, "db": STARTED}
     assert (plan.before, plan.after) == (("cache", "certs", "db", "migrate"), ("nginx",))
-    gated = definitions.build_gate_model(plan, "loadbalancer:1")["services"]
-    assert gated.pop(definitions.GATE_SERVICE)["depends_on"] == plan.needs
-    assert gated == model["services"], "a changed definition would recreate the database"
 
 
 def test_a_database_starts_first_without_depends_on_but_the_new_code_does_not() -> None:
@@ -385,7 +389,12 @@ def test_https_publishes_its_own_ports_unless_another_service_has_them() -> None
 
 def test_the_address_moves_to_the_load_balancer_and_the_rest_to_the_template() -> None:
     address = {"ports": publish(8000), "container_name": "shop", "labels": {"traefik.enable": "true"}}
-    rest = {"environment": {"KEY": "a$$b"}, "a_future_key": 1, "healthcheck": {"test": ["CMD", "true"]}}
+    rest = {
+        "environment": {"KEY": "a$$b"},
+        "hostname": "node1",
+        "a_future_key": 1,
+        "healthcheck": {"test": ["CMD", "true"]},
+    }
     networks = {"default": {"aliases": ["app"]}}
     web = {"build": {"context": "/src"}, "depends_on": {"db": STARTED}, "links": ["db", "db:sql"]}
     model = make_model(web={**web, **address, **rest, "networks": networks}, db={})
@@ -447,6 +456,16 @@ def test_the_first_up_of_a_running_project_announces_its_consequences() -> None:
     assert "outside volumes" in text
     assert "interrupts" in describe(plan, ContainerChange.RECREATE)
     assert "interrupts" not in describe(plan, ContainerChange.KEEP)
+
+
+@pytest.mark.wording
+def test_the_plan_names_only_the_differences_that_concern_the_project() -> None:
+    web = make_web(container_name="shop", hostname="node1", volumes=[DATA])
+    affected = describe(plan_for(make_model(web=web, nginx={})))
+    simple = describe(plan_for(make_model(web=make_web())))
+    for part in ("shop will be", "--volumes-from", "/data", "node1", "`expose`", "nginx to X-Forwarded-For"):
+        assert part in affected
+        assert part not in simple
 
 
 @pytest.mark.parametrize(("source", "count"), [("/shop", 1), ("/shop/src", 1), ("/shop/uploads", 0)])

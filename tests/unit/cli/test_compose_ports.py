@@ -23,7 +23,8 @@ def make_plan(
 
 
 def build_own(plan: Plan, volumes: dict[str, str] | None = None) -> Service:
-    return dict(definitions.build_own_model(plan, plan.webs[0], "lb", "/socket", volumes)["services"]["web"])
+    model = definitions.build_own_model(plan, plan.webs[0], "lb", "/socket")
+    return dict(definitions.attach_volumes(model, "web", volumes or {})["services"]["web"])
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,408 @@
+"""Carries out the plan that `up` has shown: start the dependencies, deploy, and start the other services.
+
+Nothing here asks a question. It looks at the engine again only where an earlier step may have changed it.
+"""
+
+import copy
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import dataclass, replace
+
+from loadbalancer.api.plan import PlanNote
+from loadbalancer.backends.docker.container_config import LABEL_HOSTNAME, get_labels
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.compose import (
+    connection,
+    definitions,
+    dependencies,
+    description,
+    fingerprint,
+    removal,
+    replicas,
+    restarts,
+    successor,
+    templates,
+    transaction,
+)
+from loadbalancer.cli.compose import model as queries
+from loadbalancer.cli.compose.choices import Choices, write_choices, write_copy
+from loadbalancer.cli.compose.connection import run_docker
+from loadbalancer.cli.compose.description import ContainerChange
+from loadbalancer.cli.compose.model import Model
+from loadbalancer.cli.compose.observed import ObservedProject, get_name, is_running, observe_project
+from loadbalancer.cli.compose.orphans import Orphan
+from loadbalancer.cli.compose.plan import Plan, WebPlan
+from loadbalancer.cli.compose.project import ComposeProject, Container
+from loadbalancer.cli.compose.shared_ports import PORT_LABEL, SharedPorts
+from loadbalancer.cli.compose.transaction import Transaction, UndoRecord
+from loadbalancer.cli.errors import CommandError, DetachedError
+from loadbalancer.cli.output.hints import format_command
+from loadbalancer.cli.output.steps import print_step_output
+from loadbalancer.cli.project.deployment import ProjectDeployment
+from loadbalancer.cli.project.file import ServiceTable
+from loadbalancer.error_codes import ErrorCode
+
+
+@dataclass(repr=False)
+class WebChange:
+    """What happens to one web service and its workers.
+
+    Args:
+        own_model: The project with the load balancer in place of the web service.
+        has_templates: Whether the table has its final templates. If not, they follow the dependencies.
+        is_announced: Whether the plan has shown what the load balancer will change in the version.
+    """
+
+    web: WebPlan
+    table: ServiceTable
+    container: ContainerChange
+    own_model: Model
+    has_templates: bool = False
+    is_announced: bool = False
+
+
+@dataclass(frozen=True, repr=False)
+class ProjectChange:
+    """The result of planning, with the observation on which it rests.
+
+    Args:
+        notes: What the user has been told, and has accepted.
+        is_unchanged: Whether the files and the containers are as the previous `up` has left them.
+    """
+
+    project: ComposeProject
+    choices: Choices
+    observed: ObservedProject
+    plan: Plan
+    webs: Sequence[WebChange]
+    removed_orphans: Sequence[Orphan]
+    notes: Sequence[PlanNote]
+    is_unchanged: bool
+
+
+class Execution:
+    """Applies one change. `yes` accepts that files are discarded, even those that the plan could not name."""
+
+    def __init__(self, change: ProjectChange, shared_ports: SharedPorts, *, yes: bool) -> None:
+        self._change = change
+        self._project = change.project
+        self._plan = change.plan
+        self._observed = change.observed
+        self._shared_ports = shared_ports
+        self._is_confirmed = yes
+
+    def run(self) -> None:
+        """Raise `CommandError` if a step fails. A web service that has served then keeps its version."""
+        change, plan = self._change, self._plan
+
+        # These outlast a failure, or a bare `up` after the fix would deploy with other variables.
+        write_choices(self._project.name, change.choices)
+        connection.remember_project(self._project.name, self._project.options.model_dump_json())
+
+        # The old version may need an orphan, so it runs until another service needs its port or volume.
+        early = [orphan for orphan in change.removed_orphans if orphan.successors - set(plan.after)]
+        with self._removing_orphans(early):
+            if self._needs_compose(plan.before):
+                dependencies.start_dependencies(self._project, plan)
+            for web_change in change.webs:
+                self._deploy(web_change)
+
+        with self._removing_orphans([orphan for orphan in change.removed_orphans if orphan not in early]):
+            if self._needs_compose(plan.after):
+                self._wait_for_webs(plan.after)
+                self._project.run(
+                    *("up", "--detach", "--no-deps", "--no-build", *plan.after),
+                    failure="the new version runs, but Compose could not start the other services, so "
+                    "clients may not reach it; see its message above, and then run `up` again",
+                    step=("updating the other services", "updated the other services"),
+                )
+
+        if not change.is_unchanged or restarts.list_triggers(plan):
+            self._finish(observe_project(self._project))
+        if plan.proxies:
+            for web in plan.webs:
+                self._shared_ports.update(web)
+
+    def _needs_compose(self, services: Sequence[str]) -> bool:
+        if not self._change.is_unchanged:
+            return bool(services)
+        return not all(fingerprint.is_settled(self._plan, self._observed, name) for name in services)
+
+    def _wait_for_webs(self, dependents: Sequence[str]) -> None:
+        """Wait for the health checks of the deployed services on which `dependents` depend. A failed check
+        does not keep a proxy from starting, because the site would then be down for no gain.
+        """
+        needs = {
+            name: {**need, "required": False}
+            for dependent in dependents
+            for name, need in self._plan.model["services"][dependent].get("depends_on", {}).items()
+            if need["condition"] == "service_healthy" and self._plan.find_process(name)
+        }
+
+        def inspect(names: Sequence[str]) -> dict[str, list[Container]]:
+            # During a takeover, Compose's stopped container would hide the replicas.
+            observed = replace(observe_project(self._project), containers=())
+            return {
+                name: list(filter(is_running, observed.list_containers(self._plan, name))) for name in names
+            }
+
+        dependencies.wait_for(needs, inspect)
+
+    def _finish(self, after: ObservedProject) -> None:
+        """Restart the dependents of replaced services, and record what the next `up` compares with."""
+        self._restart_dependents(after)
+
+        # The templates are those that were sent, because somebody may have rolled them back by now.
+        sent: templates.Templates = {}
+        for change in self._change.webs:
+            sent |= templates.get_planned(self._plan, change.web, change.table)
+        digest = fingerprint.compute(self._plan, after, sent)
+        write_choices(self._project.name, self._change.choices.model_copy(update={"fingerprint": digest}))
+
+    def _removing_orphans(self, removed: Sequence[Orphan]) -> AbstractContextManager[None]:
+        running = {container["Id"] for container in filter(is_running, self._observed.containers)}
+
+        def stop_successors() -> None:
+            found = self._project.find_running([name for orphan in removed for name in orphan.successors])
+            transaction.apply_to_containers("stop", [id for id in found if id not in running])
+
+        return transaction.removing_on_success(
+            [container for orphan in removed for container in orphan.containers], stop_successors
+        )
+
+    def _deploy(self, change: WebChange) -> None:
+        web, name = change.web, change.web.web.service
+        if change.container is not ContainerChange.KEEP or not change.has_templates:
+            self._observe_again(web)
+        if not change.has_templates:
+            self._add_late_templates(change)
+
+        own = self._observed.find_load_balancer(web.fleet)
+        plain = [
+            container for process in web.processes for container in self._observed.list_plain(process.service)
+        ]
+        self._prepare_fleet(change)
+        if own is not None and change.container is ContainerChange.KEEP:
+            with transaction.removing_on_success(plain):  # These are workers that have just been named.
+                if not is_running(own):
+                    own = self._start_load_balancer(change)
+                    self._restart_proxies(update=False)
+                self._send(get_name(own), change.table, is_announced=change.is_announced)
+            self._register(web)
+        elif own is not None or plain:
+            self._replace(change, own, plain)
+            own = self._project.inspect_services([name])[name][0]
+        else:
+            own = self._create(change)
+            self._register(web)
+
+        if not any(own["NetworkSettings"]["Ports"].values()):  # Otherwise, the URL has been printed.
+            print(f"{name}: {description.describe_address(self._plan, web, own)}", flush=True)
+
+    def _observe_again(self, web: WebPlan) -> None:
+        """Make sure that the plan still applies, because the migrations may have taken minutes."""
+        self._observed = observe_project(self._project)
+        planned = self._change.observed.find_load_balancer(web.fleet) or {}
+        found = self._observed.find_load_balancer(web.fleet) or {}
+        if self._observed.list_pending() or found.get("Id") != planned.get("Id"):
+            raise transaction.ConcurrentUpError
+
+    def _add_late_templates(self, change: WebChange) -> None:
+        templates.add_new(self._project, self._plan, change.web, change.table, self._observed)
+        if self._is_confirmed:
+            return
+
+        # A template that refers to a dependency's container changes when that container is replaced. The
+        # plan could not foresee this new version, so nobody has agreed to what it discards.
+        announced = {note["service"] for note in self._change.notes if note.get("needs_confirmation")}
+        for note in templates.list_discarded_files(self._plan, change.web, change.table, self._observed):
+            if note.get("needs_confirmation") and note["service"] not in announced:
+                raise CommandError(
+                    f"{note['service']}: {note['message']}\n"
+                    "nothing was deployed; to continue anyway, pass --yes",
+                    code=ErrorCode.CONFIRMATION_REQUIRED,
+                )
+
+    def _prepare_fleet(self, change: WebChange) -> None:
+        """Keep a new load balancer from starting an old version, and pass the anonymous volumes of Compose's
+        containers to the replicas.
+        """
+        web = change.web
+        stale = replicas.list_stale_replicas(web, self._observed)
+        replicas.hand_over_volumes(web, self._observed, stale or ())
+        if stale is not None and removal.has_remains(web.fleet):
+            image = change.own_model["services"][web.web.service]["image"]
+            with transaction.removing_on_success(stale):
+                removal.retire_fleet(self._project.name, web.original_service, web.fleet, image)
+
+    def _create(self, change: WebChange) -> Container:
+        """Deploy a service that has no container. After a failure, the load balancer stays for its logs."""
+        web = change.web
+        try:
+            own = self._start_load_balancer(change)
+            self._send_first_version(change, get_name(own))
+        except DetachedError as error:
+            command = format_command("down", web.web.service)
+            raise DetachedError(f"{error}\nTo remove this first version, run: {command}") from None
+        except CommandError as error:
+            raise CommandError(
+                f"{error}\n{web.web.service} has no version to fall back on; run `loadbalancer up` again "
+                "after a fix, or return to Compose with: " + self._project.format_command("up", "--detach"),
+                code=error.code,
+            ) from None
+        return own
+
+    def _replace(self, change: WebChange, own: Container | None, plain: Sequence[Container]) -> None:
+        """Deploy with a new load balancer, in place of the previous one or of Compose's containers."""
+        web, table = change.web, change.table
+        replaced = [own, *plain] if own else plain
+        model = self._build_own_model(change)
+        record = UndoRecord(
+            name=queries.get_container_name(model, web.web.service),
+            fleet=web.fleet,
+            replaced=[container["Id"] for container in replaced],
+            running=[container["Id"] for container in filter(is_running, replaced)],
+            is_takeover=own is None,
+            replicas=[replica["Id"] for replica in self._observed.list_replicas(web.fleet)],
+            workers=[
+                worker.service
+                for worker in web.workers
+                if any(map(is_running, self._observed.list_replicas(web.fleet, worker.name)))
+            ],
+            proxies=list(self._plan.proxies),
+            client=transaction.ClientProcess.get_current(),
+        )
+
+        replacement = Transaction(self._project, record)
+        with replacement:
+            labels = {transaction.UNDO_LABEL: record.model_dump_json()}
+            successor.create_successor(self._project, model, web.web.service, replaced, labels)
+            replacement.switch()
+            write_copy(replacement.container, self._change.choices)
+            if own is None:
+                with _showing_output(replacement.container, table.name):
+                    self._send_first_version(change, replacement.container)
+            else:
+                self._restart_proxies(update=False)
+                self._send(replacement.container, table)
+            self._register_successor(web, own)
+
+    def _register(self, web: WebPlan) -> None:
+        """Update the server's upstream, unless that is the project's proxy, which starts last."""
+        if not self._plan.proxies:
+            self._shared_ports.update(web)
+
+    def _register_successor(self, web: WebPlan, previous: Container | None) -> None:
+        """Update the server's upstream within a transaction, whose rollback may close the upstream's port."""
+        try:
+            self._register(web)
+        except CommandError as error:
+            if previous is None or PORT_LABEL not in get_labels(previous):
+                with suppress(CommandError):  # The first error says more.
+                    self._shared_ports.remove([web.fleet])
+            if previous is None:
+                raise
+            message = f"{error}\nthe version above keeps serving, at the previous address"
+            raise CommandError(message, code=error.code) from None
+
+    def _send_first_version(self, change: WebChange, container: str) -> None:
+        self._restart_proxies(update=True)
+        if waiting := self._without_dependent_workers(change.web, change.table):
+            self._send(container, waiting)
+            self._wait_for_webs([worker.service for worker in change.web.workers])
+        self._send(container, change.table)
+
+    def _start_load_balancer(self, change: WebChange) -> Container:
+        """Start a load balancer that is stopped or missing, and return its container."""
+        name = change.web.web.service
+        self._project.run_model(
+            self._build_own_model(change),
+            *("up", "--detach", "--no-deps", "--no-recreate", name),
+            failure=f"Compose cannot start the load balancer as {name}; see its message above",
+            step=("starting the load balancer", "started the load balancer"),
+        )
+        own = self._project.inspect_services([name])[name][0]
+        connection.wait_until_ready(connection.build_container_url(get_name(own)))
+        write_copy(get_name(own), self._change.choices)
+        return own
+
+    def _restart_dependents(self, after: ObservedProject) -> None:
+        plan, before = self._plan, self._change.observed
+        for name, dependency in restarts.find_due_restarts(plan, before, after).items():
+            containers = [*filter(is_running, after.list_containers(plan, name))]
+            found = plan.find_process(name)
+            if found and (own := after.find_load_balancer(found[0].fleet)):
+                with AdminClient(connection.build_container_url(get_name(own))) as client:
+                    for replica in containers:
+                        hostname = get_labels(replica)[LABEL_HOSTNAME]
+                        client.for_service(found[0].web.name).restart_replica(hostname)
+            else:
+                run_docker("restart", *(container["Id"] for container in containers))
+            print(f"{name}: restarted, because {dependency} has changed", flush=True)
+
+    def _restart_proxies(self, *, update: bool) -> None:
+        """Restart the running proxies, because nginx resolves a name only when it starts.
+
+        Args:
+            update: Whether Compose updates them first. Compose 2.26 recreates a service when it first starts
+                it without its dependencies, which would otherwise be a second interruption.
+        """
+        running = self._project.find_running(self._plan.proxies)
+        if update and running:
+            self._project.run(
+                *("up", "--detach", "--no-deps", "--no-build", *dict.fromkeys(running.values())),
+                failure="Compose cannot update the proxy; see its message above",
+                step=("updating the proxy", "updated the proxy"),
+            )
+        if unchanged := running.keys() & self._project.find_running(self._plan.proxies).keys():
+            run_docker("restart", *unchanged)
+
+    def _without_dependent_workers(self, web: WebPlan, table: ServiceTable) -> ServiceTable | None:
+        """Return a table in which the workers that depend on the web service do not run yet, or None if there
+        are none. On a first start, they may need the tables that the web service creates.
+        """
+        dependent = [
+            worker
+            for worker in web.workers
+            if web.web.service in queries.collect_dependencies(self._plan.model, [worker.service])
+        ]
+        waiting = copy.deepcopy(table)
+        for worker in dependent:
+            waiting.options["process"][worker.name]["replicas"] = 0
+        return waiting if dependent and web.fleet not in self._observed.saved else None
+
+    def _build_own_model(self, change: WebChange) -> Model:
+        volumes = replicas.find_anonymous_volumes(change.web, self._observed)
+        return definitions.attach_volumes(change.own_model, change.web.web.service, volumes)
+
+    def _send(self, container: str, table: ServiceTable, *, is_announced: bool = False) -> None:
+        if not is_announced:
+            print_version_plan(self._project, container, table)
+        with AdminClient(connection.build_container_url(container)) as client:
+            try:
+                ProjectDeployment(self._project.name[:63], [table], [table.name], client).run(
+                    suggests_down=False
+                )
+            except DetachedError as error:
+                raise DetachedError(f"{error}\nTo finish the other steps instead, run `up` again.") from None
+
+
+def print_version_plan(project: ComposeProject, container: str, table: ServiceTable) -> list[PlanNote]:
+    """Print what the load balancer in `container` would change for a table, and return its notes."""
+    with AdminClient(connection.build_container_url(container)) as client:
+        deployment = ProjectDeployment(project.name[:63], [table], [table.name], client)
+        return deployment.print_plan(builds=True, unchanged=f"{table.name}: needs no new version")
+
+
+@contextmanager
+def _showing_output(container: str, service: str) -> Iterator[None]:
+    """Print the end of a service's output if its deployment fails, because `logs` needs the load balancer."""
+    try:
+        yield
+    except CommandError as error:
+        if error.code is ErrorCode.DEPLOYMENT_FAILED:
+            output = bytearray()
+            with suppress(CommandError), AdminClient(connection.build_container_url(container)) as client:
+                client.for_service(service).stream_logs({"tail": 30, "follow": "false"}, output.extend)
+            print_step_output(output.decode(errors="replace").splitlines())
+        raise
