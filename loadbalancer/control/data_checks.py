@@ -63,11 +63,16 @@ class DataInspector:
 
         others = {}
         former = renaming.get_former_name(entry)
-        if former is not None and former.service != entry.name:
-            if _may_inherit(service, entry, former.service):
-                source = await self._find_folders(former.service)
-                others[former.service] = await _compare(source, entry, entry.persistent_paths)
-        elif "code" in entry.options and not service.spec.files:
+        if (
+            former is not None
+            and former.service != entry.name
+            and _may_inherit(service, entry, former.service)
+        ):
+            source = await self._find_folders(former.service)
+            others[former.service] = await _compare(source, entry, entry.persistent_paths)
+
+        has_source = former is not None and renaming.is_known(self._state, former.service)
+        if "code" in entry.options and not (has_source or service.spec.files):
             for name in renaming.list_candidates(self._state, entry, names):
                 others[name] = await _compare(await self._find_folders(name), entry, ())
         return ServiceData(service.spec, own, others, self._active.get(entry.name))

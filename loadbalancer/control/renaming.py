@@ -11,7 +11,7 @@ from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.plan import PlanNote, make_data_note
 from loadbalancer.artifacts.data_comparison import FolderData
 from loadbalancer.config.data_paths import FormerName, is_covered, parse_paths
-from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, describe_owner, index_by_name
+from loadbalancer.control.desired_state import DesiredServices, ServiceEntry, describe_owner
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError
 
@@ -24,6 +24,11 @@ def get_former_name(entry: ServiceEntry) -> FormerName | None:
 def format_key(entry: ServiceEntry, former: FormerName) -> str:
     """Return the line with which the table of `entry` takes over the data of `former`."""
     return f'renamed-from = "{former.format(entry.project)}"'
+
+
+def is_known(state: DesiredServices, name: str) -> bool:
+    """Return whether a service of this name exists, or has been removed but not forgotten."""
+    return name in state.projects or name in state.retired
 
 
 def list_candidates(state: DesiredServices, entry: ServiceEntry, names: Collection[str]) -> list[str]:
@@ -44,29 +49,31 @@ def check_renamed_service(
     """Yield the notes about the data that a service takes over, or that stays with its former name.
 
     Args:
-        others: The data of the service that `renamed-from` names, or else that of each candidate.
+        others: The data of the service that `renamed-from` names, if that has yet to take effect. Unless
+            the server knows that service, also the data of each candidate.
 
     Raises:
         ConflictError: The service that `renamed-from` names is still running, or has another owner.
     """
     former = get_former_name(entry)
     if former is not None and former.service in others:
-        yield from _check_takeover(state, entry, former, others[former.service], has_version=has_version)
-        return
+        if is_known(state, former.service):
+            yield from _check_takeover(state, entry, former, others[former.service], has_version=has_version)
+            return
+
+        # That is harmless on a new server. If the name is mistyped, a candidate below causes a question.
+        message = f"renamed-from: the server has no service {former.service}, so nothing is taken over"
+        yield PlanNote(service=entry.name, code="notice", message=message)
 
     for name, data in others.items():
-        yield from _check_candidate(state, entry, name, data)
+        if is_known(state, name):
+            yield from _check_candidate(state, entry, name, data)
 
 
 def _check_takeover(
     state: DesiredServices, entry: ServiceEntry, former: FormerName, data: FolderData, *, has_version: bool
 ) -> Iterator[PlanNote]:
     name = former.service
-    is_running = name in index_by_name((*state.services, *state.wanted))
-    if not is_running and name not in state.retired:
-        message = f"renamed-from: the server has no service {name}, so there is no data to take over"
-        yield make_data_note(entry.name, "detaches_data", message, is_edited=True)
-        return
 
     # A destination or another project may have a service of that name, whose data is not meant.
     owner = state.projects.get(name, "")
@@ -76,7 +83,7 @@ def _check_takeover(
             f"over its data, write {format_key(entry, FormerName(owner, name))}",
             code=ErrorCode.SERVICE_IN_USE,
         )
-    if is_running:
+    if name not in state.retired:
         problem = f"renamed-from of the service {entry.name}: {name} may still write to its data; "
         raise ConflictError(
             Message(problem, _advise_on_removal(entry, former)), code=ErrorCode.SERVICE_IN_USE
@@ -122,7 +129,7 @@ def _check_candidate(
         return
 
     former = FormerName(state.projects[name], name)
-    remedy = f"add {format_key(entry, former)}"
+    remedy = f"set {format_key(entry, former)}"
     if not common:
         remedy += f" and persist = {json.dumps([*entry.persistent_paths, *found], ensure_ascii=False)}"
     if name not in state.retired:

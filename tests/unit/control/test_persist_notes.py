@@ -94,6 +94,12 @@ def test_plan_names_the_data_of_a_likely_former_name(
     assert list_marks(REMOVED, entry, EDITED, data) == marks
 
 
+def test_mistyped_former_name_does_not_silence_the_question() -> None:
+    entry = make_entry("new", persist=["media/"], renamed_from="odl")
+    data = ServiceData(others={"odl": FolderData(), "old": FolderData(linked=["media/"])})
+    assert list_marks(REMOVED, entry, EDITED, data) == ["notice", "asks"]
+
+
 def test_takeover_asks_about_the_paths_that_it_leaves_out() -> None:
     entry = make_entry("new", persist=["media/"], renamed_from="old")
     data = ServiceData(others={"old": FolderData(unlinked=["app.db"])})
