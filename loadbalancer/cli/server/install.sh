@@ -130,9 +130,9 @@ run_with_low_priority() {
     choom --adjust 1000 -- nice --adjustment 19 ionice --class best-effort --classdata 7 "$@"
 }
 
-# Builds the wheel, compiled if $1 is 1.
+# Builds the wheel, compiled if $1 is 1. The command $2 runs the build.
 build_wheel() {
-  run_with_low_priority env LOADBALANCER_COMPILE="$1" "$work/tools/bin/uv" build --python "/usr/bin/$python" \
+  "$2" env LOADBALANCER_COMPILE="$1" "$work/tools/bin/uv" build --python "/usr/bin/$python" \
     --wheel --out-dir wheel --require-hashes --build-constraints requirements/compile.lock
 }
 
@@ -151,14 +151,14 @@ install_release() {
 
   if [ "$COMPILE" = 1 ]; then
     say "Compiling it, which takes a few minutes"
-    if ! build_wheel 1 >"$PREFIX/compile.log" 2>&1 9>&-; then
+    if ! build_wheel 1 run_with_low_priority >"$PREFIX/compile.log" 2>&1 9>&-; then
       say "note: compiling has failed, as it does when memory runs out, so the server gets the pure Python build," \
         "which is slower; see $PREFIX/compile.log"
       target=$pure
       ! is_intact "$target" || return 0
     fi
   fi
-  [ "$target" != "$pure" ] || quietly build_wheel 0
+  [ "$target" != "$pure" ] || quietly build_wheel 0 nice
 
   create_environment
   is_built=1
