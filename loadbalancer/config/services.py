@@ -150,7 +150,7 @@ class Configuration:
     def runs_only_samples(self) -> bool:
         """Whether a sample is configured, and nothing else."""
         specs = [service.settings.service_spec() for service in self.services if service.has_replicas]
-        return not self.load_error and bool(specs) and all(map(is_any_sample, specs))
+        return not self.load_error and bool(specs) and all(map(is_sample_or_variant, specs))
 
     @property
     def dependencies(self) -> dict[str, tuple[str, ...]]:
@@ -179,7 +179,7 @@ def is_sample(spec: ServiceSpec) -> bool:
     return not (has_own_image or has_own_code or spec.upstream or spec.processes or spec.cron)
 
 
-def is_any_sample(spec: ServiceSpec) -> bool:
+def is_sample_or_variant(spec: ServiceSpec) -> bool:
     """Like `is_sample`, but also accept a sample that a command selects, as in `python -m server likes`."""
     if spec.command.split()[:3] == ["python", "-m", "server"]:
         spec = spec.model_copy(update={"command": ""})

@@ -58,7 +58,7 @@ def configure(log_format: Literal["auto", "text", "json"], level: str, *, runs_s
         log_format: `text`, `json`, or `auto` for text on a terminal and JSON otherwise.
         level: The lowest level to log.
         runs_samples: Whether only samples are configured. With `TEXT_FOR_SAMPLES_VARIABLE`, `auto` then
-            means text until `end_text_for_samples` is called.
+            means text until `switch_sample_log_to_json` is called.
     """
     stream = get_stderr_stream()
     style = TextStyle(shows_all_fields=level == "debug")
@@ -99,7 +99,7 @@ def configure(log_format: Literal["auto", "text", "json"], level: str, *, runs_s
     logging.basicConfig(handlers=[handler], level=max(level_number, logging.WARNING), force=True)
 
 
-def end_text_for_samples() -> None:
+def switch_sample_log_to_json() -> None:
     """Switch to JSON if the log is text only because of the samples.
 
     An application can be deployed to a load balancer that was started for the samples. Its operator may

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.config.services import is_any_sample
+from loadbalancer.config.services import is_sample_or_variant
 from loadbalancer.log_codes import LogCode
 from loadbalancer.telemetry.logs import COMPOSE_COLUMNS, TEXT_FOR_SAMPLES_VARIABLE
 from loadbalancer.telemetry.text_log import TextStyle, format_record
@@ -114,7 +114,7 @@ def test_start_in_maintenance_mode_says_so() -> None:
     ],
 )
 def test_only_the_bundled_programs_are_samples(spec: ServiceSpec, expected: bool) -> None:
-    assert is_any_sample(spec) is expected
+    assert is_sample_or_variant(spec) is expected
 
 
 PROGRAM = """
@@ -124,7 +124,7 @@ from loadbalancer.telemetry import logs
 logs.configure("auto", "info", runs_samples=True)
 log = structlog.get_logger()
 log.info("first")
-logs.end_text_for_samples()
+logs.switch_sample_log_to_json()
 log.info("second")
 logs.get_stderr_stream().close()
 """
