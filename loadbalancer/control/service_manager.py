@@ -25,6 +25,7 @@ from loadbalancer.control.desired_state import (
     ServiceEntry,
     index_by_name,
 )
+from loadbalancer.control.failure_causes import ConfigFailureCause
 from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.control.route_publisher import RoutePublisher
 from loadbalancer.control.service_controller import ServiceController, StartupContext
@@ -88,11 +89,20 @@ class ServiceManager:
     @property
     def errors(self) -> list[str]:
         """An error message for each service that cannot reach its desired state."""
-        return [
-            ServiceConfigProblem.of(name, message)
-            for name, controller in self.controllers.items()
-            if (message := controller.status.full_message)
-        ]
+        errors: list[str] = []
+        for name, controller in self.controllers.items():
+            status = controller.status
+            if not status.message:
+                continue
+
+            error = ServiceConfigProblem.of(name, status.full_message)
+            error.is_outage = (
+                not controller.has_version or status.cause is ConfigFailureCause.NO_HEALTHY_REPLICA
+            )
+            error.deployment = status.deployment
+            error.warning = status.warning
+            errors.append(error)
+        return errors
 
     @property
     def implicit_service(self) -> str:

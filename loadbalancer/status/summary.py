@@ -239,6 +239,12 @@ class ServiceConfigProblem(str):
 
     service: str
     reason: str
+    is_outage: bool = False
+    """Whether the service does not serve for this reason, so that its diagnosis tells it."""
+    deployment: int | None = None
+    """The ID of the deployment whose failure `reason` quotes."""
+    warning: str = ""
+    """Which access controls of the change are not in effect."""
 
     @classmethod
     def of(cls, service: str, reason: str) -> Self:
@@ -303,7 +309,7 @@ def list_problems(
     for error in config_errors:
         hint = Message("fix the configuration, then run `", Command("apply", ["FILE"]), "` or send SIGHUP")
         if isinstance(error, ServiceConfigProblem):
-            if error.reason in reasons_by_service.get(error.service, ""):
+            if error.is_outage and reasons_by_service.get(error.service):
                 continue  # The service's diagnosis reports it.
             if error.service in project_services:  # An `apply` would take the service from its project.
                 hint = Message(
@@ -311,9 +317,9 @@ def list_problems(
                 )
             failed = failed_deployments.get(error.service)
             # The service may have further errors, such as an unreadable file.
-            if failed and Reason.from_source(failed.reason or "").summary in error.reason:
+            if failed and failed.id == error.deployment:
                 if error.service not in failed_first:
-                    problems.append(_describe_failed_deployment(error.service, failed, hint))
+                    problems.append(_describe_failed_deployment(error, failed, hint))
                 continue
         problems.append(StatusProblem(Severity.BAD, "the configuration is not fully applied", error, hint))
 
@@ -330,10 +336,15 @@ def find_failed_change(desired: DesiredFleet) -> Deployment | None:
     return desired.find_deployment(lambda record: record.id == id)
 
 
-def _describe_failed_deployment(service: str, deployment: Deployment, hint: str) -> StatusProblem:
+def _describe_failed_deployment(
+    error: ServiceConfigProblem, deployment: Deployment, hint: str
+) -> StatusProblem:
+    service = error.service
     reason = Reason.from_source(deployment.reason or "")
     name = "" if service == DEFAULT_SERVICE else service
     title = f"version {deployment.new} of {name or 'the service'} was not deployed"
+    if error.warning:
+        title += f", so {error.warning}"
     hint = Message("read `", Command("logs", ["--version", str(deployment.new)], name), "`, ", hint)
 
     # The earlier version still serves. If it does not, the service's diagnosis reports that outage.
