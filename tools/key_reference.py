@@ -13,9 +13,10 @@ from pydantic.fields import FieldInfo
 from loadbalancer.cli.project.code import BuildTable, FolderTable
 from loadbalancer.config.cron_options import CronOptions
 from loadbalancer.config.global_options import GlobalOptions
+from loadbalancer.config.key_kinds import REQUEST_OPTIONS, KeyKind, get_kind
 from loadbalancer.config.loader.service_tables import ROUTE_FIELDS, SERVICE_FIELDS
 from loadbalancer.config.middleware_options import MiddlewareOptions
-from loadbalancer.config.option_traits import FileOnly, HoldsPath, Versioned, find_trait
+from loadbalancer.config.option_traits import FileOnly, Versioned, find_trait
 from loadbalancer.config.process_options import ProcessOptions
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.settings import BACKEND_OPTIONS, RENAMED_OPTIONS, is_repeatable, to_option_name
@@ -62,14 +63,12 @@ def _choose_table(name: str, field: FieldInfo) -> str:
         return "middleware"
     if name in BACKEND_OPTIONS and "process" not in BACKEND_OPTIONS[name].backends:
         return "containers"
-    return "version" if _is_part_of_version(field) else "service"
+    if name in REQUEST_OPTIONS:
+        return "requests"
 
-
-def _is_part_of_version(field: FieldInfo) -> bool:
-    # A version stores the contents of an env file in the option that the file is read into.
-    if (path := find_trait(field, HoldsPath)) and path.read_into:
-        field = ServiceOptions.model_fields[path.read_into]
-    return find_trait(field, Versioned) is not None
+    # `start-timeout` is a key of operation, but readers look for it beside the health checks.
+    is_part_of_spec = get_kind(name) is KeyKind.VERSION or find_trait(field, Versioned) is not None
+    return "version" if is_part_of_spec else "service"
 
 
 def _format_table(title: str, fields: Fields) -> str:
