@@ -223,11 +223,13 @@ class RollbackResult(TypedDict):
 
     Args:
         has_failed: Whether the last change has failed, so that there is nothing to undo.
+        changed_at: When that change began, as a Unix timestamp, or None if it is still being deployed.
         removed: The services that the change has added to a project. They are removed, as by `down`.
         kept: The other services of the change that stay as they are.
     """
 
     has_failed: bool
+    changed_at: float | None
     services: list[ServiceRollback]
     removed: list[str]
     kept: list[str]

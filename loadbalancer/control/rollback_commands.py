@@ -31,15 +31,18 @@ class RollbackCommands:
             LoadBalancerError: One of the services cannot roll back. None has changed.
         """
         changes = self._find_last_changes(name, options)
-        result = RollbackResult(has_failed=False, services=[], removed=[], kept=[])
+        is_deploying, changed_at = max(map(_rank_by_recency, changes.values()))
+        result = RollbackResult(
+            has_failed=False,
+            changed_at=None if is_deploying else changed_at,
+            services=[],
+            removed=[],
+            kept=[],
+        )
 
         # A change that has failed has undone itself. Only `rollback N` goes further back.
         results = {change.result for change in changes.values()}
-        if (
-            options.version is None
-            and ChangeResult.FAILED in results
-            and ChangeResult.DEPLOYING not in results
-        ):
+        if options.version is None and ChangeResult.FAILED in results and not is_deploying:
             result["has_failed"] = True
             return result
 

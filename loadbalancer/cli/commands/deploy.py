@@ -14,6 +14,7 @@ import click
 from loadbalancer.cli.client.address import CONTAINER_SCHEME
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import add_service_options, get_project
+from loadbalancer.cli.commands.failed_commands import remember_failure
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
@@ -182,6 +183,10 @@ def deploy(
         print(deploy_progress.describe_deployment(client.get_deployment()))
         return 0
     source.validate()
+    if not dry_run:
+        selected = [client.service] if client.service else []
+        click.get_current_context().with_resource(remember_failure(client, selected))
+
     if not (source.has_upload or named or image):
         # Whoever sets a variable or a command does not expect an upload.
         _warn_about_local_code(

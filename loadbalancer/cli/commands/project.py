@@ -22,6 +22,7 @@ from loadbalancer.cli.commands.connection_options import (
     announce_change,
     fetch_scope,
 )
+from loadbalancer.cli.commands.failed_commands import remember_failure
 from loadbalancer.cli.compose.connection import COMPOSE_FILES, read_remembered_projects
 from loadbalancer.cli.compose.image import IMAGE_OPTION
 from loadbalancer.cli.errors import CommandError
@@ -153,6 +154,12 @@ def up(
     Without an lb.toml, or with --file, deploy a Compose project. A load balancer takes the place of the web
     service SERVICE. The services and options are remembered for the next time.
     """
+    if not dry_run:
+        selected = [project.resolve_service(name) for name in names] if project else []
+        click.get_current_context().with_resource(
+            remember_failure(client, selected, is_compose=project is None)
+        )
+
     if project is None:
         from loadbalancer.cli.compose.choices import ComposeOptions
         from loadbalancer.cli.compose.deployment import ComposeDeployment

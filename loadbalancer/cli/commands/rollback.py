@@ -18,6 +18,7 @@ from loadbalancer.cli.commands.connection_options import (
     select_service,
 )
 from loadbalancer.cli.commands.deploy import YES_OPTION, confirm_discarded_files, print_drift
+from loadbalancer.cli.commands.failed_commands import has_failed_since
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
 from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.output.change_progress import make_printers
@@ -70,7 +71,7 @@ def rollback(
         _roll_back_on_earlier_server(select_service(selected, is_change=True), version, yes=yes)
         return 0
 
-    if plan["has_failed"]:
+    if plan["has_failed"] or (version is None and _has_failed_locally(plan, selected)):
         _report_failed_change(client)
         return 0
 
@@ -87,6 +88,12 @@ def rollback(
     return 0
 
 
+def _has_failed_locally(plan: RollbackResult, client: AdminClient) -> bool:
+    """Return whether the user's last command has failed before the server heard of it."""
+    changed_at = plan["changed_at"]
+    return changed_at is not None and has_failed_since(client, changed_at, client.service)
+
+
 def _report_failed_change(client: AdminClient) -> None:
     print_result("Nothing to undo: the last change has failed, so it has changed nothing.")
     command = format_command("rollback", "N", service=client.service)
@@ -96,9 +103,11 @@ def _report_failed_change(client: AdminClient) -> None:
 
 def _print_plan(plan: RollbackResult) -> None:
     for planned in plan["services"]:
-        print(make_printable(_describe_undone(planned)), flush=True)
+        print(make_printable(_describe_undone(planned)), file=sys.stderr)
     for name in plan["removed"]:
-        print(f"{name}: the change has added it, so it is removed; its versions and data stay", flush=True)
+        print(
+            f"{name}: the change has added it, so it is removed; its versions and data stay", file=sys.stderr
+        )
     for name in plan["kept"]:
         print(f"note: the change has also deployed {name}, which stays as it is", file=sys.stderr)
 

@@ -215,6 +215,8 @@ def describe_failure(
         text += f" Version {state['from']['version']} does not serve either; to see why, run: {command}"
     elif state["from"] is not None:
         text += f" Version {state['from']['version']} is still serving."
+    else:
+        text += " No version is serving."
 
     # Static files fail a check without a replica, so they have no output.
     is_static = cause == "check_failed" and not state["total"] and "failure" not in state

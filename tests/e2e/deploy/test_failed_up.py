@@ -1,5 +1,6 @@
 """What a failed `up` says about the state in which it leaves a service."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -14,13 +15,16 @@ BROKEN = 'release-command = "false"\n'
 OTHER_EDITS = 'persist = ["media/"]\nprivate = ["/admin"]\nstart-timeout = 99'
 
 
-def test_edits_that_stay_in_effect_are_named(tmp_path: Path) -> None:
+def test_no_edit_stays_in_effect(tmp_path: Path) -> None:
     with LoadBalancer(replicas=1) as lb:
         assert_succeeds(run_in(write_shop(tmp_path, 1), lb, "up"))
         output = run_in(write_shop(tmp_path, 2, BROKEN + OTHER_EDITS), lb, "up").stderr
         assert "Version 1 is still serving" in output
-        assert "shop: the change to release-command stays in effect" in output
-        assert "release-command" in loadbalancer("deploy", "--service", "shop", "--url", url_of(lb)).stderr
+        assert re.search("private.* not in effect", output)
+        assert get(lb, "/admin").status == 200
+
+        # The failed release command would fail this deployment too.
+        assert_succeeds(loadbalancer("deploy", "--service", "shop", "--bake", "0", "--url", url_of(lb)))
 
 
 def test_no_version_is_said_to_serve_after_down(tmp_path: Path) -> None:
@@ -29,5 +33,5 @@ def test_no_version_is_said_to_serve_after_down(tmp_path: Path) -> None:
         assert_succeeds(run_in(tmp_path, lb, "down"))
         output = run_in(write_shop(tmp_path, 2, BROKEN), lb, "up").stderr
         assert get(lb, "/static/number.txt").body != b"1"
-        assert "no version is serving" in output
+        assert "No version is serving" in output
         assert "still serving" not in output

@@ -28,4 +28,4 @@ def test_records_the_commit_and_keeps_only_the_latest_versions(tmp_path: Path) -
         assert_succeeds(loadbalancer("apply", write_config(2), "--url", url_of(lb)))
         eventually(lambda: not folders[2].exists(), "the oldest folder is removed")
         assert [version["version"] for version in versions(lb)] == [4, 3]
-        assert_succeeds(loadbalancer("rollback", "--url", url_of(lb)))
+        assert_succeeds(loadbalancer("rollback", "3", "--url", url_of(lb)))

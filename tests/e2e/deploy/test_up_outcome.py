@@ -111,18 +111,22 @@ def test_first_project_of_the_manual(lb: LoadBalancer, tmp_path: Path) -> None:
 
 
 @pytest.mark.wording
-def test_rollback_says_what_it_restores_and_what_it_leaves(lb: LoadBalancer, tmp_path: Path) -> None:
+def test_rollback_says_what_it_undoes(lb: LoadBalancer, tmp_path: Path) -> None:
     table = '[service.site]\nstatic = "."\n'
     site = tmp_path / "site"
     for page in ("first", "second"):
         assert_succeeds(run_up(lb, write_files(site, {"lb.toml": table, "index.html": page})))
     result = run_up(lb, write_files(site, {"lb.toml": f'{table}response-header = "A: 1"'}))
     assert "site: response-header" in result.stdout
-    assert "`rollback` will not undo it" in result.stderr
+    assert lb.call("GET", "/").headers["A"] == "1"
 
     result = loadbalancer("rollback", "--url", url_of(lb))
     assert_succeeds(result)
-    assert f"back at version 1. The next `loadbalancer up --url {url_of(lb)}` deploys" in result.stdout
-    assert "these keys: response-header\n" in result.stderr
+    assert "undoing version 3 (another response-header)" in result.stderr
+    assert f"back at version 2. The next `loadbalancer up --url {url_of(lb)}` deploys" in result.stdout
+    page = lb.call("GET", "/")
+    assert (page.body, "A" in page.headers) == (b"second", False)
+
+    assert_succeeds(loadbalancer("rollback", "1", "--url", url_of(lb)))
     assert lb.call("GET", "/").body == b"first"
-    assert "rolled back in version 2" in run_up(lb, site).stderr
+    assert "rolled back in version" in run_up(lb, site).stderr

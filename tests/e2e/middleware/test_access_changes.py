@@ -14,11 +14,14 @@ from tests.support.middleware_rig import (
 )
 
 
-def test_workers_require_password_after_failed_apply(tmp_path: Path) -> None:
+def test_workers_require_password_only_after_successful_apply(tmp_path: Path) -> None:
     changed = tmp_path / "changed.toml"
     changed.write_text(format_config({"shop": {"command": "no-such-program", "basic_auth": [ANN_ENTRY]}}))
     with MultiServiceLoadBalancer(tmp_path, {"shop": {}}, "--workers", "2") as lb:
         assert loadbalancer("apply", str(changed), "--url", f"http://127.0.0.1:{lb.port}").returncode == 1
+        assert {lb.get("shop").status for _ in range(10)} == {200}
+
+        lb.apply({"shop": {"basic_auth": [ANN_ENTRY]}})
         assert {lb.get("shop").status for _ in range(10)} == {401}
         assert lb.get("shop", "/", ANN_CREDENTIALS).status == 200
 

@@ -242,3 +242,17 @@ async def test_autoscaling_key_without_autoscaling_only_causes_a_note(
     for result in (applied, deployed):
         [note] = result["plan"]["notes"]
         assert key.replace("_", "-") in note["message"]
+
+
+@pytest.mark.parametrize("how", ["stop", "kill", "reboot"])
+@scenario
+async def test_restart_does_not_repeat_the_release_command_of_a_failed_first_up(
+    world: ControlPlaneRig, how: str
+) -> None:
+    await world.start("")
+    await up(world, "shop", image="bad:1", release_command="1")
+    assert len(world.migrations) == 1
+
+    await world.restart(how)
+    await advance_time(600)
+    assert len(world.migrations) == 1
