@@ -110,15 +110,11 @@ def _guess_procfile(directory: Path) -> Guess | None:
     if not guess.build:
         guess.steps.append("set `build-command` in lb.toml if the program has dependencies to install")
     if queue := re.search(r"\b(celery|rq|dramatiq|sidekiq)\b", text):
-        guess.steps.append(
-            f"run a broker for {queue[1]}, such as Redis, and put its address into the variables"
-        )
+        guess.steps.append(f"run a broker for {queue[1]}, such as Redis, and set its address in `env`")
 
-    # gunicorn reads $PORT by itself.
-    reads_port = (
-        "PORT" in web or re.search(r"\bgunicorn\b(?!.* (-b|--bind))", web) or _reads_port_in_go(directory)
-    )
-    if web and not reads_port:
+    # Unless it is given an address, gunicorn reads $PORT by itself.
+    uses_port = "PORT" in web or re.search(r"\bgunicorn\b(?!.* (-b|--bind))", web)
+    if web and not uses_port and not _reads_port_in_go(directory):
         guess.steps.append("make sure that the Procfile's web command listens on $PORT")
     return guess
 

@@ -143,7 +143,8 @@ def test_token_goes_only_to_an_accepted_server(tmp_path: Path, lb: LoadBalancer)
 
 
 def test_following_the_hints_deploys_the_application(tmp_path: Path, lb: LoadBalancer) -> None:
-    app = write_files(tmp_path / "app", {"index.html": "mine", "Procfile": WEB})
+    # `init` must learn from the server that the Dockerfile is of no use.
+    app = write_files(tmp_path / "app", {"index.html": "mine", "Procfile": WEB, "Dockerfile": "FROM a"})
     file = app / "lb.toml"
     assert_mentions(run(app, lb, "up").stderr, "loadbalancer init")
     assert_succeeds(run(app, lb, "init --host shop.test"))
