@@ -336,6 +336,21 @@ def find_failed_change(desired: DesiredFleet) -> Deployment | None:
     return desired.find_deployment(lambda record: record.id == id)
 
 
+def find_outdated_failure(desired: DesiredFleet) -> Deployment | None:
+    """Return the result of `find_failed_change` if a user has rolled back since, and otherwise None.
+
+    That user has chosen the version that should serve, so the failure needs no more attention.
+    """
+    failed = find_failed_change(desired)
+    if failed is None:
+        return None
+
+    rollback = desired.find_deployment(
+        lambda record: record.is_manual_rollback and record.since > failed.since
+    )
+    return None if rollback is None else failed
+
+
 def _describe_failed_deployment(
     error: ServiceConfigProblem, deployment: Deployment, hint: str
 ) -> StatusProblem:

@@ -128,8 +128,9 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
             for service, sampler in inputs.services
             if (deployment := summary.find_failed_change(sampler.fleet.desired))
         }
+        config_errors = _list_current_config_errors(inputs)
         problems = summary.list_problems(
-            services, inputs.certificates, inputs.config_errors, unmatched, warnings, project_services, failed
+            services, inputs.certificates, config_errors, unmatched, warnings, project_services, failed
         )
         level, verdict = summary.summarize_status(rows, problems)
         if has_service_prefix():
@@ -156,7 +157,10 @@ async def _add_drift(row: ServiceSummary, fleet: FleetView) -> ServiceSummary:
     drift += await fleet.history.find_folder_drift(fleet.desired.current_version, FOLDER_CACHE_SECONDS)
     advice = advise_on_drift(fleet.name, drift, is_project=bool(row.project))
     # A deployment is about to remove the difference, and a failed one is a problem with advice of its own.
-    if row.deploying is not None or summary.find_failed_change(fleet.desired):
+    has_failed = summary.find_failed_change(fleet.desired) and not summary.find_outdated_failure(
+        fleet.desired
+    )
+    if row.deploying is not None or has_failed:
         advice = []
     return replace(row, drift=tuple(drift), drift_advice=tuple(advice))
 
@@ -168,6 +172,27 @@ def _get_replica_traffic() -> dict[str, TrafficStats]:
         replica.hostname: serialize_traffic(current.sampler.rates.get_replica_traffic(replica.hostname))
         for replica in current.fleet.web_replicas
     }
+
+
+def _list_current_config_errors(inputs: StatusInputs) -> list[str]:
+    """Return the configuration's errors, without the failed deployments that a rollback has followed."""
+    outdated = {
+        (service.name, deployment.id)
+        for service, sampler in inputs.services
+        if (deployment := summary.find_outdated_failure(sampler.fleet.desired))
+    }
+
+    errors = []
+    for error in inputs.config_errors:
+        # A warning names an access control that is not in effect, and a rollback does not change that.
+        if (
+            isinstance(error, summary.ServiceConfigProblem)
+            and (error.service, error.deployment) in outdated
+            and not error.warning
+        ):
+            continue
+        errors.append(error)
+    return errors
 
 
 def _select_config_problems(inputs: StatusInputs, service: str) -> StatusInputs:

@@ -26,12 +26,20 @@ export function showDeployments({ deployments, versions }, latest) {
   const rows = records.map((record) => {
     const version = remaining.get(record.version);
     remaining.delete(record.version);
-    return renderRow(record, version, latest);
+    return renderRow(record, version, latest, hasNewCommit(record, deployments));
   });
   setChildren(list, rows);
 }
 
-function renderRow(record, version, latest) {
+/** A version that changes only settings keeps the commit of the one before, whose subject would not describe it. */
+export function hasNewCommit(record, deployments) {
+  if (record.cause === "manual" || !record.changes.length) return true;
+
+  const previous = deployments.find(({ id, state }) => id < record.id && state === "done");
+  return record.commit !== previous?.commit;
+}
+
+function renderRow(record, version, latest, showsCommit) {
   const [result, level] = getResult(record);
   const title = element("p", {}, element("b", { text: `Version ${record.version}` }), version?.current ? element("small", { text: " current" }) : "");
   const badge = element("p", {}, element("span", { class: "badge", "data-level": level, text: result }));
@@ -40,7 +48,7 @@ function renderRow(record, version, latest) {
   const took = record.started_at && record.ended_at ? `, took ${elapsed(record.started_at, record.ended_at)}` : "";
   const when = element("p", { class: "when", text: started ? dateTime(started) + took : "" });
 
-  const details = element("div", { class: "details" }, ...renderDetails(record, version, record.id === latest.id ? latest : {}));
+  const details = element("div", { class: "details" }, ...renderDetails(record, version, record.id === latest.id ? latest : {}, showsCommit));
   const actions = element("p", { class: "actions" }, ...renderActions(record, version, latest));
   return element("li", { "data-version": record.version }, title, badge, details, when, actions);
 }
@@ -56,9 +64,9 @@ function getResult({ state, cause, has_failed: hasFailed }) {
 }
 
 /** Describe the commit, what has changed, and what went wrong. */
-function renderDetails(record, version, { checks = [] }) {
+function renderDetails(record, version, { checks = [] }, showsCommit) {
   const lines = [];
-  if (record.commit) lines.push(element("p", {}, element("code", { text: shortCommit(record.commit) }), ` ${record.commit_subject ?? ""}`));
+  if (record.commit && showsCommit) lines.push(element("p", {}, element("code", { text: shortCommit(record.commit) }), ` ${record.commit_subject ?? ""}`));
 
   const changes = [imageName(version?.image), ...record.changes].filter(Boolean);
   if (changes.length) lines.push(element("p", { class: "changes", title: version?.command, text: changes.join(", ") }));

@@ -1,7 +1,7 @@
 // The latest deployment in the banner: its stages while it runs, and its result for a while afterwards.
 
 import { call } from "./api.js";
-import { showDeployments } from "./deployment-list.js";
+import { hasNewCommit, showDeployments } from "./deployment-list.js";
 import { element, imageName, setChildren, setText, toSentence } from "./format.js";
 
 const CHECK_LEVELS = { passed: "good", warning: "warn", failed: "bad" };
@@ -48,8 +48,7 @@ export class Deployment {
     banner.dataset.stage = deployment.state;
     document.body.classList.toggle("deploying", isRunning);
 
-    const subject = known.deployments.find((record) => record.id === deployment.id)?.commit_subject;
-    setText(find("deployment-text"), describe(deployment, subject));
+    setText(find("deployment-text"), describe(deployment, summarize(deployment, known.deployments)));
     setChildren(find("stages"), isRunning ? renderStages(deployment) : []);
     setChildren(find("deployment-progress"), isRunning ? renderProgress(deployment) : []);
     setChildren(find("deployment-steps"), isRunning ? renderResults(deployment) : []);
@@ -61,9 +60,16 @@ export class Deployment {
   }
 }
 
+/** Return the subject of a deployment's commit, or its changes if it has no commit of its own. */
+function summarize(deployment, records) {
+  const record = records.find(({ id }) => id === deployment.id);
+  if (!record?.commit) return null;
+  return hasNewCommit(record, records) ? record.commit_subject : record.changes.join(", ");
+}
+
 /** Say what is happening or has happened, and which version visitors get. */
-function describe({ state, cause, from, to, waiting, lacks_route: lacksRoute }, commitSubject) {
-  const detail = commitSubject ?? imageName(to.image);
+function describe({ state, cause, from, to, waiting, lacks_route: lacksRoute }, summary) {
+  const detail = summary ?? imageName(to.image);
   const subject = `Version ${to.version}${detail ? ` (${detail})` : ""}`;
   const verb = cause === "manual" ? "restored" : "deployed";
 

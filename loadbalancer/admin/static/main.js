@@ -184,8 +184,10 @@ async function refreshUsage() {
 
 function handleEvent(event, id) {
   journal.add(event, id);
-  if (event.event === "deployment") deployment.refresh(0);
-  else if (event.event === "scaling") scaling.refresh();
+  if (event.event === "deployment") {
+    deployment.refresh(0);
+    refreshRows(); // A version that changes only settings takes over the replicas without an event of theirs.
+  } else if (event.event === "scaling") scaling.refresh();
   else if (event.event === "paused" || event.event === "resumed") {
     state.maintenance = event.maintenance === true;
     state.pauseLeft = event.event === "paused" && !state.maintenance ? Math.max(state.pauseLeft, 1) : 0;

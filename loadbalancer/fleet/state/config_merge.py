@@ -157,7 +157,7 @@ def describe_version_changes(
     )
     variables = _diff_entries(old_spec, new_spec, "env")
     changes += [f"variable {name} {change}" for name, change in variables.items()]
-    changes += [f"another {format_keys([key])}" for key in keys if f"--{key}" not in options]
+    changes += [f"{format_keys([key])} changed" for key in keys if f"--{key}" not in options]
     if changes:
         return changes
     return ["another --start-timeout" if has_new_timeout else "a restart"]

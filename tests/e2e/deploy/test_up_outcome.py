@@ -122,7 +122,7 @@ def test_rollback_says_what_it_undoes(lb: LoadBalancer, tmp_path: Path) -> None:
 
     result = loadbalancer("rollback", "--url", url_of(lb))
     assert_succeeds(result)
-    assert "undoing version 3 (another response-header)" in result.stderr
+    assert "undoing version 3 (response-header changed)" in result.stderr
     assert f"back at version 2. The next `loadbalancer up --url {url_of(lb)}` deploys" in result.stdout
     page = lb.call("GET", "/")
     assert (page.body, "A" in page.headers) == (b"second", False)

@@ -149,3 +149,25 @@ async def test_status_tells_a_failed_deployment_once(world: ControlPlaneRig, com
     assert text.count(failed["reason"]) == 1
     assert "buffering" not in text
     assert (await world.call("GET", "/shop/status"))["level"] != "bad", "the earlier version serves"
+
+
+@scenario
+async def test_rollback_ends_the_notice_of_a_failed_deployment(world: ControlPlaneRig) -> None:
+    async def list_failures() -> list[int | None]:
+        await world.settle()
+        problems = (await world.call("GET", "/shop/status"))["problems"]
+        return [problem["deployment"] for problem in problems]
+
+    await start(world, service_table("shop"))
+    await world.apply(service_table("shop", image="shop:2"))
+    assert await list_failures() == []
+
+    await world.apply(service_table("shop", image="bad"))
+    (first,) = await list_failures()
+
+    await world.call("POST", "/shop/deploy", {"version": 1})
+    assert await list_failures() == []
+
+    await world.apply(service_table("shop", image="bad", env=["TRY=2"]))
+    (second,) = await list_failures()
+    assert second not in (None, first)
