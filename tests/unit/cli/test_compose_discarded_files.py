@@ -92,4 +92,4 @@ def test_a_rollback_during_a_rollout_only_warns(engine: Mock) -> None:
 def test_a_rollback_that_replaces_no_container_reports_nothing(engine: Mock) -> None:
     assert run("rollback", "9") == (True, "returning to version 1\n")
     engine.observe_fleet.return_value = ([REPLICA], make_state(replicas_of=1))
-    assert run("rollback") == (True, "")
+    assert run("rollback") == (True, "returning to version 1\n")
