@@ -77,6 +77,8 @@ class DeploymentSchema(_PreviousVersion):
         saving: True if a user's rollback is in effect, but a slow write of the state has not ended yet.
         save_error: Why the state cannot be saved, for a user's rollback. A restart may undo that rollback.
         baked: True while the rollout continues after its canaries have passed.
+        keeps_replicas: True if the versions differ only in their request settings, so that no replica
+            restarts.
         checks: The results of the page checks, once all have ended.
         jobs: The IDs of its commands in `/lb/jobs`.
         note: What the user should know about the deployment.
@@ -98,6 +100,7 @@ class DeploymentSchema(_PreviousVersion):
     saving: NotRequired[bool]
     save_error: NotRequired[str]
     baked: NotRequired[bool]
+    keeps_replicas: NotRequired[bool]
     checks: NotRequired[list[PageCheckSchema]]
     jobs: NotRequired[list[str]]
     note: NotRequired[str]

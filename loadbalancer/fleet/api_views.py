@@ -207,6 +207,7 @@ class DeploymentState:
         jobs: The IDs of the pre-deploy commands that have started, or None if there are no such commands.
         note: What the user should know about the deployment, or None.
         checks: The results for the `check-paths`.
+        keeps_replicas: Whether the versions differ only in their request settings.
         is_unsaved: Whether this is a user's rollback, and the stored state lags behind the one in effect.
         storage_problem: Why the last write of the state has failed, or an empty string.
     """
@@ -226,6 +227,7 @@ class DeploymentState:
     jobs: tuple[str, ...] | None = None
     note: str | None = None
     checks: tuple[PageCheck, ...] = ()
+    keeps_replicas: bool = False
     is_unsaved: bool = False
     storage_problem: str = ""
 
@@ -253,6 +255,8 @@ class DeploymentState:
             result["save_error"] = self.storage_problem
         elif self.is_unsaved:
             result["saving"] = True
+        if self.keeps_replicas:
+            result["keeps_replicas"] = True
         if self.baked is not None:
             result["baked"] = self.baked
         if self.jobs is not None:

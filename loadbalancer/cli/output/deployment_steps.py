@@ -142,7 +142,10 @@ class DeploymentPrinter(PreDeployPrinter):
             self._finish_step(f"monitored {version}")
         if not state["total"]:
             return
-        if stage == "done" and state["from"]:
+        if state.get("keeps_replicas"):
+            if stage == "done":
+                self._finish_step("applied the settings without a restart")
+        elif stage == "done" and state["from"]:
             self._finish_step(f"replaced {state['replaced']} of {replicas}")
         elif stage == "done":
             self._finish_step(f"brought up {replicas}")

@@ -316,6 +316,7 @@ class Deployer:
         def describe_version(number: int) -> VersionState:
             return VersionState.from_version(known.get(number) or ServiceVersion(number=number))
 
+        old, new = known.get(record.old or 0), known.get(record.new)
         preparation = self._preparation if self._preparation.deployment_id == record.id else None
         return DeploymentState(
             id=record.id,
@@ -335,6 +336,7 @@ class Deployer:
             waiting=self._store.problem or None if record.is_running and not record.cause else None,
             baked=True if record.is_rolling_forward and self._has_baked else None,
             checks=record.checks,
+            keeps_replicas=old is not None and new is not None and old.shares_replicas_with(new),
             is_unsaved=record.is_manual_rollback and not self._store.is_persisted,
             storage_problem=self._store.problem,
         )

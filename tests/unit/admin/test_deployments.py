@@ -131,6 +131,7 @@ async def test_openapi_uses_wire_field_names() -> None:
         "saving",
         "save_error",
         "baked",
+        "keeps_replicas",
         "data_notes",
         "lacks_route",
         "failure",

@@ -21,5 +21,6 @@ async def test_settings_alone_restart_nothing_and_keep_earlier_code(world: Contr
         await world.settle()
 
     assert [replica["id"] for replica in (await world.call("GET", "/shop/replicas"))["replicas"]] == replicas
+    assert (await world.call("GET", "/shop/deploy"))["keeps_replicas"]
     assert len(world.migrations) == migrations
     assert await list_images(world) == {"shop:1", "shop:2"}
