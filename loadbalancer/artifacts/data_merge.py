@@ -92,7 +92,7 @@ class DataMerge:
 
     def list_all_files(self, paths: Sequence[PurePath]) -> list[SourceFile]:
         """Return everything that the service has at `paths`: its data, and then what its folders have."""
-        files = []
+        files: list[SourceFile] = []
         for path in paths:
             files += _walk(self._store.root, self._persistent.directory / path, path, lambda _: True)
 

@@ -129,7 +129,8 @@ def plan_change(
                 has_other_code=service.has_other_code,
             )
             planned = plan_deployment(service.desired, config)
-            notes += data_notes.check_service_data(state, entry, planned and planned.version.spec, data[name])
+            planned_spec = planned.version.spec if planned else None
+            notes += data_notes.check_service_data(state, entry, planned_spec, data[name])
             change = _describe_update(name, keys, planned)
             applied, running = service.desired.baseline
             if planned is not None and running is not None:

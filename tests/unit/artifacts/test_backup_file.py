@@ -80,14 +80,14 @@ def test_folder_that_is_removed_during_a_backup_is_incomplete(tmp_path: Path) ->
         check_complete(io.BytesIO(b"".join(received)))
 
 
-def test_path_that_a_failed_change_has_removed_is_left_out(tmp_path: Path) -> None:
+def test_linked_path_is_left_out_only_while_it_is_persistent(tmp_path: Path) -> None:
     store = FolderStore(tmp_path)
     store.create(NAME, [])
     (tmp_path / NAME / "app.db").touch()
     PersistentPaths(store).link(NAME, ["app.db"], may_replace=False)
-    for held in ([], ["app.db"]):
-        with tarfile.open(fileobj=io.BytesIO(b"".join(pack_folder(store, NAME, held)))) as archive:
-            assert (f"{NAME}/app.db" in archive.getnames()) == (not held)
+    for persist in ([], ["app.db"]):
+        with tarfile.open(fileobj=io.BytesIO(b"".join(pack_folder(store, NAME, persist)))) as archive:
+            assert (f"{NAME}/app.db" in archive.getnames()) == (not persist)
 
 
 def test_persistent_database_is_left_out_with_its_journals(tmp_path: Path) -> None:
@@ -96,10 +96,8 @@ def test_persistent_database_is_left_out_with_its_journals(tmp_path: Path) -> No
     for name in ("app.db", "app.db-wal", "app.db-shm", "app.db-journal", "app.db-schema.sql"):
         (tmp_path / NAME / name).touch()
 
-    paths = PersistentPaths(store)
-    paths.write_paths(["app.db"])
-    paths.link(NAME, ["app.db"], may_replace=False)
+    PersistentPaths(store).link(NAME, ["app.db"], may_replace=False)
 
-    with tarfile.open(fileobj=io.BytesIO(b"".join(pack_folder(store, NAME)))) as archive:
+    with tarfile.open(fileobj=io.BytesIO(b"".join(pack_folder(store, NAME, ["app.db"])))) as archive:
         packed = [name for name in archive.getnames() if name.startswith(f"{NAME}/")]
     assert packed == [f"{NAME}/app.db-schema.sql"]
