@@ -1,0 +1,61 @@
+"""Runs a test of an earlier release against the current program.
+
+Some tests follow a tutorial step by step, and read its commands from the manual. Each release has its own
+steps, so its own test is the best description of what a reader of that release has typed.
+"""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+from xml.etree import ElementTree
+
+from tests.support.releases import (
+    BEFORE_GLOBAL_STATE,
+    WITH_BACKUPS,
+    WITH_MIDDLEWARE,
+    WITH_PROCESS_TYPES,
+    WITH_PROJECTS,
+    extract_release,
+)
+
+TUTORIAL_TESTS = {
+    "with Docker": {
+        BEFORE_GLOBAL_STATE: "tests/docker/test_worked_project.py",
+        WITH_MIDDLEWARE: "tests/docker/test_worked_project.py",
+        WITH_PROCESS_TYPES: "tests/docker/test_django_tutorial.py",
+        WITH_PROJECTS: "tests/docker/test_django_tutorial.py",
+        WITH_BACKUPS: "tests/docker/test_django_tutorial.py",
+    },
+    "without Docker": {
+        WITH_PROCESS_TYPES: "tests/extended/test_django_tutorial.py",
+        WITH_PROJECTS: "tests/extended/test_django_tutorial.py",
+        WITH_BACKUPS: "tests/e2e/guides/test_django_tutorial.py",
+    },
+}
+"""For each variant of the Django tutorial, the test file of each release that has that variant."""
+
+HARNESS = """
+from analysis.harness.load_balancer import PYTHON, eventually, free_port, quote_path, request
+"""
+"""Replaces `tests/harness.py` of the releases before 1.2.0, which imports internal names of its release."""
+
+COMPOSE_FILE = "services: {lb: {image: loadbalancer}}"
+"""The Docker tests first build the images of their Compose file. This one leaves the current images alone."""
+
+
+def run_released_test(commit: str, path: str, folder: Path) -> None:
+    """Run a test file of a release with the release's manual. It must have tests, and all must pass."""
+    release = extract_release(commit, folder / "release", ("tests", "docs"))
+    (release / "tests/conftest.py").unlink()
+    (release / "tests/harness.py").write_text(HARNESS)
+    (release / "compose.yaml").write_text(COMPOSE_FILE)
+
+    # The options of this run are defined by the current `conftest.py`, so the release would reject them.
+    env = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+    report = folder / "report.xml"
+    options = [f"--basetemp={folder / 'tmp'}", f"--junit-xml={report}", "-ra", "--disable-warnings"]
+    argv = [sys.executable, "-m", "pytest", *options, path]
+    result = subprocess.run(argv, cwd=release, env=env, capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout + result.stderr
+    assert ElementTree.parse(report).find(".//skipped") is None, result.stdout
