@@ -70,6 +70,12 @@ class RequestSettings(BaseModel):
         forge the headers that the application trusts.
         """
         edited = set(map(_get_main_option, before._diff_options(after)))
+
+        # The routes include the hosts of `redirect-host`, which would be served instead of redirected.
+        has_edited_routes = bool(before._diff_routes(after))
+        if has_edited_routes:
+            edited.add("redirect_host")
+
         options = {
             name: value for name, value in self.options.items() if _get_main_option(name) not in edited
         }
@@ -78,7 +84,7 @@ class RequestSettings(BaseModel):
 
         if "basic_auth" in edited:
             update["users_file"] = after.users_file
-        if before._diff_routes(after):
+        if has_edited_routes:
             update |= {name: getattr(after, name) for name in (*ROUTE_KEYS, "without")}
         return self.model_copy(update=update)
 

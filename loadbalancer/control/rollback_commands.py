@@ -1,6 +1,7 @@
 """Carries out `rollback`: finds the last change, and undoes it in every service that it has changed."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 
 from loadbalancer.admin.common.serializers import serialize_deployment
@@ -41,8 +42,7 @@ class RollbackCommands:
         )
 
         # A change that has failed has undone itself. Only `rollback N` goes further back.
-        results = {change.result for change in changes.values()}
-        if options.version is None and ChangeResult.FAILED in results and not is_deploying:
+        if options.version is None and _has_failed(changes.values()):
             result["has_failed"] = True
             return result
 
@@ -65,9 +65,10 @@ class RollbackCommands:
         if options.check:
             return result
 
-        for planned in result["services"]:
-            request = replace(requests[planned["service"]], restores_access=options.restore_access)
-            await self._start(planned, request)
+        with self._announce_routes(result["services"]):
+            for planned in result["services"]:
+                request = replace(requests[planned["service"]], restores_access=options.restore_access)
+                await self._start(planned, request)
         if result["removed"]:
             await self._config.remove(project, result["removed"])
         return result
@@ -152,6 +153,20 @@ class RollbackCommands:
             left_out_routes=list(map(format_route, settings.left_out_routes)) if settings else [],
         )
 
+    @contextmanager
+    def _announce_routes(self, rollbacks: list[ServiceRollback]) -> Iterator[None]:
+        """Tell which routes the services get back. They start one after the other, and the first may be done
+        before the next has begun. It must not drop a route that the next one is about to take.
+        """
+        controllers = [self._manager.controllers[planned["service"]] for planned in rollbacks]
+        for controller, planned in zip(controllers, rollbacks, strict=True):
+            controller.returning_routes = controller.fleet.desired.get_settings(planned["to_version"]).routes
+        try:
+            yield
+        finally:
+            for controller in controllers:
+                controller.returning_routes = ()
+
     async def _start(self, planned: ServiceRollback, request: RollbackRequest) -> None:
         controller: ServiceController = self._manager.controllers[planned["service"]]
         previous = controller.fleet.desired.current_version
@@ -167,6 +182,23 @@ class RollbackCommands:
         target = controller.fleet.desired.find_version(planned["to_version"])
         if previous and target and (notes := await controller.check_data(previous.spec, target.spec)):
             deployment["data_notes"] = notes
+
+
+def _has_failed(changes: Collection[LastChange]) -> bool:
+    """Return whether the change with these parts has failed.
+
+    Several services need a while to return, and a database goes on to its new version. A rollback in that
+    time must not reverse the database. For a service on its own, it merely joins the automatic rollback.
+    """
+    for change in changes:
+        if change.result is ChangeResult.FAILED:
+            return True
+
+        record = change.deployment
+        is_returning = change.result is ChangeResult.DEPLOYING and record is not None and record.has_failed
+        if is_returning and len(changes) > 1:
+            return True
+    return False
 
 
 def _has_added_service(change: LastChange) -> bool:

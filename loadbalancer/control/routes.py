@@ -21,6 +21,7 @@ class RouteClaim:
         claimed: Those of its live version, or the configured ones if it has no version.
         configured: Those that its configuration names.
         awaited: Those that its change or rollback in progress will claim.
+        former: Those of its previous version, if it has kept its new one although that change has failed.
         is_serving: Whether it can handle requests now.
         has_version: Whether it has a version, even one whose deployment may still fail.
         is_leaving: Whether its configuration is gone.
@@ -30,6 +31,7 @@ class RouteClaim:
     claimed: Collection[RouteKey] = ()
     configured: Collection[RouteKey] = ()
     awaited: Collection[RouteKey] = ()
+    former: Collection[RouteKey] = ()
     is_serving: bool = True
     has_version: bool = True
     is_leaving: bool = False
@@ -57,6 +59,13 @@ def assign_routes(claims: Mapping[str, RouteClaim]) -> dict[str, list[RouteKey]]
                 may_take = claim.is_serving or _is_free(route, name, holders, released)
             if may_take:
                 owners[route] = name
+
+    # A database keeps its new version when a change fails. A route that it has passed to a service which has
+    # returned to its old version is then named by neither, and must go back to where it was.
+    configured_routes = {route for claim in claims.values() for route in claim.configured}
+    for name, claim in claims.items():
+        for route in configured_routes.intersection(claim.former):
+            owners.setdefault(route, name)
 
     # A route that nobody claims stays with its service as long as its requests are meant for another one
     # that cannot take them yet.

@@ -111,6 +111,8 @@ class ServiceController:
         """The fingerprint of `wanted`, or "" if there is none."""
         self.group = ""
         """The ID of the change that the service shares with others, or ""."""
+        self.returning_routes: Collection[RouteKey] = ()
+        """The routes that a rollback is about to give back to the service."""
         self._attempted: tuple[str, str] | None = None
         """The values of `fingerprint` and `group` that the fleet was last given."""
         self._last_applied = entry
@@ -214,10 +216,19 @@ class ServiceController:
             claimed=claimed,
             configured=self.wanted.routes if self.wanted else (),
             awaited=self._list_awaited_routes(),
+            former=self._list_former_routes(),
             is_serving=claimed == held or (self.is_open and self._observe_replicas()[0]),
             has_version=self.fleet.version is not None or not self.is_open,
             is_leaving=is_leaving,
         )
+
+    def _list_former_routes(self) -> list[RouteKey]:
+        desired = self.fleet.desired
+        serving = desired.serving_versions
+        record = desired.find_deployment(lambda other: other.note is not None and other.new in serving)
+        if self.wanted is None or record is None:
+            return []
+        return desired.get_settings(record.old).routes
 
     def _list_awaited_routes(self) -> list[RouteKey]:
         if self.wanted is None:
@@ -227,7 +238,17 @@ class ServiceController:
 
         desired = self.fleet.desired
         deployment = desired.in_progress
-        return desired.get_settings(deployment.target).routes if deployment and deployment.target else []
+        routes = list(self.returning_routes)
+        if deployment is None:
+            return routes
+        if deployment.target is not None:
+            routes += desired.get_settings(deployment.target).routes
+
+        # A service that fails returns at once, and the others of its change follow a moment later. It must
+        # keep a route that it has taken from one of them until that one has it again.
+        if deployment.group and deployment.old is not None and deployment.is_rolling_forward:
+            routes += desired.get_settings(deployment.old).routes
+        return routes
 
     def make_entry(self, routes: Sequence[RouteKey]) -> ServiceEntry:
         """Return the value that `active` gets with these routes."""

@@ -114,11 +114,12 @@ class GroupFollower:
 
         options = self._replica_set.options
         for replica in self._replica_set.all_replicas:
-            for instance in replica.instances:
-                is_new = instance.version.number == run.new.number and bool(instance.id)
-                if is_new and (
-                    _has_own_volume(instance.version.spec, options.shared_volumes)
-                    or _is_database_process(options)
+            # A replica without an old instance, as after a reboot, has the new version from the start. A
+            # rollback would first let it come up, and then run the old version on the data that it leaves.
+            started = [replica.version, *(instance.version for instance in replica.instances if instance.id)]
+            for version in started:
+                if version.number == run.new.number and (
+                    _has_own_volume(version.spec, options.shared_volumes) or _is_database_process(options)
                 ):
                     return True
         return False

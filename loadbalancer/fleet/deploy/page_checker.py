@@ -75,6 +75,8 @@ class PageChecker:
         self._lock = asyncio.Lock()
         self._clock = asyncio.get_running_loop().time
         self.results = results
+        self.is_old_interrupted = False
+        """Whether a restart of the load balancer has stopped the old version, which is not its fault."""
 
     async def check(self, instance: Instance) -> PageCheck | None:
         """Return the check that rejects the instance's version, or None if the instance may serve. While one
@@ -125,6 +127,12 @@ class PageChecker:
             new = await self._include_static_files(instance.version.number, request, new)
             old = PageResponse() if new.is_ok else await self._request_from_old_version(index)
             outcome = judge_page(request, new, old)
+
+            # A failing page normally passes if the old version is down too, so that a partial fix can get
+            # through. A version that we have stopped ourselves is no such excuse.
+            if self.is_old_interrupted and new.is_server_error and old.status is None:
+                outcome = "failed"
+
             if outcome != "failed" or not new.may_be_starting or self._clock() >= deadline:
                 break
             await asyncio.sleep(RETRY_SECONDS)

@@ -221,11 +221,16 @@ class RolloutRunner:
         if (run := self.run) is None:
             return
         members = self._replica_set.all_members()
-        # If all replicas exited, as after a reboot, the version is not to blame.
-        for replica in members if any(member.live_instances for member in members) else ():
-            if replica.instances and not replica.live_instances:
-                reason = "it exited while no load balancer was running"
-                run.state_machine.record_exit(replica.hostname, replica.version.number, reason)
+
+        # If all replicas exited, as after a reboot, neither version is to blame.
+        if any(member.live_instances for member in members):
+            for replica in members:
+                if replica.instances and not replica.live_instances:
+                    reason = "it exited while no load balancer was running"
+                    run.state_machine.record_exit(replica.hostname, replica.version.number, reason)
+        else:
+            run.page_checker.is_old_interrupted = run.record.old in self._store.desired.served
+
         stage = run.state_machine.stage.value
         log.info("resuming deployment", code=LogCode.DEPLOYMENT_RESUMED, id=run.record.id, stage=stage)
 

@@ -175,6 +175,7 @@ def begin_change(desired: DesiredFleet, request: ConfigRequest, now: datetime | 
         fields = _list_edited_fields(desired, request)
         if request.force:
             fields += plan_version(desired, request.to_version_request()).fields
+            fields += _list_undecided_fields(desired, request)
 
     number = desired.change.id if desired.change else 0
     change = ConfigChange(
@@ -189,6 +190,17 @@ def begin_change(desired: DesiredFleet, request: ConfigRequest, now: datetime | 
         operation_keys=tuple(list_operation_keys(desired, request)),
     )
     return desired.with_change(change)
+
+
+def _list_undecided_fields(desired: DesiredFleet, request: ConfigRequest) -> list[str]:
+    """Return the fields that match `request` only if the deployment in progress succeeds.
+
+    They need no version of their own, but the change must not be reported as done before they serve.
+    """
+    expected = get_spec(desired.baseline[1])
+    deploying = config_merge.diff_fields(get_spec(desired.current_version), expected)
+    differing = config_merge.diff_fields(expected, request.spec)
+    return [name for name in deploying if name not in differing]
 
 
 def record_without_deployment(desired: DesiredFleet, request: ConfigRequest, now: datetime) -> DesiredFleet:

@@ -77,9 +77,14 @@ class VersionSettings(BaseModel):
         settings = original.without_routes(taken_routes)
 
         if not restores_access:
-            settings = settings.with_access(keep_stricter_access(present.options, original.options))
-            if settings.options.get("basic_auth") != original.options.get("basic_auth"):
-                settings = settings.model_copy(update={"users_file": present.users_file})
+            # The version returns as it last served. If an earlier rollback has kept a control for it, and the
+            # change since then has removed that control, undoing the change must bring it back.
+            last_served = self.effective
+            settings = settings.with_access(keep_stricter_access(present.options, last_served.options))
+
+            keeps_present_users = settings.options.get("basic_auth") != last_served.options.get("basic_auth")
+            users_file = present.users_file if keeps_present_users else last_served.users_file
+            settings = settings.model_copy(update={"users_file": users_file})
 
         if not settings.diff(original):
             return VersionSettings(effective=original)
