@@ -1,463 +1,318 @@
-"""A state machine that compares the real control plane with `change_model`.
+"""Changes a project on the simulated control plane, and compares the result with `change_model`.
 
-The service `app` has containers and static files, and `api` is an external server with a key. They compete
-for the host `www`. A deployment bakes until the rule `finish` ends it, so several commands can be open at
-once. After any step, the machine may apply the unchanged file or restart the load balancer. In some
-sequences, `app` is a project, which `up` and `down` change.
+The machine acts as operators do, through the admin API, signals and the configuration file. It prints each
+step, so the output of a failed test tells the sequence.
 """
 
-import asyncio
-import json
 import random
 import signal
 import tomllib
-from contextlib import ExitStack
-from copy import deepcopy
-from dataclasses import dataclass, field, replace
-from itertools import product
-from pathlib import Path
-from pprint import pformat
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
+from itertools import count
 from typing import Any
-from unittest import mock
 
-from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet import static_files
-from loadbalancer.fleet.deploy import deployer
-from loadbalancer.fleet.model.exit_reasons import describe_exit
-from loadbalancer.fleet.state.desired import DeploymentStage
-from loadbalancer.proxy.static.site_loader import SiteLoader
-from loadbalancer.status import traffic_sampler
+from loadbalancer.error_codes import ErrorCode
 from tests.support.control import change_model as model
-from tests.support.control import rig
-from tests.support.control.change_model import BROKEN, MISSING, Entry
-from tests.support.control.external_servers import A, B, C, simulate_network
+from tests.support.control.change_keys import EDITABLE_KEYS, SOURCE_KEYS, WORKER, TableWriter
+from tests.support.control.change_model import WORKER_COUNT, File, Result, Table
+from tests.support.control.change_observer import Observer
+from tests.support.control.change_stages import Stage, Stages, simulate_stages
+from tests.support.control.rig import ControlPlaneRig
 from tests.support.fleet.fakes import advance_time
 
-SERVERS = {"v1": A, "v2": B, BROKEN: C}
-ENDLESS_BAKE_SECONDS = 86_400
-FIRST_FILE = {
-    "app": Entry({"code": "v1", "variable": "1"}, frozenset({"app", "www"}), {"/a": 1}),
-    "api": Entry({"code": "v1", "key": "1"}, frozenset({"api"}), {}),
+RUNTIMES = {
+    "image": "swarm",
+    "container_template": "docker",
+    "folder": "process",
+    "code": "process",
+    "upstream": "swarm",
 }
+"""The backend for each key that can name a service's code."""
 
-Edit = tuple[str, str, Any]
-"""A service, what to change, and the new value. `www` gives that host to the service or takes it away."""
+RESTARTS = ("kill", "stop", "takeover")
 
-NAMES = ["app", "app", "api"]
-APP_FIELDS = [
-    *(("code", code) for code in ("v1", "v2", "v2", "v3", "v3", BROKEN, MISSING)),
-    *(("variable", value) for value in ("1", "2", "2", BROKEN)),
-]
-API_FIELDS = [*(("code", code) for code in ("v2", *SERVERS)), ("key", "1"), ("key", "2")]
-SPEC_EDITS = [*(("app", *one) for one in APP_FIELDS), *(("api", *one) for one in API_FIELDS)]
-CONTROLS = [("/a", 0), ("/a", 0), ("/a", 1), ("/b", 0), ("/b", 1), ("allow", 0), ("allow", 16), ("allow", 24)]
-ROUTE_EDITS = [
-    *[("api", "www", True)] * 5,
-    *[("app", "www", True)] * 3,
-    ("app", "www", False),
-    ("app", "drop", True),
-]
-REPEATS = [*[""] * 14, "apply", "apply", "sighup", "kill", "stop", "reboot", "takeover"]
-RULE_WEIGHTS = {"apply": 6, "ship": 4, "finish": 2, "roll_back": 4, "deploy": 2, "apply_twice": 1}
-STEPS = 10
-PROJECT = {"app"}
-SUBSETS = [(), ("app",), ("api",), ("app", "api")]
+DATABASE = {"volume": ["data:/var/lib/data"]}
+
+_NEEDED_KEYS: dict[Stage, Table] = {
+    Stage.BUILD: {"build_command": "0.5"},
+    Stage.RELEASE: {"release_command": "0.5"},
+    Stage.WORKER: {"process": WORKER, WORKER_COUNT: 2},
+    Stage.PAGE_CHECK: {"check_paths": ["/up"]},
+}
+"""The keys without which a change has no such stage."""
 
 
-def draw_sequence(rng: random.Random) -> tuple[str, ...]:
-    """Return random calls of the machine's rules, as Python statements that a regression test can use."""
-
-    def draw_edits() -> list[Edit]:
-        edits: list[Edit] = [*rng.choices(SPEC_EDITS, k=rng.choice([0, 1, 1, 2]))]
-        edits += [(rng.choice(NAMES), *rng.choice(CONTROLS)) for _ in range(rng.choice([0, 1, 1, 2]))]
-        return edits + rng.choices(ROUTE_EDITS, k=rng.choice([0, 0, 1]))
-
-    steps = [f"machine.start({rng.randrange(1000)}, has_project={rng.random() < 0.35})"]
-    for name in rng.choices([*RULE_WEIGHTS], [*RULE_WEIGHTS.values()], k=STEPS):
-        arguments: dict[str, list[object]] = {
-            "apply_twice": [*rng.choices(SPEC_EDITS, k=2)],
-            "deploy": [rng.choice(APP_FIELDS)],
-            "roll_back": [rng.choice(NAMES)],
-            "finish": [],
-        }
-        values = [*arguments.get(name, [draw_edits()]), rng.choice(REPEATS)]
-        steps.append(f"machine.{name}({', '.join(map(repr, values))})")
-    return tuple(steps)
+def list_stages(source: str) -> list[Stage]:
+    """Return the stages of a change to a service whose code the key `source` names."""
+    if source == "upstream":
+        return [Stage.START]
+    first = Stage.BUILD if RUNTIMES[source] == "process" else Stage.PULL
+    return [first, Stage.RELEASE, Stage.START, Stage.PAGE_CHECK, Stage.WORKER, Stage.BAKE]
 
 
-@dataclass
-class Apply:
-    """An `apply` or `up` that has not exited. After its response, `running` has the changes to follow."""
-
-    file: dict[str, Entry]
-    parts: list[Any]
-    task: "asyncio.Task[None]"
-    running: dict[str, int] | None = None
-    model_ids: dict[str, int] = field(default_factory=dict)
+def make_table(name: str, source: str) -> Table:
+    table: dict[str, Any] = {source: 1, "host": [name]}
+    if source != "upstream":
+        table["replicas"] = 1
+    if source not in ("upstream", "container_template"):
+        table["command"] = "serve"
+    return table | (DATABASE if name == "db" and RUNTIMES[source] != "process" else {})
 
 
-def format_file(file: dict[str, Entry]) -> str:
-    text = ""
-    for name, entry in file.items():
-        options: dict[str, Any] = {"host": sorted(entry.hosts), "skew-window": 0.2}
-        options["private"] = sorted(control for control in entry.controls if control != "allow")
-        if "allow" in entry.controls:
-            options["allow"] = [f"10.0.0.0/{entry.controls['allow']}"]
-        if name == "app":
-            options |= {"image": entry.spec["code"], "env": [f"VARIABLE={entry.spec['variable']}"]}
-            options |= {"replicas": 1, "static": "/public", "asset-path": "/assets"}
+class ChangeMachine:
+    """Each command ends by comparing the services with the model."""
+
+    def __init__(self, world: ControlPlaneRig, stages: Stages, writer: TableWriter, file: File) -> None:
+        self.world = world
+        self.stages = stages
+        self.writer = writer
+        self.rng = random.Random(world.rng.random())
+        self.file = file
+        """The tables that the operator has sent last."""
+        self.project = model.start(file)
+        self._observer = Observer(world, writer)
+        self._builds = count(2)
+        self._fault: tuple[str, Stage | None] = "", None
+        """The service and the stage at which the last change has failed."""
+
+    async def start(self) -> None:
+        if self.writer.is_project:
+            await self.world.start("empty = true", backend=self.writer.backend)
+            await self._send("up")
         else:
-            options["upstream"] = f"http://{SERVERS[entry.spec['code']]}"
-            options["request-header"] = f"Authorization: {entry.spec['key']}"
-        text += f"[service.{name}]\n" + "".join(
-            f"{key} = {json.dumps(one)}\n" for key, one in options.items()
-        )
-    return text
+            await self.world.start(self.writer.format_file(self.file), backend=self.writer.backend)
+        await self._expect(self.project)
 
+    # Edits
 
-def select(file: dict[str, Entry], names: set[str]) -> dict[str, Entry]:
-    return {name: entry for name, entry in file.items() if name in names}
+    def edit(self, name: str, keys: Iterable[str]) -> None:
+        """Give keys of a service other values, as far as they can be combined."""
+        if name == "db":
+            keys = [key for key in keys if key not in ("volume", "shared_volume")]
+        if "db" not in self.file:
+            keys = [key for key in keys if key != "depends_on"]
+        table = self.writer.edit(name, self.file[name], keys, self.rng)
 
+        # Any other volume would make the service stay like a database.
+        if len(self.file) > 1 and name != "db" and "volume" in table:
+            table = {**table, "shared_volume": ["shared"]}
+        self.set_table(name, table)
 
-def edit_file(file: dict[str, Entry], edits: list[Edit]) -> dict[str, Entry]:
-    file = dict(file)
-    for name, key, value in edits:
-        if name not in file:
-            continue
-        entry = file[name]
-        if key == "drop":
-            del file[name]
-            file["api"] = replace(file["api"], hosts=frozenset({"api", "www"}))
-        elif key == "www":
-            for other in file:
-                hosts = {other, "www"} if value and other == name else {other}
-                file[other] = replace(file[other], hosts=frozenset(hosts))
-        elif key in entry.spec:
-            file[name] = replace(entry, spec={**entry.spec, key: value})
-        else:
-            controls = {**entry.controls, key: value}
-            file[name] = replace(entry, controls={control: on for control, on in controls.items() if on})
-    return file
+    def edit_random_keys(self, name: str, limit: int) -> None:
+        # Without `web`, the service would have no host to move, and no page that a later version could break.
+        keys = self.rng.sample(EDITABLE_KEYS, self.rng.randint(0, limit))
+        self.edit(name, [key for key in keys if key != "web"])
 
+    def build(self, name: str, stage: Stage | None = None) -> None:
+        """Give a service new code, and the keys that its change needs in order to have a stage."""
+        table = dict(self.file[name])
+        (source,) = table.keys() & set(SOURCE_KEYS)
+        table[source] = next(self._builds)
 
-class _StaticFileManager:
-    """Stands in for the store on disk. The plan alone says which files are served."""
+        if stage is not None:
+            table |= _NEEDED_KEYS.get(stage, {})
+            for key in ("web", "heartbeat_grpc"):  # These would leave no page to check, and no web replica.
+                table.pop(key, None)
+            if source not in ("upstream", "container_template"):
+                table.setdefault("command", "serve")
+        self.set_table(name, table)
 
-    store = mock.Mock(root=Path("/nonexistent"))
+    def move_host(self, host: str, receiver: str) -> None:
+        for name, table in self.file.items():
+            hosts = [other for other in table["host"] if other != host] + [host] * (name == receiver)
+            self.set_table(name, {**table, "host": hosts})
 
-    async def prepare(self, *args: object) -> None:
-        pass
+    def set_table(self, name: str, table: Table) -> None:
+        self.file = {**self.file, name: table}
 
-    def retain(self, *args: object) -> None:
-        pass
-
-    async def has_changed(self, *args: object) -> bool:
-        return False
-
-    async def close(self, **options: object) -> None:
-        pass
-
-
-class ConfigChangeMachine:
-    """Each rule ends by comparing the services and the open commands with the model."""
-
-    def __init__(self) -> None:
-        self._stack = ExitStack()
-        self.file = FIRST_FILE
-        self.models = [model.Balancer(FIRST_FILE)]
-        """The models that agree with everything that the machine has seen."""
-        self.commands: list[Apply] = []
-        self.seen: dict[str, model.Observation] = {}
-
-    def teardown(self) -> None:
-        self._stack.close()
-
-    # Rules
-
-    def start(self, seed: int, has_project: bool = False) -> None:
-        self.owners = [{"app"}, {"api"}] if has_project else [{"app", "api"}]
-        """The services that one command changes together."""
-        create_publisher = static_files.StaticFilePublisher.__init__
-
-        def create_without_disk(publisher: Any, *args: Any) -> None:
-            create_publisher(publisher, *args)
-            publisher._manager = _StaticFileManager()
-
-        for target, name, value in (
-            (deployer, "DEFAULT_BAKE_SECONDS", ENDLESS_BAKE_SECONDS),
-            (deployer.Deployer, "_can_skip_canary", lambda *_: False),
-            (static_files.StaticFilePublisher, "__init__", create_without_disk),
-            (SiteLoader, "follow", lambda *_: None),
-            # The event loop never lags in virtual time, and measuring that ten times a second is costly.
-            (traffic_sampler, "LAG_PROBE_SECONDS", 1.0),
-        ):
-            self._stack.enter_context(mock.patch.object(target, name, value))
-        self.world, runner = self._stack.enter_context(rig.open_rig(seed))
-        self.network = self._stack.enter_context(simulate_network(self.world))
-        self._run = runner.run
-        self._run(self.world.start(format_file(self.file)))
-        if has_project:  # The project takes its service over from the file.
-            for names in self.owners:
-                self._run(self._send(self.file, names))
-                self._run(advance_time(1))
-        self._check("")
-
-    def apply(self, edits: list[Edit], then: str = "") -> None:
-        """Edit the configuration, and have each owner whose services differ send its own."""
-        file = edit_file(self.file, edits)
-        owners = [names for names in self.owners if select(file, names) != select(self.file, names)]
-        # One owner must give up the host before the other can have it.
-        owners.sort(key=lambda names: any("www" in entry.hosts for entry in select(file, names).values()))
-        for names in owners or self.owners[:1]:
-            others = {name: entry for name, entry in self.file.items() if name not in names}
-            self._run(self._send(others | select(file, names), names))
-            for balancer in self.models:
-                balancer.apply(self.file, names, force=names == PROJECT)
-            self._check("")
-        self._check_repetition(then)
-
-    def apply_twice(self, first: Edit, second: Edit, then: str = "") -> None:
-        """Two operators send different configurations at the same moment."""
-        earlier = edit_file(self.file, [first])
-        later = edit_file(earlier, [second])
-        owners = [next(names for names in self.owners if edit[0] in names) for edit in (first, second)]
-
-        async def send_both() -> None:
-            await self._send(earlier, owners[0])
-            await self._send(later, owners[1])
-
-        self._run(send_both())
-        reached = [owners[0]] if owners[0] != owners[1] else [owners[0] - {*one} for one in SUBSETS]
-        permitted = []
-        for balancer, names, cuts_over in product(self.models, reached, (True, False)):
-            permitted.append(deepcopy(balancer))
-            permitted[-1].apply(earlier, names, owners[0] == PROJECT, cuts_over)
-            permitted[-1].apply(later, owners[1], owners[1] == PROJECT)
-        self.models = permitted
-        self._check(then)
-
-    def deploy(self, change: tuple[str, str], then: str = "") -> None:
-        key, value = change
-        body = {"image": value} if key == "code" else {"env": {"VARIABLE": value}}
-        self._command("app", "POST", {**body, "bake": ENDLESS_BAKE_SECONDS}, "deploy", {key: value})
-        self._check(then)
-
-    def roll_back(self, name: str, then: str = "") -> None:
-        self._command(name, "DELETE", None, "roll_back")
-        self._check(then)
-
-    def finish(self, then: str = "") -> None:
-        """End the deployments, one service after the other."""
-        for name in [*self.seen]:
-            if name in self.seen and self.world.controllers[name].fleet.is_deploying:
-                self._run(self._end_deployment(name))
-                for balancer in self.models:
-                    balancer.services[name].finish()
-                    balancer.cut_over()
-                self._check("")
-        self._check_repetition(then)
-
-    def ship(self, edits: list[Edit], then: str = "") -> None:
-        """Few short sequences would otherwise have several versions to roll back to."""
-        self.apply(edits)
-        self.finish(then)
+    def revert_file(self) -> None:
+        """Take the edits of a failed change out of the file."""
+        self.file = {name: service.applied for name, service in self.project.services.items()}
 
     # Commands
 
-    async def _send(self, file: dict[str, Entry], names: set[str]) -> None:
-        """Send the command with which the owner of `names` makes `file` the whole configuration."""
-        self.file = file
-        own = select(file, names)
-        table = tomllib.loads(format_file(own))
-        parts: list[Any] = []
-        if names != PROJECT:
-            self.world.file.write_text(format_file(own))
-            task = self.world.send("PUT", "/lb/services", table, parts)
-        elif own:
-            request = {"services": {"app": {"options": table["service"]["app"]}}}
-            task = self.world.send("PUT", "/lb/projects/shop", request, parts)
-        else:
-            task = self.world.send("DELETE", "/lb/projects/shop?services=app", None, parts)
-        self.commands.append(Apply(own, parts, task))
+    async def change(
+        self,
+        command: str = "",
+        name: str = "",
+        stage: Stage | None = None,
+        *,
+        fails: bool = False,
+        by: str = "",
+    ) -> None:
+        """Send the file.
 
-    def _command(self, name: str, method: str, body: Any, action: str, *args: Any) -> None:
-        if name not in self.file:
+        Args:
+            command: `up`, `apply`, `force`, `sighup` or one of `RESTARTS`. By default, `up` or `apply`.
+            name: The service to which `stage` applies.
+            fails: Whether the service fails at that stage.
+            by: One of `RESTARTS`, which comes when the service has reached that stage.
+        """
+        command = command or ("up" if self.writer.is_project else "apply")
+        force = command in ("up", "force")
+        self._print_change(command, name, stage, fails, by)
+
+        before = self.project
+        succeeded = model.succeed(before, self.file, force=force)
+        history = await self._read_histories()
+        created = self._count_containers()
+        self._observer.permit(before.tables, succeeded.tables)
+        self.stages.follow(name or next(iter(self.file)), stage if fails else None)
+
+        if by:
+            await self._interrupt(command, stage, by)
+        else:
+            await self._send(command)
+        await self._settle()
+
+        if not self.stages.has_struck:
+            await self._expect(succeeded)
+            self._check_cost(before, succeeded, created, is_restarted=bool(by) or command in RESTARTS)
             return
-        exposed = self._watch_returning_versions(name)
-        status, message = self._run(self.world.admin_request(method, f"/lb/services/{name}/deploy", body))
-        permitted = []
-        for balancer in self.models:
-            if getattr(balancer.services[name], action)(*args) == (status < 300):
-                balancer.cut_over()
-                permitted.append(balancer)
-        assert permitted, f"the model does not permit {status}: {message}"
-        assert not exposed, f"a version has served without its access controls: {exposed}"
-        self.models = permitted
 
-    def _watch_returning_versions(self, name: str) -> list[object]:
-        """Return a list that receives each control that is missing when a rollback switches static files."""
-        fleet = self.world.controllers[name].fleet
-        exposed: list[object] = []
+        self._fault = name, stage
+        has_database_run = "db" in self.stages.started and "volume" in self.file["db"]
+        staying = ["db"] if has_database_run and name != "db" else []
+        await self._expect(model.fail(before, self.file, force=force, staying=staying))
+        for other, versions in (await self._read_histories()).items():
+            assert other in staying or versions == history[other], f"the history of {other} has changed"
 
-        def check() -> None:
-            desired = fleet.desired
-            if desired.running is not None and name in self.world.controllers:
-                settings = self.world.controllers[name].service.settings
-                assert desired.running.target is not None
-                held = desired.controls.get_held(desired.running.target)
-                exposed.extend({*held.get("private", ())} - {*settings.private})
+    async def roll_back(self, name: str, scope: str = "project", *, restore_access: bool = False) -> None:
+        """Send `rollback`, which fails only if the last change has succeeded without a new version."""
+        print(f"rollback of {name}: {scope=}, {restore_access=}")
+        before = self.project
+        names = [name] if scope == "service" else list(self.file)
+        expected = model.roll_back(before, names, restore_access=restore_access)
+        self._observer.permit(before.tables, expected.tables)
 
-        fleet.publisher.on_change.append(check)
-        return exposed
-
-    async def _end_deployment(self, name: str) -> None:
-        fleet = self.world.controllers[name].fleet
-        run = fleet._rollouts.run
-        assert run is not None
-        if BROKEN not in self._describe_spec(run.new.spec).values():
-            run.state_machine.rollout = run.state_machine.rollout.model_copy(update={"bake": 0})
-        elif name == "app":
-            for container in [*self.world.engines[name].running.values()]:
-                self.world.engines[name].terminate(container, describe_exit(1))
+        body = {"scope": scope, "restore_access": restore_access}
+        status, result = await self.world.admin_request("POST", f"/lb/services/{name}/rollback", body)
+        if before.last_result is Result.FAILED:
+            assert status == 200, result
+            assert (result["has_failed"], result["services"]) == (True, [])
+        elif expected is before:
+            assert (status, self.world.last_error_code) == (400, ErrorCode.NO_PREVIOUS_VERSION), result
         else:
-            self.network.up.discard(C)
-        for _ in range(100):
-            await advance_time(0.5)
-            if not fleet.is_deploying:
-                self.network.up.add(C)
+            assert status == 200, result
+            returning = {service["service"] for service in result["services"]}
+            assert returning == before.replaced.keys() - expected.replaced.keys()
+        await self._expect(expected)
+
+    async def restart(self, how: str) -> None:
+        """Come to the next load balancer, which nobody must be able to tell."""
+        # A start tries the server's own configuration again, so the fault has to strike again.
+        if not self.writer.is_project and self.project.last_result is Result.FAILED:
+            await self.change(how, *self._fault, fails=True)
+            return
+
+        print(how)
+        await self._restart(how)
+        await self._expect(self.project)
+
+    def send_without_waiting(self, command: str) -> None:
+        request = self._prepare_request(command)
+        assert request is not None
+        self.world.send("PUT", *request, [])
+
+    async def _restart(self, how: str) -> None:
+        await self.world.restart(how, backend=self.writer.backend)
+
+    async def _send(self, command: str) -> None:
+        if request := self._prepare_request(command):
+            status, result = await self.world.admin_request("PUT", *request)
+            assert status == 200, result
+        elif command == "sighup":
+            self.world.lb.signal(signal.SIGHUP)
+        else:
+            await self._restart(command)
+
+    def _prepare_request(self, command: str) -> tuple[str, Any] | None:
+        """Write the file, and return the path and the body of the command's request, if it has one."""
+        if command == "up":
+            return "/lb/projects/shop", self.writer.make_request(self.file)
+
+        text = self.writer.format_file(self.file)
+        self.world.file.write_text(text)
+        if command in ("apply", "force"):
+            return f"/lb/services?force={command == 'force'}", tomllib.loads(text)
+        return None
+
+    async def _interrupt(self, command: str, stage: Stage | None, how: str) -> None:
+        self.send_without_waiting(command)
+        for _ in range(2000):
+            await advance_time(0.02)
+            if stage in self.stages.reached or (stage is None and self._has_begun_to_finish()):
+                await self._restart(how)
                 return
-        raise AssertionError(f"the deployment never ends: {fleet.describe_deployment()}")
+        raise AssertionError(f"the change never reaches the stage {stage}")
 
-    def _check_repetition(self, how: str) -> None:
-        """Apply the unchanged file in some way. Unless it retries a failure, nobody can tell."""
-        if not how:
-            return
-        before = self.seen
-        names = self.owners[-1]  # Only `up` retries the change of a project.
-        if how == "apply":
-            self._run(self._send(self.file, names))
-        elif how == "sighup":
-            self._run(self._send_sighup())
-        else:
-            self._run(self.world.restart(how))
-            # The command line sends an `apply` without a response again, which is an unchanged one.
-            self.commands = [command for command in self.commands if command.running is not None]
-        is_retry = any(
-            service.change.stage == "failed" and not service.candidate
-            for balancer in self.models
-            for name, service in balancer.services.items()
-            if name in names
+    def _has_begun_to_finish(self) -> bool:
+        """Return whether the change is final in one of its services."""
+        return Stage.START in self.stages.reached and any(
+            controller.change is not None and controller.change.stage == "done" and controller.change.fields
+            for controller in self.world.controllers.values()
         )
-        for balancer in self.models:
-            balancer.apply(self.file, names)
-        self._check("")
-        assert is_retry or self.seen == before, f"an unchanged {how} is visible: {pformat(before)}"
-
-    async def _send_sighup(self) -> None:
-        self.world.lb.signal(signal.SIGHUP)
 
     # Checks
 
-    def _check(self, then: str) -> None:
-        self.seen = self._run(self._observe())
-        agreeing = {}
-        for balancer in self.models:
-            if balancer.observe() == self.seen:
-                agreeing[repr([vars(service) for service in balancer.services.values()])] = balancer
-        assert agreeing, (
-            f"the services are\n{pformat(self.seen)}\n"
-            f"but the model permits only\n{pformat([balancer.observe() for balancer in self.models[:4]])}"
-        )
-        self.models = [*agreeing.values()]
-        self.commands = [command for command in self.commands if self._run(self._follow(command))]
-        assert not self.world.logged_exceptions()
-        self._check_repetition(then)
+    async def _settle(self) -> None:
+        """Let time pass until no change runs and no replica lingers."""
+        for _ in range(300):
+            await advance_time(1)
+            if all(map(self._is_settled, self.file)):
+                return
+        changes = {name: await self.world.call("GET", f"/{name}/change") for name in self.file}
+        raise AssertionError(f"the services never settle: {changes}")
 
-    async def _follow(self, command: Apply) -> bool:
-        """Check what a command reports for each service. Return whether it is still running."""
-        balancer = self.models[0]
-        wanted = [name for name in command.file if command.file[name] == self.file.get(name)]
-        stages = {name: self.seen[name].stage if name in wanted else "failed" for name in command.file}
-        if command.running is None:
-            if not command.task.done():
-                assert any(stages[name] == "running" and balancer.awaits_route(name) for name in wanted)
-                return True
-            message = json.loads(b"".join(part.get("body", b"") for part in command.parts))["message"]
-            failed = {failure.partition(":")[0] for failure in message["failures"]}
-            command.running = message["running"]
-            command.model_ids = {name: balancer.services[name].change.id for name in wanted}
-            is_alone = command.file == select(self.file, {*command.file})
-            for name in command.file.keys() - message["running"].keys():
-                # A change that needs no version can be done just before the next file arrives.
-                service = balancer.services.get(name)  # A later file may have dropped it.
-                is_applied = service is not None and command.file[name].spec == service.applied_spec
-                is_brief = not is_alone and is_applied
-                assert (name in failed) == (stages[name] != "done") or is_brief, (name, message)
-        assert command.running is not None
-        for name, id in [*command.running.items()]:
-            service = balancer.services.get(name)
-            is_own = service is not None and service.change.id == command.model_ids.get(name)
-            status, change = await self.world.admin_request("GET", f"/lb/services/{name}/change?id={id}")
-            stage = change["stage"] if status == 200 else "failed"
-            assert stage == (stages[name] if is_own else "failed"), (name, change)
-            if stage != "running":
-                del command.running[name]
-        return bool(command.running)
-
-    async def _observe(self) -> dict[str, model.Observation]:
-        for _ in range(60):
-            await advance_time(0.6)
-            if all(map(self._is_at_rest, self.world.controllers)):
-                break
-        else:
-            raise AssertionError("the services never come to rest")
-        return {name: await self._observe_service(name) for name in self.world.controllers}
-
-    def _is_at_rest(self, name: str) -> bool:
+    def _is_settled(self, name: str) -> bool:
         controller = self.world.controllers[name]
         fleet = controller.fleet
-        deployment = fleet.desired.in_progress
-        if controller.is_leaving or len(fleet.snapshot.upstreams) != 1 or fleet.snapshot.fallbacks:
+        if fleet.is_deploying or controller.status.stage == "running":
             return False
-        if controller.wanted and controller.change is None:
+        if any(member.serving_instance is None for member in fleet.all_members):
             return False
-        if deployment is None:
-            is_running = controller.wanted is not None and controller.status.stage == "running"
-            return not is_running
-        is_done = controller.change is not None and controller.change.stage == "done"
-        is_baking = deployment.stage is DeploymentStage.BAKING
-        return is_baking and (not is_done or controller.status.stage == "done")
+        return len(self.world.engines[name].running) <= len(fleet.all_members)
 
-    async def _observe_service(self, name: str) -> model.Observation:
-        change = await self.world.call("GET", f"/{name}/change")
-        registered = self.world.lb.directory.services[name]
-        settings = registered.service.settings
-        controls = dict.fromkeys(settings.private, 1)
-        if settings.allow:
-            (network,) = settings.allow
-            controls["allow"] = int(network.partition("/")[2])
-        snapshot = registered.switch.snapshot
-        (upstream,) = snapshot.upstreams
-        if name == "app":
-            container = self.world.engines[name].find_by_port(upstream.port)
-            assert container is not None
-            spec = self._describe_spec(container.version.spec)
-        else:
-            headers = upstream.request_headers or settings.request_header
-            spec = self._describe_spec(ServiceSpec(upstream=(upstream.host,), upstream_headers=headers))
-        retained = snapshot.static.retained if snapshot.static else ()
-        return model.Observation(
-            frozenset(host for host, _ in registered.service.routes),
-            controls,
-            spec,
-            change["stage"],
-            [(version.image, sorted(version.private)) for version in retained],
-            sorted(self.world.controllers[name].fleet.desired.list_held_controls()),
-        )
+    async def _expect(self, project: model.Project) -> None:
+        await self._settle()
+        self._observer.check(project.tables)
+        self._observer.permit(project.tables)
+        self.project = project
 
-    @staticmethod
-    def _describe_spec(spec: ServiceSpec) -> model.Spec:
-        if not spec.upstream:
-            return {"code": spec.image, "variable": dict(spec.env)["VARIABLE"]}
-        code = next(code for code, address in SERVERS.items() if spec.upstream[0].endswith(address))
-        return {"code": code, "key": spec.upstream_headers[0].rpartition(" ")[2]}
+    def _check_cost(
+        self, before: model.Project, after: model.Project, created: dict[str, int], *, is_restarted: bool
+    ) -> None:
+        """A version that changes only request settings starts no replica and runs no command."""
+        for name, serial in self._count_containers().items():
+            edits = model.list_edits(before.tables[name], after.tables[name])
+            if not is_restarted and all(map(model.is_request_setting, edits)):
+                assert serial == created[name], f"{name} has started a container for {edits}"
+
+    def _count_containers(self) -> dict[str, int]:
+        return {name: self.world.engines[name].serial for name in self.file}
+
+    async def _read_histories(self) -> dict[str, Any]:
+        histories = {}
+        for name in self.file:
+            versions = (await self.world.call("GET", f"/{name}/versions"))["versions"]
+            histories[name] = [(one["version"], one["current"], one["rejected"]) for one in versions]
+        return histories
+
+    def _print_change(self, command: str, *details: object) -> None:
+        print(command, *filter(None, details))
+        for name, table in self.file.items():
+            edits = model.list_edits(self.project.tables[name], table)
+            print(f"    {name}:", {key: table.get(key) for key in sorted(edits)})
+
+
+@asynccontextmanager
+async def run_machine(
+    world: ControlPlaneRig, source: str, names: Iterable[str], *, is_project: bool
+) -> AsyncIterator[ChangeMachine]:
+    """Yield a machine whose services have started. The key `source` names their code."""
+    writer = TableWriter(world.file.parent, RUNTIMES[source], is_project)
+    with simulate_stages(world) as stages:
+        machine = ChangeMachine(world, stages, writer, {name: make_table(name, source) for name in names})
+        await machine.start()
+        yield machine

@@ -1,283 +1,219 @@
-"""A reference model of configuration changes: which service owns a host, and which controls guard it.
+"""A reference model of changes to a project: what is in effect after `up`, `apply` and `rollback`.
 
-It has no replicas, no time and no product code. A deployment has two steps, its start and `finish`, so that
-other commands can arrive in between. A restart is the same as an unchanged `apply`. `history_model` covers
-what happens within those steps.
+The model has no replicas and no time, and takes nothing from the product but the kind of each key. A change
+is one step, because it happens whole or not at all. `history_model` covers commands that overlap.
 
-A spec maps `code`, and a variable or an upstream's `key`, to values. Controls map each private path to 1, and
-`allow` to the prefix length of the admitted network, so that a larger value admits fewer clients.
+A table maps the field names of one service's keys to their values. It lacks the keys that have their default.
 """
 
-from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
+from typing import Any
 
-BROKEN = "broken"
-"""A value with which a version fails during its deployment."""
-MISSING = "nosuch"
-"""Code whose deployment is refused."""
+from loadbalancer.config.key_kinds import REQUEST_OPTIONS, KeyKind, get_kind
 
-Spec = Mapping[str, str]
-Controls = Mapping[str, int]
+Table = Mapping[str, Any]
+File = Mapping[str, Table]
+
+ROUTE_KEYS = ("host", "path", "strip_path")
+"""These keys are no options, and are part of a version."""
+
+WORKER_COUNT = "workers"
+"""Stands for `process.worker.replicas`, a key of operation within a table that is part of a version."""
+
+CODE_KEYS = ("code", "image", "folder", "container_template", "upstream", "command")
+
+PASSIVE_KEYS = {"pull"}
+"""An edit of these keys alone is no change. The next version has it."""
+
+KEY_GROUPS = (
+    (*ROUTE_KEYS, "redirect_host"),
+    ("basic_auth", "basic_auth_file"),
+    ("forward_auth", "forward_auth_header", "forward_auth_ignores_path"),
+    ("rate_limit", "rate_burst"),
+)
+"""Keys that make sense only together, so that an edit of one takes all from the file."""
+
+
+class Result(Enum):
+    """What the last change did, which decides what `rollback` does."""
+
+    NOTHING_TO_UNDO = auto()
+    """The project has only started, or its last change was a rollback."""
+    FAILED = auto()
+    OPERATION_ONLY = auto()
+    NEW_VERSIONS = auto()
 
 
 @dataclass(frozen=True)
-class Entry:
-    """One service's table in the file."""
-
-    spec: Spec
-    hosts: frozenset[str]
-    controls: Controls
-
-
-@dataclass
-class Version:
-    spec: Spec
-    controls: Controls
-    """The access controls under which the version last served."""
-    is_rejected: bool = False
-
-
-@dataclass
-class Candidate:
-    """A version that is being deployed, and the configured spec that counts as applied along with it."""
-
-    version: Version
-    configured: Spec | None = None
-    is_from_file: bool = False
-
-
-@dataclass
-class Change:
-    id: int
-    entry: Entry
-    stage: str = "running"
-    edits: set[str] = field(default_factory=set)
-    aborted: set[str] = field(default_factory=set)
-
-    def list_missing(self, version: Version) -> set[str]:
-        return (self.edits | self.aborted) & _diff(version.spec, self.entry.spec)
-
-
 class Service:
-    def __init__(self, entry: Entry) -> None:
-        self.versions = [Version(entry.spec, entry.controls)]
-        """The versions that have served. The current one is last."""
-        self.candidate: Candidate | None = None
-        self.change = Change(1, entry, "done")
-        self.applied_spec = entry.spec
-        self.applied_controls = entry.controls
-        self.enforced = entry.controls
-        self.was_rolled_back = False
-
-    @property
-    def current(self) -> Version:
-        return self.versions[-1]
-
-    @property
-    def serving(self) -> list[Version]:
-        return [self.current, *([self.candidate.version] if self.candidate else [])]
-
-    def get_held(self, version: Version) -> Controls:
-        return {name: value for name, value in version.controls.items() if name not in self.applied_controls}
-
-    def apply(self, entry: Entry, force: bool = False) -> None:
-        """Take on an entry. `up` forces it, which also undoes `deploy` and `rollback`."""
-        last = self.change
-        if last.entry == entry and not force and (last.stage != "failed" or self.candidate):
-            return  # An unchanged file only retries a failure, and only while nothing else is running.
-        edits = _diff(self.applied_spec, entry.spec)
-        self.change = Change(last.id + (last.entry != entry), entry, edits=edits, aborted=last.aborted)
-        self._refresh_allow(entry.controls)
-        candidate = self.candidate
-        base = self.serving[-1].spec
-        names = _diff(
-            base if force else (candidate and candidate.configured) or self.applied_spec, entry.spec
-        )
-        if names and "key" in entry.spec:  # An upstream and its key never part.
-            names = {*entry.spec}
-        spec = {**base, **{name: entry.spec[name] for name in names}}
-        if spec["code"] == MISSING:
-            self.change.stage = "failed"
-            return
-        if force:
-            self.change.edits = edits | names
-        if spec != base:
-            self.candidate = Candidate(self._make_version(spec), entry.spec, is_from_file=True)
-        else:
-            self._apply_without_deployment(entry)
-
-    def deploy(self, fields: Spec) -> bool:
-        if self.candidate or fields.get("code") == MISSING:
-            return False
-        self.candidate = Candidate(self._make_version({**self.current.spec, **fields}))
-        return True
-
-    def finish(self) -> None:
-        candidate = self.candidate
-        self.candidate = None
-        if candidate is None:
-            return
-        if BROKEN in candidate.version.spec.values():
-            self.change.stage = "failed" if self.change.stage == "running" else self.change.stage
-            return
-        self.versions.append(candidate.version)
-        self.applied_spec = candidate.configured or self.applied_spec
-        self.was_rolled_back = False
-        self._follow_current_version()
-
-    def roll_back(self) -> bool:
-        if (candidate := self.candidate) is not None:
-            self._abort(candidate)
-        else:
-            accepted = [version for version in self.versions[:-1] if not version.is_rejected]
-            if self.was_rolled_back or not accepted:
-                return False
-            self.current.is_rejected = True
-            target = accepted[-1]
-            self.versions = [*(version for version in self.versions if version is not target), target]
-        self.was_rolled_back = True
-        self._follow_current_version()
-        return True
-
-    def _abort(self, candidate: Candidate) -> None:
-        self.candidate = None
-        change = self.change
-        if candidate.configured and (change.stage == "running" or candidate.is_from_file):
-            change.aborted = change.aborted | _diff(self.applied_spec, candidate.configured)
-            self.applied_spec = candidate.configured
-        if change.stage == "running":
-            change.aborted = change.aborted | change.edits
-            change.stage = "aborted"
-
-    def _apply_without_deployment(self, entry: Entry) -> None:
-        change = self.change
-        candidate = self.candidate
-        if candidate is None or not change.edits & _diff(self.current.spec, entry.spec):
-            self.applied_spec = entry.spec
-        if candidate is not None:
-            candidate.configured = entry.spec
-        if candidate is None or not change.list_missing(candidate.version) < change.list_missing(
-            self.current
-        ):
-            self._end_change()
-
-    def _make_version(self, spec: Spec) -> Version:
-        """Return a new version. It keeps the controls of a serving one with the same code."""
-        same = [version for version in self.serving if version.spec["code"] == spec["code"]]
-        return Version(spec, same[-1].controls if same else self.applied_controls)
-
-    def _refresh_allow(self, controls: Controls) -> None:
-        """A changed list is never rolled back."""
-
-        def refresh(old: Controls) -> Controls:
-            return {**old, "allow": controls["allow"]} if "allow" in old and "allow" in controls else old
-
-        self.applied_controls = refresh(self.applied_controls)
-        for version in (*self.versions, *self.serving):
-            version.controls = refresh(version.controls)
-
-    def _follow_current_version(self) -> None:
-        change = self.change
-        is_suppliable = change.stage == "aborted" or (change.stage == "failed" and change.edits)
-        if change.stage == "running" or (is_suppliable and not change.list_missing(self.current)):
-            self._end_change()
-
-    def _end_change(self) -> None:
-        change = self.change
-        if missing := change.list_missing(self.current):
-            change.stage = "aborted" if missing <= change.aborted else "failed"
-            return
-        for version in self.serving:
-            version.controls = {**self.get_held(version), **change.entry.controls}
-        if "code" in change.edits:  # The file names the running code, so its controls apply alone.
-            self.current.controls = change.entry.controls
-        self.applied_spec = change.entry.spec
-        self.applied_controls = change.entry.controls
-        change.stage = "done"
-        change.aborted = set()
-
-
-@dataclass(frozen=True)
-class Observation:
-    """What clients and operators can see of a service.
+    """One service.
 
     Args:
-        answering: The spec of the version that has the replica.
-        retained: For each earlier version whose static files are served, its code and its private paths.
-        held: The names of the held controls, as `status` gives them.
+        table: What is in effect.
+        applied: The file's table at the last change that has succeeded. It differs after a rollback.
+        original: The table with which the version was deployed, if a rollback has kept stricter controls.
     """
 
-    hosts: frozenset[str]
-    controls: Controls
-    answering: Spec
-    stage: str
-    retained: list[tuple[str, list[str]]]
-    held: list[str]
+    table: Table
+    applied: Table
+    original: Table | None = None
 
 
-class Balancer:
-    def __init__(self, file: Mapping[str, Entry]) -> None:
-        self.file = file
-        self.services = {name: Service(entry) for name, entry in file.items()}
-        self.owners = {host: name for name, entry in file.items() for host in entry.hosts}
+@dataclass(frozen=True)
+class Project:
+    """The state of the model.
 
-    def apply(
-        self, file: Mapping[str, Entry], names: Collection[str], force: bool = False, cuts_over: bool = True
-    ) -> None:
-        """Make `file` the configuration of all owners, by a command that reaches the services in `names`.
+    Args:
+        replaced: The earlier state of each service that got a new version in the last change.
+    """
 
-        If another command arrives at once, this one may reach fewer services, or move nothing.
-        """
-        self.file = file
-        self.cut_over()
-        for name in file.keys() & {*names}:
-            self.services[name].apply(file[name], force)
-        if cuts_over:
-            self.cut_over()
+    services: Mapping[str, Service]
+    last_result: Result = Result.NOTHING_TO_UNDO
+    replaced: Mapping[str, Service] = field(default_factory=dict)
 
-    def is_done(self, name: str) -> bool:
-        change = self.services[name].change
-        return change.entry == self.file.get(name) and change.stage == "done"
-
-    def awaits_route(self, name: str) -> bool:
-        return any(self.owners.get(host) != name for host in self.file[name].hosts)
-
-    def cut_over(self) -> None:
-        for name, service in self.services.items():
-            controls = self.file[name].controls if name in self.file else {}
-            if not self.is_done(name):  # Only clients that both the old and the new controls admit pass.
-                old = service.enforced
-                controls = {key: max(old.get(key, 0), controls.get(key, 0)) for key in {*old, *controls}}
-            for version in service.serving:
-                controls = {**service.get_held(version), **controls}
-            service.enforced = controls
-        wanted = {host: name for name, entry in self.file.items() for host in entry.hosts}
-        for host, name in wanted.items():
-            owner = self.services.get(self.owners.get(host, ""))
-            is_stricter = owner is not None and not self.file[name].controls.items() <= owner.enforced.items()
-            if self.is_done(name) or is_stricter:
-                self.owners[host] = name
-        self.owners = {host: name for host, name in self.owners.items() if host in wanted}
-        self.services = {name: self.services[name] for name in self.services if name in self.owners.values()}
-
-    def observe(self) -> dict[str, Observation]:
-        return {name: self._observe_service(name) for name in self.services}
-
-    def _observe_service(self, name: str) -> Observation:
-        service = self.services[name]
-        earlier = [] if "key" in service.current.spec else reversed(service.versions[:-1])
-        held = [(version.spec["code"], sorted(service.get_held(version))) for version in earlier]
-        dropped = service.current.controls.keys() - service.change.entry.controls.keys()
-        names = {"allow" if control == "allow" else "private" for control in dropped}
-        return Observation(
-            frozenset(host for host, owner in self.owners.items() if owner == name),
-            service.enforced,
-            service.serving[-1].spec,
-            service.change.stage if name in self.file else "failed",
-            [(code, paths) for code, paths in held if "allow" not in paths],
-            [] if service.change.stage == "running" else sorted(names),
-        )
+    @property
+    def tables(self) -> dict[str, Table]:
+        return {name: service.table for name, service in self.services.items()}
 
 
-def _diff(old: Spec, new: Spec) -> set[str]:
-    return {name for name in new if old[name] != new[name]}
+def start(file: File) -> Project:
+    return Project({name: Service(table, table) for name, table in file.items()})
+
+
+def is_part_of_version(key: str) -> bool:
+    if key == WORKER_COUNT:
+        return False
+    return key in ROUTE_KEYS or get_kind(key) is KeyKind.VERSION
+
+
+def is_request_setting(key: str) -> bool:
+    return key in ROUTE_KEYS or key in REQUEST_OPTIONS
+
+
+def list_edits(old: Table, new: Table) -> set[str]:
+    return {key for key in old.keys() | new.keys() if old.get(key) != new.get(key)}
+
+
+def merge(service: Service, table: Table, *, force: bool) -> Table:
+    """Return what a service has after a successful change to `table`. `up` always forces."""
+    if force:
+        return table
+
+    edits = list_edits(service.applied, table)
+    for group in KEY_GROUPS:
+        if edits.intersection(group):
+            edits.update(group)
+
+    # New code was written for all the request settings of its file, also those that a rollback has undone.
+    if edits.intersection(CODE_KEYS):
+        edits.update(REQUEST_OPTIONS, ROUTE_KEYS)
+
+    return _copy_keys(service.table, table, edits)
+
+
+def succeed(project: Project, file: File, *, force: bool) -> Project:
+    """Return the project after a change that succeeds."""
+    services = {}
+    replaced = {}
+    for name, old in project.services.items():
+        table = merge(old, file[name], force=force)
+        if any(map(is_part_of_version, list_edits(old.table, table) - PASSIVE_KEYS)):
+            services[name] = Service(table, file[name])
+            replaced[name] = old
+        else:
+            services[name] = Service(table, file[name], old.original)
+
+    if replaced:
+        return Project(services, Result.NEW_VERSIONS, replaced)
+    if any(list_edits(project.tables[name], new.table) - PASSIVE_KEYS for name, new in services.items()):
+        return Project(services, Result.OPERATION_ONLY)
+
+    # A command that finds nothing to do is no change, so `rollback` still undoes the one before it.
+    return replace(project, services=services)
+
+
+def fail(project: Project, file: File, *, force: bool, staying: Collection[str] = ()) -> Project:
+    """Return the project after a change that fails.
+
+    Args:
+        staying: The services that did not fail, and whose new version has run on a writable volume.
+    """
+    changed = succeed(project, file, force=force).services
+    services = {name: changed[name] if name in staying else old for name, old in project.services.items()}
+    return Project(services, Result.FAILED)
+
+
+def roll_back(project: Project, names: Collection[str], *, restore_access: bool) -> Project:
+    """Return the project after a rollback of those services in `names` that the last change has changed."""
+    services = dict(project.services)
+    remaining = dict(project.replaced)
+    for name in remaining.keys() & set(names):
+        present = services[name]
+        earlier = remaining.pop(name)
+        original = earlier.original or earlier.table
+        if restore_access:
+            table = _restore(present.table, original)
+        else:
+            table = _keep_stricter_access(present.table, earlier.table)
+        services[name] = Service(table, present.applied, original)
+
+    if remaining == project.replaced:
+        return project
+    return Project(services, Result.NEW_VERSIONS if remaining else Result.NOTHING_TO_UNDO, remaining)
+
+
+def _restore(present: Table, earlier: Table) -> Table:
+    return _copy_keys(present, earlier, filter(is_part_of_version, list_edits(present, earlier)))
+
+
+def _keep_stricter_access(present: Table, earlier: Table) -> Table:
+    """Like `_restore`, but no access control gets looser than it is."""
+    # A list of those who are admitted stays if the earlier one admits anybody else.
+    kept = []
+    for keys in (("allow",), ("basic_auth", "basic_auth_file")):
+        admitted, admitted_earlier = _collect_entries(present, keys), _collect_entries(earlier, keys)
+        if admitted and not (admitted_earlier and admitted_earlier <= admitted):
+            kept += keys
+    if "forward_auth" in present:
+        kept.append("forward_auth")
+    table = _copy_keys(_restore(present, earlier), present, kept)
+
+    # A list of what is refused gets the entries of both.
+    for key in ("private", "forward_auth_header"):
+        if key in present:
+            table[key] = sorted({*present[key], *earlier.get(key, ())})
+    if present.get("members_path") not in (None, earlier.get("members_path")):
+        table["private"] = sorted({*table.get("private", ()), present["members_path"]})
+
+    # An exemption applies only if it weakens no control: neither one in effect, nor one that returns.
+    for key, controls in (
+        ("skip_auth_preflight", ("basic_auth", "basic_auth_file", "forward_auth")),
+        ("forward_auth_ignores_path", ("forward_auth",)),
+    ):
+        is_returning = [control in earlier and table.get(control) == earlier[control] for control in controls]
+        sources = [present] * any(control in present for control in controls) + [earlier] * any(is_returning)
+        if sources:
+            table.pop(key, None)
+            if all(key in source for source in sources):
+                table[key] = True
+
+    return table
+
+
+def _collect_entries(table: Table, keys: Iterable[str]) -> set[str]:
+    """Return the entries of the lists with these keys. A file counts as one entry."""
+    entries: set[str] = set()
+    for value in filter(None, map(table.get, keys)):
+        entries.update([value] if isinstance(value, str) else value)
+    return entries
+
+
+def _copy_keys(target: Table, source: Table, keys: Iterable[str]) -> dict[str, Any]:
+    table = dict(target)
+    for key in keys:
+        table.pop(key, None)
+        if key in source:
+            table[key] = source[key]
+    return table

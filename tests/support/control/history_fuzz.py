@@ -1,7 +1,7 @@
-"""Runs thousands of sequences of a state machine, and saves each one that fails instead of stopping.
+"""Runs thousands of sequences of `history_machine`, and saves each one that fails instead of stopping.
 
-    python -m tests.support.control.history_fuzz [--machine changes] run FIRST_SEED LAST_SEED DIRECTORY
-    python -m tests.support.control.history_fuzz [--machine changes] replay FILE...
+    python -m tests.support.control.history_fuzz run FIRST_SEED LAST_SEED DIRECTORY
+    python -m tests.support.control.history_fuzz replay FILE...
 
 The sequences of a seed are drawn before any of them runs, so a failure does not change the others.
 """
@@ -18,23 +18,19 @@ from typing import Any
 from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
-from tests.support.control.change_machine import ConfigChangeMachine, draw_sequence
 from tests.support.control.history_machine import Edit, VersionHistoryMachine
 from tests.support.control.history_model import Deploy, Rollback
 
 SEQUENCES_PER_SEED = 100
 STEPS = 12
-MACHINES: dict[str, Any] = {"history": VersionHistoryMachine, "changes": ConfigChangeMachine}
 
 Sequence = tuple[str, ...]
 """The calls of the machine's rules, as Python statements that a regression test can use."""
 
 
-def draw_sequences(kind: str, number: int, count: int = SEQUENCES_PER_SEED) -> list[Sequence]:
-    """Return `count` sequences of the machine `kind` for the seed `number`."""
+def draw_sequences(number: int, count: int = SEQUENCES_PER_SEED) -> list[Sequence]:
+    """Return `count` sequences for the seed `number`."""
     rng = random.Random(number)
-    if kind == "changes":
-        return [draw_sequence(rng) for _ in range(count)]
     sequences: dict[Sequence, None] = {}
     steps: list[str] = []
 
@@ -74,9 +70,9 @@ def draw_sequences(kind: str, number: int, count: int = SEQUENCES_PER_SEED) -> l
     return [*sequences][-count:]  # The first examples are the simplest.
 
 
-def run_sequence(kind: str, steps: Iterable[str]) -> tuple[list[str], str]:
+def run_sequence(steps: Iterable[str]) -> tuple[list[str], str]:
     """Return the steps that ran, and the traceback of the failure that ended them, if there was one."""
-    machine, finished = MACHINES[kind](), []
+    machine, finished = VersionHistoryMachine(), []
     names = {"machine": machine, "Deploy": Deploy, "Edit": Edit, "Rollback": Rollback}
     try:
         try:
@@ -90,16 +86,16 @@ def run_sequence(kind: str, steps: Iterable[str]) -> tuple[list[str], str]:
     return finished, ""
 
 
-def run_seeds(kind: str, first: int, last: int, directory: Path) -> int:
+def run_seeds(first: int, last: int, directory: Path) -> int:
     """Append "seed sequences steps failures" to the log for each seed. Return the number of failures."""
     directory.mkdir(parents=True, exist_ok=True)
     total = 0
     for number in range(first, last + 1):
-        results = [run_sequence(kind, sequence) for sequence in draw_sequences(kind, number)]
+        results = [run_sequence(sequence) for sequence in draw_sequences(number)]
         failures = [(index, steps, error) for index, (steps, error) in enumerate(results) if error]
         for index, steps, error in failures:
             file = directory / f"failure-{number}-{index}.txt"
-            command = f"# python -m {__spec__.name} --machine {kind} replay {file}"
+            command = f"# python -m {__spec__.name} replay {file}"
             file.write_text("\n".join([command, *steps, "", error]))
         line = f"{number} {len(results)} {sum(len(steps) for steps, _ in results)} {len(failures)}"
         print(line, flush=True)
@@ -109,17 +105,16 @@ def run_seeds(kind: str, first: int, last: int, directory: Path) -> int:
     return total
 
 
-def replay(kind: str, file: Path) -> bool:
+def replay(file: Path) -> bool:
     """Run a saved sequence again, and return whether it fails."""
     lines = [line for line in file.read_text().splitlines() if line.startswith("machine.")]
-    steps, error = run_sequence(kind, lines)
+    steps, error = run_sequence(lines)
     print("\n".join([f"{file} fails:", *steps, error]) if error else f"{file} passes")
     return bool(error)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description="Compare the control plane with a reference model.")
-    parser.add_argument("--machine", choices=MACHINES, default="history")
     commands = parser.add_subparsers(dest="command", required=True)
     run = commands.add_parser("run", help=f"run {SEQUENCES_PER_SEED} sequences for each seed")
     run.add_argument("first_seed", type=int)
@@ -130,8 +125,8 @@ def main() -> int:
     gc.freeze()  # With the default settings, garbage collection takes a tenth of the time.
     gc.set_threshold(50_000)
     if arguments.command == "replay":
-        return int(sum(replay(arguments.machine, file) for file in arguments.files) > 0)
-    failures = run_seeds(arguments.machine, arguments.first_seed, arguments.last_seed, arguments.directory)
+        return int(sum(replay(file) for file in arguments.files) > 0)
+    failures = run_seeds(arguments.first_seed, arguments.last_seed, arguments.directory)
     return int(failures > 0)
 
 

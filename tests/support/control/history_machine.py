@@ -298,7 +298,9 @@ class VersionHistoryMachine(RuleBasedStateMachine):
             permitted += [result[:2] for result in model.overlap(history, request.command, restart)]
             if not is_answered or has_migration or is_released:
                 permitted.append(model.interrupt_preparation(history, request.command, restart))
-        self._expect((history for history, ok in permitted if outcome in (ok, None)), outcome)
+        self._expect(
+            (history for history, ok in permitted if outcome in (ok, None)), outcome, lost=not outcome
+        )
 
     @rule(first=ACTIONS, delay=DELAYS, second=DEPLOYS | EDITS | st.just(Rollback()))
     def race(self, first: Action, delay: float, second: Action) -> None:
@@ -309,7 +311,8 @@ class VersionHistoryMachine(RuleBasedStateMachine):
         later = self._run(self._send(second))
         outcomes = self._run(self._follow(earlier)), self._run(self._follow(later))
         results = (model.overlap(history, earlier.command, later.command) for history in self.histories)
-        self._expect((each[0] for result in results for each in result if each[1:] == outcomes), outcomes)
+        permitted = [each[0] for result in results for each in result if each[1:] == outcomes]
+        self._expect(permitted, outcomes, lost=not all(outcomes))
 
     @rule(action=ACTIONS, is_killed=st.booleans())
     def fill_disk(self, action: Action, is_killed: bool) -> None:
@@ -318,7 +321,7 @@ class VersionHistoryMachine(RuleBasedStateMachine):
         request = self._run(self._send(action))
         outcome = self._run(self._follow(request))
         results = [model.run_on_full_disk(history, request.command) for history in self.histories]
-        self._expect((history for history, ok in results if ok == outcome), outcome)
+        self._expect((history for history, ok in results if ok == outcome), outcome, lost=not outcome)
         if is_killed:
             self._run(self.world.lb.kill())
             self.host.is_disk_full = False
@@ -327,7 +330,7 @@ class VersionHistoryMachine(RuleBasedStateMachine):
             if isinstance(action, Rollback) and outcome:
                 # The start resumes the unsaved rollback, and no failed change is retried during a deployment.
                 permitted += self.histories
-            self._expect(permitted)
+            self._expect(permitted, lost=not outcome)
         else:
             self.host.is_disk_full = False
             self._run(advance_time(2))
@@ -395,8 +398,8 @@ class VersionHistoryMachine(RuleBasedStateMachine):
             task = self.world.send("POST", f"{PATH}/deploy", body, parts, headers)
         else:
             position = action.position
-            query = "" if position is None else f"?version={self.numbers[position % len(self.numbers)]}"
-            task = self.world.send("DELETE", f"{PATH}/deploy{query}", None, parts, headers)
+            body = {} if position is None else {"version": self.numbers[position % len(self.numbers)]}
+            task = self.world.send("POST", f"{PATH}/rollback", body, parts, headers)
         return Request(action, key, parts, task)
 
     async def _follow(self, request: Request) -> bool | None:
@@ -408,8 +411,14 @@ class VersionHistoryMachine(RuleBasedStateMachine):
         assert request.task.done(), "the command got no response"
         status, message = request.response or (0, {})
         query = f"key={request.key}"
-        if request.is_refused:
+        if isinstance(request.command, Rollback) and status == 503:  # The CLI asks the next load balancer.
+            status, message = 0, {}
+        elif request.is_refused:
             return False
+        if isinstance(request.command, Rollback) and status:
+            if message["has_failed"]:
+                return True
+            message = message["services"][0]["deployment"]
         if isinstance(request.command, Apply):
             if not status:
                 return None
@@ -474,8 +483,16 @@ class VersionHistoryMachine(RuleBasedStateMachine):
             [(self.host.specs[number], retained[number]) for number in self.numbers],
         )
 
-    def _expect(self, permitted: Iterable[model.History], outcome: object = None) -> None:
-        """Keep the permitted histories that agree with the service once it has settled."""
+    def _expect(
+        self, permitted: Iterable[model.History], outcome: object = None, *, lost: bool = False
+    ) -> None:
+        """Keep the permitted histories that agree with the service once it has settled.
+
+        Args:
+            lost: Whether a command may have failed through no fault of its own. See `model.blur_failure`.
+        """
+        if lost:
+            permitted = model.blur_failure(permitted)
         histories, seen = list(permitted), self._run(self._observe())
         assert histories, f"the model does not permit the outcome {outcome}; the service has\n{pformat(seen)}"
         self.histories = []

@@ -6,7 +6,7 @@ any value is `UNRELEASABLE`. `run` gives the one correct result of a command. `o
 results of two commands, the second of which arrives while the first may still be running.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
 BROKEN = "broken"
@@ -72,8 +72,9 @@ class History:
         file: The last file that the load balancer accepted, even if its changes then failed.
         applied: The last file whose changes took effect.
         was_rolled_back: Whether a user's rollback chose the current version.
+        has_failed: Whether the last change has failed, which leaves `rollback` nothing to undo.
         has_release: Whether the service has a release command.
-        aborted: The fields whose edits a user has aborted. No `apply` succeeds until they serve as edited.
+        aborted: The fields whose edits a user has aborted. An `apply` of the same file says so, and fails.
     """
 
     tags: Mapping[str, str]
@@ -81,6 +82,7 @@ class History:
     file: Spec
     applied: Spec
     was_rolled_back: bool = False
+    has_failed: bool = False
     has_release: bool = False
     aborted: frozenset[str] = frozenset()
 
@@ -95,7 +97,7 @@ class History:
     @property
     def rollback_target(self) -> Version | None:
         accepted = [version for version in self.served[:-1] if not version.is_rejected]
-        return accepted[-1] if accepted and not self.was_rolled_back else None
+        return accepted[-1] if accepted and not (self.was_rolled_back or self.has_failed) else None
 
     def observe(self) -> Observation:
         expected = {**self.file, "image-id": self.tags[self.current["image"]]}
@@ -116,6 +118,8 @@ def start(tags: Mapping[str, str], file: Spec, has_release: bool = False) -> His
 
 def run(history: History, command: Command) -> tuple[History, bool]:
     """Return the history after a command, and whether the command succeeds."""
+    if command == Rollback() and history.has_failed:
+        return history, True
     if isinstance(command, Rollback):
         history, ok = _roll_back(history, command.position)
         return _supply_change(history) if ok else history, ok
@@ -170,7 +174,11 @@ def _list_overlaps(history: History, first: Command, second: Command) -> Iterato
             first_ok and after_first.served == history.served
         ):
             return  # The first command has started no deployment.
-        yield _supply_change(replace(_abort(history, first), was_rolled_back=True)), False, True
+        yield (
+            _supply_change(replace(_abort(history, first), was_rolled_back=True, has_failed=False)),
+            False,
+            True,
+        )
         if after_first.served != history.served:
             # It reverses the finished deployment before the first command has seen its end. That command
             # fails, because its change does not serve when it exits.
@@ -187,6 +195,16 @@ def _list_overlaps(history: History, first: Command, second: Command) -> Iterato
         is_deployed = merged.served != history.served
         is_included = is_deployed and _includes(history.current, pending, merged.current)
         yield merged, is_included and (second_ok or isinstance(first, Deploy)), second_ok
+
+
+def blur_failure(histories: Iterable[History]) -> Iterator[History]:
+    """Yield each history with and without `has_failed`.
+
+    A command that has lost against another one, a restart or a full disk may or may not have been recorded.
+    """
+    for history in histories:
+        yield replace(history, has_failed=False)
+        yield replace(history, has_failed=True)
 
 
 def interrupt_preparation(history: History, command: Command, restart: Apply) -> tuple[History, bool]:
@@ -210,7 +228,9 @@ def _can_release(history: History, spec: Spec) -> bool:
 
 
 def _accept(history: History, command: Command) -> History:
-    return replace(history, file=command.file) if isinstance(command, Apply) else history
+    if not isinstance(command, Apply) or command.file == history.file:
+        return history
+    return replace(history, file=command.file, aborted=frozenset())
 
 
 def _list_missing(history: History) -> set[str]:
@@ -229,7 +249,7 @@ def _abort(history: History, command: Command) -> History:
     if not isinstance(command, Apply):
         return history
     forced = _diff(history.current, command.file).keys() - {"image-id"} if command.force else ()
-    aborted = history.aborted.union(_diff(history.applied, command.file), forced)
+    aborted = frozenset().union(_diff(history.applied, command.file), forced)
     return replace(history, file=command.file, applied=command.file, aborted=aborted)
 
 
@@ -251,14 +271,13 @@ def _build_candidate(history: History, base: Spec, command: Deploy | Apply) -> S
 def _roll_out(
     history: History, base: Spec, candidate: Spec | None, command: Deploy | Apply
 ) -> tuple[History, bool]:
-    if candidate is None or any(BROKEN in value for value in candidate.values()):
-        return history, False
-    if not _can_release(history, candidate):
-        return history, False
+    is_broken = candidate is not None and any(BROKEN in value for value in candidate.values())
+    if candidate is None or is_broken or not _can_release(history, candidate):
+        return replace(history, has_failed=True), False
     if isinstance(command, Deploy) or not candidate == base == history.current:
         version = Version(history.oldest_first[-1].serial + 1, candidate)
         served = (*history.served, version)[-RETAINED_VERSIONS:]
-        history = replace(history, served=served, was_rolled_back=False)
+        history = replace(history, served=served, was_rolled_back=False, has_failed=False)
     if isinstance(command, Deploy):
         return _supply_change(history), True
     history = _supply_change(replace(history, applied=command.file))
@@ -277,4 +296,4 @@ def _roll_back(history: History, position: int | None) -> tuple[History, bool]:
         replace(current, is_rejected=True),
         replace(target, is_rejected=False),
     )
-    return replace(history, served=served, was_rolled_back=True), True
+    return replace(history, served=served, was_rolled_back=True, has_failed=False), True

@@ -154,6 +154,8 @@ class ControlPlaneRig:
         self.is_bad_image_fixed = False
         """Whether bad images work."""
         self.processes: list[SimulatedLoadBalancer] = []
+        self.on_launch: list[Callable[[SimulatedLoadBalancer], None]] = []
+        """Called with each load balancer before it starts."""
         self.lb: SimulatedLoadBalancer
         self.last_error_code: ErrorCode | None = None
         self._requests = 0
@@ -164,6 +166,8 @@ class ControlPlaneRig:
             self.file.write_text(text)
         process = SimulatedLoadBalancer(self, options)
         self.processes.append(process)
+        for callback in self.on_launch:
+            callback(process)
         await process.spawn(process.basis.open())
         return process
 

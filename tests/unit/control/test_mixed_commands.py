@@ -12,7 +12,7 @@ from unittest import mock
 
 import pytest
 
-from loadbalancer.artifacts.folder_manager import FolderData
+from loadbalancer.artifacts.data_comparison import FolderData
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.deploy import deployer
 from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario
@@ -88,10 +88,7 @@ class FakeFolders:
     def has(self, name: str) -> bool:
         return name in self.contents
 
-    def with_held_paths(self, paths: list[str]) -> list[str]:
-        return paths
-
-    async def compare_data(self, running: str, new: str, persistent: object, ignored: object) -> FolderData:
+    async def compare_data(self, running: str, new: str, rules: object) -> FolderData:
         return FolderData()
 
 

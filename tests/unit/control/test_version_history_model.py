@@ -70,10 +70,17 @@ def test_rollback_skips_rejected_and_failed_versions(machine: VersionHistoryMach
     first = machine.histories[0].current
     machine.deploy(Deploy({"env.A": "2"}))
     machine.roll_back(Rollback())
-    machine.deploy(Deploy({"env.B": "1"}))
     machine.deploy(Deploy({"command": BROKEN}))
+    machine.deploy(Deploy({"env.B": "1"}))
     machine.roll_back(Rollback())
     assert machine.histories[0].current == first
+
+
+def test_rollback_after_a_failed_change_undoes_nothing(machine: VersionHistoryMachine) -> None:
+    machine.deploy(Deploy({"env.A": "2"}))
+    machine.deploy(Deploy({"command": BROKEN}))
+    machine.roll_back(Rollback())
+    assert machine.histories[0].current["env.A"] == "2"
 
 
 @pytest.mark.parametrize("has_migration", [False, True])
@@ -106,7 +113,7 @@ def test_workers_and_release_command_follow_the_version() -> None:
         machine.apply(Edit({"process.worker": None, "process.beat": "beat --fast"}))
         machine.deploy(Deploy({"env.B": UNRELEASABLE}))
         machine.reload({}, "reboot")
-        machine.roll_back(Rollback())
+        machine.roll_back(Rollback(position=0))
         assert machine.histories[0].current == first
         assert [container.version.number for container in machine.host.releases] == [1, 2, 3]
 

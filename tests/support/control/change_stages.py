@@ -1,0 +1,254 @@
+"""Makes a change fail at a chosen stage, and tells when a change has reached one.
+
+A fault belongs to the world and not to a key, so the same edit can fail at every stage. It strikes every
+version that is newer than itself, because a start retries a change, and spares those that a rollback needs.
+"""
+
+import asyncio
+import io
+import tarfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from enum import StrEnum
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import IO, Any
+from unittest import mock
+
+from analysis.product_simulation.engine import SimulatedContainer
+from loadbalancer.artifacts.build_isolation import BuildReport
+from loadbalancer.artifacts.data_comparison import FolderData
+from loadbalancer.config.image_record import ImageRecord
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.control import service_settings
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet import static_files
+from loadbalancer.fleet.deploy import deployer, page_checker
+from loadbalancer.fleet.health.probe import HeartbeatOutcome, make_refused_miss
+from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
+from loadbalancer.fleet.member_list_announcer import MemberListClient
+from loadbalancer.fleet.model.exit_reasons import describe_exit
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.page_check import PageResponse
+from loadbalancer.fleet.model.timing import FleetTiming
+from loadbalancer.proxy.static.site_loader import SiteLoader
+from loadbalancer.status import traffic_sampler
+from tests.support.control import rig
+from tests.support.control.change_keys import name_upload
+from tests.support.fleet.fakes import advance_time
+
+BAKE_SECONDS = 2
+UPTIME_SECONDS = 1
+PAGE_SECONDS = 0.2
+
+
+class Stage(StrEnum):
+    PULL = "pull"
+    BUILD = "build"
+    RELEASE = "release"
+    START = "start"
+    PAGE_CHECK = "page-check"
+    WORKER = "worker"
+    BAKE = "bake"
+
+
+class Stages:
+    """Follows the new versions of one service."""
+
+    def __init__(self, world: rig.ControlPlaneRig) -> None:
+        self._world = world
+        self._service = ""
+        self._last_old_versions: dict[str, int] = {}
+        self._failing: Stage | None = None
+        self.reached: set[Stage] = set()
+        self.started: set[str] = set()
+        """All services that have started a replica with new code."""
+        self.has_struck = False
+
+    def follow(self, service: str, failing: Stage | None = None) -> None:
+        """Start to follow the next versions of a service, which fail at the stage `failing`."""
+        self._service = service
+        self._last_old_versions = {
+            name: controller.fleet.desired.last_version
+            for name, controller in self._world.controllers.items()
+        }
+        self._failing = failing
+        self.reached = set()
+        self.started = set()
+        self.has_struck = False
+
+    def reach(self, stage: Stage, service: str, version: int | None = None) -> bool:
+        """Record that a version has reached a stage, and return whether it fails there."""
+        if version is not None and version <= self._last_old_versions.get(service, version):
+            return False
+        if service != self._service:
+            return False
+
+        self.reached.add(stage)
+        self.has_struck |= stage is self._failing
+        return stage is self._failing
+
+    def record_start(self, service: str, version: int) -> None:
+        if version > self._last_old_versions.get(service, version):
+            self.started.add(service)
+
+    def reach_bake(self, service: str, version: int) -> bool:
+        running = self._world.controllers[service].fleet.desired.running
+        is_baking = running is not None and running.stage == "baking"
+        return is_baking and self.reach(Stage.BAKE, service, version)
+
+    async def request_page(self, instance: Instance, *_: object) -> PageResponse:
+        fails = self.reach(Stage.PAGE_CHECK, instance.host, instance.version.number)
+        await advance_time(PAGE_SECONDS)
+        return PageResponse(500 if fails else 200)
+
+    async def probe(self, host: str, port: int, spec: ServiceSpec) -> HeartbeatOutcome:
+        if spec.upstream:
+            return self._probe_external_server(host, port, spec)
+
+        engine = self._world.engines[host]
+        container = engine.find_by_port(port)
+        if container is not None and self.reach_bake(host, container.version.number):
+            engine.terminate(container, describe_exit(1))
+        return await engine.probe(host, port)
+
+    def _probe_external_server(self, host: str, port: int, spec: ServiceSpec) -> HeartbeatOutcome:
+        if self._service:
+            versions = self._world.controllers[self._service].fleet.desired.versions
+            numbers = [version.number for version in versions if version.spec.upstream == spec.upstream]
+            if self.reach(Stage.START, self._service, min(numbers, default=0)):
+                return make_refused_miss(host, port)
+        return None
+
+
+class _Folders:
+    """Stands in for the folders on disk. The directory `/srv/N` holds the build N."""
+
+    root = Path("/folders")
+    _renewals = count(1 << 16)
+
+    async def copy(self, folder: Path, *, is_idle: bool) -> str:
+        return name_upload(int(folder.name))
+
+    async def matches(self, name: str, folder: Path) -> bool:
+        return name == name_upload(int(folder.name))
+
+    def has(self, name: str) -> bool:
+        return True
+
+    def check_exists(self, name: str) -> None:
+        pass
+
+    async def mark_built(self, name: str) -> None:
+        pass
+
+    async def begin_build(self, name: str, persist: object) -> None:
+        pass
+
+    async def finish_build(self, name: str) -> BuildReport:
+        return BuildReport()
+
+    async def renew(self, name: str) -> str:
+        return name_upload(next(self._renewals))
+
+    def has_inherited(self, *arguments: object) -> bool:
+        return True
+
+    async def inherit(self, *arguments: object) -> None:
+        pass
+
+    async def compare_data(self, *arguments: object, **options: object) -> FolderData:
+        return FolderData()
+
+
+class _StagedBackend(rig.ServiceBackend):
+    def __init__(self, stages: Stages, world: rig.ControlPlaneRig, service: str) -> None:
+        super().__init__(world, service)
+        self._stages = stages
+
+    def folders(self) -> Any:
+        return _Folders()
+
+    async def copy_from_image(self, version: ServiceVersion, path: str, archive: IO[bytes]) -> str:
+        procfile = b"web: serve\nworker: work\n"
+        member = tarfile.TarInfo(path)
+        member.size = len(procfile)
+        with tarfile.open(fileobj=archive, mode="w") as tar:
+            tar.addfile(member, io.BytesIO(procfile))
+        return path
+
+    async def resolve(self, spec: ServiceSpec, kept: ImageRecord | None = None) -> ImageRecord | None:
+        await self._call()
+        is_preparing = self._world.controllers[self._service].fleet.desired.preparing is not None
+        if is_preparing and self._stages.reach(Stage.PULL, self._service):
+            raise BackendError(f"there is no image {spec.image}", code=ErrorCode.IMAGE_NOT_FOUND)
+        return await super().resolve(spec, kept)
+
+    async def start(self, instance: Instance) -> None:
+        await super().start(instance)
+
+        identity = instance.identity
+        if identity.is_job:
+            stage = {"build": Stage.BUILD, "release": Stage.RELEASE}.get(identity.hostname)
+        else:
+            stage = Stage.WORKER if identity.is_worker else Stage.START
+
+        if not identity.is_job and instance.version.replicas_of is None:
+            self._stages.record_start(self._service, instance.version.number)
+        if stage is not None and self._stages.reach(stage, self._service, instance.version.number):
+            container: SimulatedContainer = self.engine.containers[instance.id]
+            self.engine.terminate(container, describe_exit(1))
+
+
+class _StaticFileManager:
+    """Stands in for the store on disk. The plan alone says which files are served."""
+
+    def __init__(self, *arguments: object) -> None:
+        self.store = mock.Mock(root=Path("/nonexistent"))
+
+    async def prepare(self, files: object) -> None:
+        pass
+
+    async def read_manifest(self, files: object) -> dict[str, object]:
+        return {}
+
+    def retain(self, plan: object) -> None:
+        pass
+
+    async def has_changed(self, files: object) -> bool:
+        return False
+
+    async def close(self, **options: object) -> None:
+        pass
+
+
+@contextmanager
+def simulate_stages(world: rig.ControlPlaneRig) -> Iterator[Stages]:
+    """Give a world short bake times, folders and static files in memory, and the faults of `Stages`."""
+    stages = Stages(world)
+    create_publisher = static_files.StaticFilePublisher.__init__
+
+    def create_without_disk(publisher: Any, *arguments: Any) -> None:
+        create_publisher(publisher, *arguments)
+        publisher._manager = _StaticFileManager()
+
+    async def send_members(*arguments: object) -> None:
+        await asyncio.sleep(0)
+
+    with ExitStack() as stack:
+        for target, name, value in (
+            (rig, "ServiceBackend", partial(_StagedBackend, stages)),
+            (page_checker, "request_page", stages.request_page),
+            (MultiProtocolProber, "probe", stages.probe),
+            (MemberListClient, "send", send_members),
+            (static_files.StaticFilePublisher, "__init__", create_without_disk),
+            (SiteLoader, "follow", lambda *_: None),
+            (deployer, "DEFAULT_BAKE_SECONDS", BAKE_SECONDS),
+            (service_settings, "FleetTiming", partial(FleetTiming, min_uptime=UPTIME_SECONDS)),
+            # The event loop never lags in virtual time, and measuring that ten times a second is costly.
+            (traffic_sampler, "LAG_PROBE_SECONDS", 1.0),
+        ):
+            stack.enter_context(mock.patch.object(target, name, value))
+        yield stages
