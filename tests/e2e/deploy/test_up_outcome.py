@@ -124,8 +124,8 @@ def test_rollback_says_what_it_undoes(lb: LoadBalancer, tmp_path: Path) -> None:
     assert_succeeds(result)
     assert "undoing version 3 (response-header changed)" in result.stderr
     assert f"back at version 2. The next `loadbalancer up --url {url_of(lb)}` deploys" in result.stdout
-    page = lb.call("GET", "/")
-    assert (page.body, "A" in page.headers) == (b"second", False)
+    response = lb.call("GET", "/")
+    assert (response.body, "A" in response.headers) == (b"second", False)
 
     assert_succeeds(loadbalancer("rollback", "1", "--url", url_of(lb)))
     assert lb.call("GET", "/").body == b"first"

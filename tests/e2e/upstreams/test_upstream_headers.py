@@ -65,8 +65,10 @@ def test_keys_stay_with_their_servers(site: Site, protocol: str, options: tuple[
             expect(lb, "b secret-b")
             assert run(lb, "rollback").returncode == 0
             expect(lb, "a secret-a")
+
+        # Skew protection does not cross a switch of the request settings.
         metrics = lb.call("GET", "/lb/metrics").body.decode()
-        assert any('"skew"' in line and float(line.split()[-1]) for line in metrics.splitlines())
+        assert not any('"skew"' in line and float(line.split()[-1]) for line in metrics.splitlines())
         restart(lb)
         expect(lb, "a secret-a")
 
@@ -99,7 +101,7 @@ def test_own_replicas_and_an_upstream_keep_their_headers(site: Site) -> None:
         expect(lb, "own old")
         assert site.apply(lb, "own", "inner") == 0
         expect(lb, "own inner")
-        assert list_versions(lb) == [1]
+        assert list_versions(lb) == [2, 1]
         site.record.write_text("")
 
         with send_requests(lb, "/app/only/a", "/app/only/own"):
@@ -110,7 +112,7 @@ def test_own_replicas_and_an_upstream_keep_their_headers(site: Site) -> None:
         restart(lb)
         expect(lb, "own inner")
         with send_requests(lb, "/app/only/a", "/app/only/own"):
-            assert run(lb, "rollback", "2").returncode == 0
+            assert run(lb, "rollback", "3").returncode == 0
             expect(lb, "a outer")
             assert site.apply(lb, "own", None) == 0
             expect(lb, "own none")
