@@ -448,7 +448,12 @@ class ReplicaManager:
         replica_set, versions = self._replica_set, self._deployer.process_versions
         if not replica_set.workers and versions.keys() <= {WEB}:
             return WorkerChanges()
-        return plan_workers(replica_set.name, replica_set.all_replicas, versions, desired.worker_counts)
+
+        counts = dict(desired.worker_counts)
+        for name, (version, wanted) in self._deployer.resumed_workers.items():
+            versions[name] = version
+            counts[name] = wanted
+        return plan_workers(replica_set.name, replica_set.all_replicas, versions, counts)
 
     def _find_stray_workers(self) -> list[Replica]:
         """Return the workers that no deployment moves to the current version, such as those adopted after a

@@ -139,6 +139,27 @@ class Deployer:
         return versions
 
     @property
+    def resumed_workers(self) -> dict[str, tuple[ServiceVersion, int]]:
+        """The process types that the running change scales up from zero, each with its version and count.
+
+        Any other count waits until the change has succeeded. But without a single worker, the deployment
+        could not notice that the new version's workers crash.
+        """
+        run = self._runner.run
+        if run is None or run.keeps_replicas or run.record.options is None:
+            return {}
+        if not (run.state_machine.is_rolling_forward and run.has_passed_check):
+            return {}
+
+        desired = self._store.desired
+        counts = desired.apply_worker_counts(run.record.options).worker_counts
+        return {
+            name: (run.new, count)
+            for name, count in counts.items()
+            if count and desired.worker_counts.get(name) == 0 and name in run.new.spec.process_types
+        }
+
+    @property
     def is_preparing(self) -> bool:
         """Whether an image pull or a pre-deploy command is in progress."""
         return self._store.desired.preparing is not None

@@ -39,8 +39,12 @@ _NEEDED_KEYS: dict[Stage, Table] = {
     Stage.RELEASE: {"release_command": "0.5"},
     Stage.WORKER: {"process": WORKER, WORKER_COUNT: 2},
     Stage.PAGE_CHECK: {"check_paths": ["/up"]},
+    Stage.BAKE: {"heartbeat_interval": 0.5},
 }
 """The keys without which a change has no such stage."""
+
+_KEYS_WITHOUT_PAGES = ("web", "heartbeat_grpc")
+"""A version with one of these has no page that could fail, or with which a later one could be compared."""
 
 
 def list_stages(source: str) -> list[Stage]:
@@ -71,7 +75,7 @@ class ChangeMachine:
         self.file = file
         """The tables that the operator has sent last."""
         self.project = model.start(file)
-        self._observer = Observer(world, writer)
+        self.observer = Observer(world, writer)
         self._builds = count(2)
         self._fault: tuple[str, Stage | None] = "", None
         """The service and the stage at which the last change has failed."""
@@ -100,9 +104,8 @@ class ChangeMachine:
         self.set_table(name, table)
 
     def edit_random_keys(self, name: str, limit: int) -> None:
-        # Without `web`, the service would have no host to move, and no page that a later version could break.
         keys = self.rng.sample(EDITABLE_KEYS, self.rng.randint(0, limit))
-        self.edit(name, [key for key in keys if key != "web"])
+        self.edit(name, [key for key in keys if key not in _KEYS_WITHOUT_PAGES])
 
     def build(self, name: str, stage: Stage | None = None) -> None:
         """Give a service new code, and the keys that its change needs in order to have a stage."""
@@ -112,7 +115,7 @@ class ChangeMachine:
 
         if stage is not None:
             table |= _NEEDED_KEYS.get(stage, {})
-            for key in ("web", "heartbeat_grpc"):  # These would leave no page to check, and no web replica.
+            for key in _KEYS_WITHOUT_PAGES:
                 table.pop(key, None)
             if source not in ("upstream", "container_template"):
                 table.setdefault("command", "serve")
@@ -157,7 +160,7 @@ class ChangeMachine:
         succeeded = model.succeed(before, self.file, force=force)
         history = await self._read_histories()
         created = self._count_containers()
-        self._observer.permit(before.tables, succeeded.tables)
+        self.observer.permit(before.tables, succeeded.tables)
         self.stages.follow(name or next(iter(self.file)), stage if fails else None)
 
         if by:
@@ -170,6 +173,9 @@ class ChangeMachine:
             await self._expect(succeeded)
             self._check_cost(before, succeeded, created, is_restarted=bool(by) or command in RESTARTS)
             return
+
+        if stage is Stage.PAGE_CHECK:
+            assert Stage.WORKER not in self.stages.reached, "a worker has run although its version has failed"
 
         self._fault = name, stage
         has_database_run = "db" in self.stages.started and "volume" in self.file["db"]
@@ -184,7 +190,7 @@ class ChangeMachine:
         before = self.project
         names = [name] if scope == "service" else list(self.file)
         expected = model.roll_back(before, names, restore_access=restore_access)
-        self._observer.permit(before.tables, expected.tables)
+        self.observer.permit(before.tables, expected.tables)
 
         body = {"scope": scope, "restore_access": restore_access}
         status, result = await self.world.admin_request("POST", f"/lb/services/{name}/rollback", body)
@@ -276,8 +282,8 @@ class ChangeMachine:
 
     async def _expect(self, project: model.Project) -> None:
         await self._settle()
-        self._observer.check(project.tables)
-        self._observer.permit(project.tables)
+        self.observer.check(project.tables)
+        self.observer.permit(project.tables)
         self.project = project
 
     def _check_cost(

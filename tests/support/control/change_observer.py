@@ -61,6 +61,7 @@ class Observer:
         self._permitted: list[File] = []
         self._owners: dict[RouteKey, str] = {}
         self._violations: list[str] = []
+        self._autoscaled: set[str] = set()
         world.on_launch.append(self._watch)
 
     # During a change
@@ -92,7 +93,7 @@ class Observer:
         if lb.killed or not self._permitted or lb is not self._world.lb:
             return
 
-        for name in self._permitted[0].keys() & published.keys():
+        for name in self._permitted[-1].keys() & published.keys():
             for upstream in lb.directory.services[name].switch.snapshot.upstreams:
                 self._check_upstream(name, upstream, published[name])
 
@@ -118,6 +119,8 @@ class Observer:
         settings = describe_request_settings(published)
         differences = []
         for file in self._permitted:
+            if name not in file:
+                continue
             expected = self._writer.load(name, file[name])
             differences.append(
                 diff_facts(code, describe_code(expected.settings.service_spec()))
@@ -196,7 +199,11 @@ class Observer:
             WEB: options.replicas if spec.has_web else 0,
             "worker": (table.get(WORKER_COUNT, 1) if "process" in table else 1) if has_workers else 0,
         }
-        if options.scaling is not None:  # The count follows the load, and only slowly.
+
+        # The autoscaler follows the load only slowly, and its last count stays when it is turned off.
+        if options.scaling is not None:
+            self._autoscaled.add(name)
+        if name in self._autoscaled and spec.has_web:
             expected_counts[WEB] = counts[WEB]
         yield from diff_facts(counts, expected_counts)
         yield from diff_facts({"upstreams": len(snapshot.upstreams)}, {"upstreams": counts[WEB]})

@@ -21,7 +21,7 @@ from loadbalancer.artifacts.build_isolation import BuildReport
 from loadbalancer.artifacts.data_comparison import FolderData
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.control import service_settings
+from loadbalancer.control import service_controller, service_settings
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet import static_files
@@ -81,7 +81,7 @@ class Stages:
 
     def reach(self, stage: Stage, service: str, version: int | None = None) -> bool:
         """Record that a version has reached a stage, and return whether it fails there."""
-        if version is not None and version <= self._last_old_versions.get(service, version):
+        if version is not None and version <= self._last_old_versions.get(service, 0):
             return False
         if service != self._service:
             return False
@@ -91,7 +91,7 @@ class Stages:
         return stage is self._failing
 
     def record_start(self, service: str, version: int) -> None:
-        if version > self._last_old_versions.get(service, version):
+        if version > self._last_old_versions.get(service, 0):
             self.started.add(service)
 
     def reach_bake(self, service: str, version: int) -> bool:
@@ -244,6 +244,7 @@ def simulate_stages(world: rig.ControlPlaneRig) -> Iterator[Stages]:
             (MultiProtocolProber, "probe", stages.probe),
             (MemberListClient, "send", send_members),
             (static_files.StaticFilePublisher, "__init__", create_without_disk),
+            (service_controller, "has_static_page", lambda *_: True),
             (SiteLoader, "follow", lambda *_: None),
             (deployer, "DEFAULT_BAKE_SECONDS", BAKE_SECONDS),
             (service_settings, "FleetTiming", partial(FleetTiming, min_uptime=UPTIME_SECONDS)),

@@ -1,8 +1,10 @@
-"""Short sequences in which a change or its rollback has once broken a rule. The machine checks each step."""
+"""Corner cases of changes and rollbacks that the random sequences of `test_change_model` rarely reach."""
 
 import pytest
 
-from tests.support.control.change_machine import run_machine
+from tests.support.control.change_keys import WORKER
+from tests.support.control.change_machine import make_table, run_machine
+from tests.support.control.change_model import WORKER_COUNT
 from tests.support.control.change_stages import Stage
 from tests.support.control.rig import ControlPlaneRig, scenario
 from tests.support.fleet.fakes import wait_until
@@ -74,6 +76,20 @@ async def test_redirect_returns_with_its_host(world: ControlPlaneRig) -> None:
 
 
 @scenario
+async def test_workers_that_scale_up_from_zero_can_fail_their_change(world: ControlPlaneRig) -> None:
+    async with run_machine(world, "image", ["web"], is_project=True) as machine:
+        machine.set_table("web", {**machine.file["web"], "process": WORKER, WORKER_COUNT: 0})
+        await machine.change()
+
+        machine.build("web", Stage.WORKER)
+        await machine.change("up", "web", Stage.WORKER, fails=True)
+        assert world.running_images() == {"web": ["web:1"]}
+
+        await machine.change()
+        assert world.running_images() == {"web": ["web:2"] * 3}
+
+
+@scenario
 async def test_rollback_brings_back_a_control_that_an_earlier_rollback_kept(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["web"], is_project=True) as machine:
         unprotected = machine.file["web"]
@@ -133,3 +149,56 @@ async def test_failed_up_after_down_leaves_nothing_running(world: ControlPlaneRi
         await world.restart("kill")
         await world.settle()
         assert world.running_images() == {}
+
+
+@pytest.mark.parametrize("host", ["www", "new"])
+@pytest.mark.parametrize("failing", ["", "web", "added"])
+@scenario
+async def test_added_service_is_undone_with_its_change(
+    world: ControlPlaneRig, failing: str, host: str
+) -> None:
+    async with run_machine(world, "image", ["web"], is_project=True) as machine:
+        machine.move_host("www", "web")
+        await machine.change()
+        before = machine.file
+
+        machine.set_table("added", make_table("added", "image"))
+        machine.move_host(host, "added")
+        machine.build("web")
+        machine.observer.permit(before, machine.file)
+        machine.stages.follow(failing, Stage.BAKE if failing == "web" else Stage.START)
+        machine.send_without_waiting("up")
+        await world.settle()
+
+        if not failing:
+            machine.observer.check(machine.file)
+            await world.call("POST", "/web/rollback", {"scope": "project"})
+            await world.settle()
+
+        machine.observer.check(before)
+        assert world.running_images() == {"web": ["web:1"]}
+
+
+@scenario
+async def test_rollback_of_one_service_aborts_its_whole_change(world: ControlPlaneRig) -> None:
+    async with run_machine(world, "image", ["api", "web"], is_project=True) as machine:
+        machine.move_host("www", "api")
+        await machine.change()
+        before = machine.file
+
+        machine.move_host("www", "web")
+        for name in before:
+            machine.edit(name, ["replicas", "keep_versions", "compress"])
+            machine.build(name)
+        machine.observer.permit(before, machine.file)
+        machine.stages.follow("web")
+        machine.send_without_waiting("up")
+        await wait_until(lambda: Stage.BAKE in machine.stages.reached, within=30)
+
+        await world.call("POST", "/web/rollback", {"scope": "service"})
+        await world.settle()
+        machine.observer.check(before)
+
+        await world.restart("kill")
+        await world.settle()
+        machine.observer.check(before)

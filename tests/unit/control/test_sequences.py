@@ -129,10 +129,17 @@ class CommandSequence:
             one.image = image
 
     async def roll_back(self, name: str) -> None:
-        service = self.services[name]
-        if service.image == service.options.get("image"):
-            # An aborted change makes every later `apply` fail, which `test_after_rollback` covers.
+        # `test_change_model` covers a rollback that aborts a change of the file, or that moves a host.
+        fleet = self.world.controllers[name].fleet
+        running = fleet.desired.in_progress
+        if running is not None and running.is_config:
             await self.world.settle()
+        desired = fleet.desired
+        if desired.in_progress is None and "host" in desired.diff_settings(
+            desired.current, desired.rollback_target
+        ):
+            return
+
         status, state = await self.world.admin_request("DELETE", f"/lb/services/{name}/deploy")
         assert status in (202, 400)
         if status == 202:
