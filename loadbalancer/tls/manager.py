@@ -142,7 +142,7 @@ class CertificateManager(Collector):
                     await self.renewer.order_now(subjects)
 
             return {
-                info.name: info.problem or f"the CA has not answered within {OBTAIN_TIMEOUT_SECONDS:g} s"
+                info.name: info.problem or f"the CA has not responded within {OBTAIN_TIMEOUT_SECONDS:g} s"
                 for info in self.renewer.list_info()
                 if info.name in subjects and not info.is_trusted(self._clock())
             }

@@ -145,14 +145,14 @@ class _RelayProcess:
 
         with suppress(OSError):  # The process has ended, and its output says why.
             os.write(self._output_fd, relay.CONNECT)
-        answer = os.read(self._input_fd, 1)
-        if answer in (relay.CONNECTED, relay.REFUSED):
-            return answer == relay.CONNECTED
+        response = os.read(self._input_fd, 1)
+        if response in (relay.CONNECTED, relay.REFUSED):
+            return response == relay.CONNECTED
 
-        if answer == relay.FORBIDDEN:
+        if response == relay.FORBIDDEN:
             self.close()
             raise ForbiddenError("this user may not open the admin socket")
-        raise self._close_with_error(answer)
+        raise self._close_with_error(response)
 
     def _wait_until_ready(self) -> None:
         output = b""

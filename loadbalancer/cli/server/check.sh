@@ -17,8 +17,8 @@ disk=$PREFIX
 echo "disk=$(df --block-size 1M --output=avail "$disk" | tail -n 1 | tr -d ' ')"
 echo "python=$(find_system_python)"
 
-if is_docker_answering; then
-  echo docker_answers
+if is_docker_responding; then
+  echo docker_responds
   call_docker volume ls --filter label=loadbalancer.project --filter label=com.docker.compose.volume \
     --format 'volume={{.Name}} {{.Label "com.docker.compose.volume"}}' 2>/dev/null
 fi
@@ -33,8 +33,8 @@ is_intact "$PREFIX/last-good" || echo damaged_release
     setpriv --reuid loadbalancer --regid loadbalancer --init-groups test -r "$CONFIG" -a -w "$STATE"
 } 2>/dev/null || echo damaged_files
 
-if is_answering; then
-  echo answers
+if is_responding; then
+  echo responds
   echo "status=$(ask_admin_api /lb/status | tr -d '\n')"
 fi
 exit 0

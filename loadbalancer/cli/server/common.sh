@@ -18,8 +18,8 @@ read_admin_token() {
   python3 -I -c 'import sys, tomllib; print(tomllib.load(sys.stdin.buffer).get("admin-token", ""))' <"$CONFIG"
 }
 
-# Prints the admin API's response to GET $1, and succeeds if the load balancer has answered.
-# It uses no release, because those may be damaged. A refused token is an answer too.
+# Prints the admin API's response to GET $1, and succeeds if the load balancer has responded.
+# It uses no release, because those may be damaged. A refused token is a response too.
 ask_admin_api() {
   LB_ADMIN_TOKEN=$(read_admin_token) python3 -I -c '
 import http.client, os, socket, sys
@@ -36,7 +36,7 @@ sys.exit(response.status not in (200, 401))
 } 2>/dev/null
 
 # systemd also calls a load balancer active while it starts and is about to fail, so this asks the program.
-is_answering() {
+is_responding() {
   ask_admin_api /lb/services >/dev/null
 }
 
@@ -45,7 +45,7 @@ call_docker() {
   timeout 30 docker --host unix:///run/docker.sock "$@"
 }
 
-is_docker_answering() {
+is_docker_responding() {
   systemctl is-active --quiet docker || return 1
   command -v docker >/dev/null || return 0
   call_docker version >/dev/null 2>&1

@@ -94,13 +94,13 @@ install_packages() {
 }
 
 start_docker() {
-  [ "$DOCKER" = 1 ] && ! is_docker_answering || return 0
+  [ "$DOCKER" = 1 ] && ! is_docker_responding || return 0
 
   # A restart would stop every container, so an engine that runs but hangs is left to the user.
   say "Starting Docker"
   systemctl reset-failed docker.service docker.socket 2>/dev/null || true
-  quietly systemctl enable --now docker && is_docker_answering && return 0
-  report_unit docker "Docker does not answer"
+  quietly systemctl enable --now docker && is_docker_responding && return 0
+  report_unit docker "Docker does not respond"
   exit 1
 }
 
@@ -270,11 +270,11 @@ prepare_config() {
 # The switch
 
 # Waits up to $1 seconds for the admin API of the process that runs now. It fails as soon as that process has ended.
-wait_for_answer() {
+wait_for_response() {
   pid=$(systemctl show --property MainPID --value loadbalancer)
   deadline=$(($(date +%s) + $1))
   while [ -d "/proc/$pid" ] && [ "$(date +%s)" -lt "$deadline" ]; do
-    ! is_answering || return 0
+    ! is_responding || return 0
     sleep 1
   done
   return 1
@@ -283,7 +283,7 @@ wait_for_answer() {
 start_service() {
   say "Starting the load balancer"
   install_system_files || return 1
-  systemctl restart loadbalancer && wait_for_answer 120 && return 0
+  systemctl restart loadbalancer && wait_for_response 120 && return 0
 
   report_unit loadbalancer "The load balancer does not start"
   # On a server that has served, systemd keeps trying, so the sites return as soon as the cause is gone.
@@ -315,7 +315,7 @@ switch_release() {
   fallback=
   [ -z "$previous" ] || ! is_intact "$previous" || fallback=$previous
   action=start_service
-  if wait_for_answer 60; then
+  if wait_for_response 60; then
     action=true
     ! is_outdated || action=hot_restart
   fi

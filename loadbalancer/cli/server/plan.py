@@ -58,7 +58,7 @@ class ServerFacts:
         has_lost_config: Whether the configuration file is gone. `options` are then those of the last run.
         python: The system's Python, or "" if it has none.
         memory_mb: The available memory, or None if that is unknown. The same goes for `disk_mb`.
-        is_answering: Whether the admin API responds.
+        is_responding: Whether the admin API responds.
         has_damaged_release: Whether `release` lacks files or its interpreter.
         has_damaged_files: Whether a unit, a link or a permission differs from what `setup` has left.
         compose_volumes: The volumes that a load balancer under Compose has created, each with the name that
@@ -86,8 +86,8 @@ class ServerFacts:
     python: str = ""
     memory_mb: int | None = None
     disk_mb: int | None = None
-    is_answering: bool = False
-    is_docker_answering: bool = False
+    is_responding: bool = False
+    is_docker_responding: bool = False
     has_damaged_release: bool = False
     has_damaged_files: bool = False
     compose_volumes: Mapping[str, str] = field(default_factory=dict)
@@ -277,8 +277,8 @@ def _list_volume_notes(facts: ServerFacts, options: Options) -> Iterator[str]:
 def _list_docker_steps(facts: ServerFacts) -> Iterator[str]:
     if not facts.has_docker:
         yield "install Docker"
-    elif not facts.is_docker_answering:
-        yield "start Docker, which does not answer"
+    elif not facts.is_docker_responding:
+        yield "start Docker, which does not respond"
 
 
 def _list_steps(facts: ServerFacts, release: Release, options: Options, changed: Options) -> Iterator[str]:
@@ -303,8 +303,8 @@ def _list_steps(facts: ServerFacts, release: Release, options: Options, changed:
     if not facts.is_running:
         ports = " and ".join(f"port {port}" for port in _list_ports(options))
         yield f"start the load balancer on {ports}, now and at each boot"
-    elif not facts.is_answering:
-        yield "restart the load balancer and its applications, because it does not answer"
+    elif not facts.is_responding:
+        yield "restart the load balancer and its applications, because it does not respond"
     elif changed or not is_installed or facts.is_interrupted:
         yield "replace the running load balancer by a hot restart"
 

@@ -24,7 +24,7 @@ SERVING = ServerFacts(
     python="python3.13",
     is_compiled=True,
     is_running=True,
-    is_answering=True,
+    is_responding=True,
     options=make_plan(NEW_SERVER, RELEASE, {"backend": "process"}).changed_options,
 )
 
@@ -51,7 +51,7 @@ def test_omitted_options_keep_their_values() -> None:
         {"is_interrupted": True},
         {"release": "1.1.9-abc"},
         {"has_access": False},
-        {"is_answering": False},
+        {"is_responding": False},
         {"is_compiled": False},
         {"python": "python3.14"},
         {"has_damaged_release": True},
@@ -100,12 +100,12 @@ def test_directory_of_a_release_names_its_python_and_its_build() -> None:
     assert parse_facts("release=1.2.0-abc").release == "1.2.0-abc"
 
 
-def test_docker_that_does_not_answer_is_started() -> None:
+def test_docker_that_does_not_respond_is_started() -> None:
     options = {**SERVING.options, "backend": "docker"}
     facts = replace(SERVING, options=options, has_docker=True, has_docker_access=True)
 
     assert len(make_plan(facts, RELEASE, {}).steps) == 1
-    assert make_plan(replace(facts, is_docker_answering=True), RELEASE, {}).steps == ()
+    assert make_plan(replace(facts, is_docker_responding=True), RELEASE, {}).steps == ()
 
 
 @pytest.mark.parametrize("shortage", ["memory=380", "disk=700"])
