@@ -113,7 +113,9 @@ def degrade(project: ProbeProject) -> None:
     """Make the web service's health check fail, and wait until that has been noticed."""
     project.wait_for_addresses(project.release)
     project.call("web:5679", "POST", "/degrade")
-    eventually(lambda: project.list_containers("--filter=health=unhealthy"), "the check fails", WAIT_SECONDS)
+    eventually(
+        lambda: bool(project.list_containers("--filter=health=unhealthy")), "the check fails", WAIT_SECONDS
+    )
     if has_load_balancer(project):
         wait_for_problem(project, "web-1")
 

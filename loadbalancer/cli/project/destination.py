@@ -218,7 +218,7 @@ def _get_services(project: Project, file: Table) -> dict[str, Table]:
 
 def _get_tables(value: object) -> dict[str, Table]:
     """Return the named tables in `value`, with one spelling for each name and key."""
-    tables = {}
+    tables: dict[str, Table] = {}
     for name, table in value.items() if isinstance(value, dict) else ():
         if isinstance(table, dict):
             tables[name.replace("_", "-")] = {resolve_field(key): item for key, item in table.items()}

@@ -42,7 +42,7 @@ PATH_PATTERN = re.compile(r"/|(/[A-Za-z0-9._~!$&'()*+,=:@-]+)+/?")
 
 ROUTE_FIELDS = {
     "host": FieldInfo(
-        annotation=Annotated[tuple[str, ...], Inheritance.IF_REPEATED],  # type: ignore[arg-type]
+        annotation=Annotated[tuple[str, ...], Inheritance.IF_REPEATED],
         default=(),
         description="host to serve, such as example.org or *.example.org; default: every host",
     ),

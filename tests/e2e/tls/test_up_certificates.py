@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.certificates import https_status
-from tests.support.deployments import CommandResult, loadbalancer
-from tests.support.harness import LoadBalancer, free_port
+from tests.support.harness import CommandResult, LoadBalancer, free_port, loadbalancer
 from tests.support.pebble import INSTALLED, SKIP_REASON, Pebble
 
 pytestmark = pytest.mark.skipif(not INSTALLED, reason=SKIP_REASON)
