@@ -73,10 +73,10 @@ def test_a_running_project_gets_deployments_and_rollback(project: UserProject) -
         assert project.get_release() == "two"
         assert project.read_releases("web") == ["two", "two"]
         project.write("release", "migrate fails")
-        project.loadbalancer("up", status=1)
+        assert "migrate has exited" in project.loadbalancer("up", status=1)
         assert project.get_release() == "two"
-        project.loadbalancer(*rollback)
-        assert project.get_release() == "one"
+        output = project.loadbalancer(*rollback)
+        assert project.get_release() == "one", output
     assert project.read_releases("web") == ["one", "one"]
     assert (project.get_start("db"), project.get_start("web")) == (database, own)
 
