@@ -299,7 +299,7 @@ class VersionHistoryMachine(RuleBasedStateMachine):
             if not is_answered or has_migration or is_released:
                 permitted.append(model.interrupt_preparation(history, request.command, restart))
         self._expect(
-            (history for history, ok in permitted if outcome in (ok, None)), outcome, lost=not outcome
+            (history for history, ok in permitted if outcome in (ok, None)), outcome, may_have_lost=True
         )
 
     @rule(first=ACTIONS, delay=DELAYS, second=DEPLOYS | EDITS | st.just(Rollback()))
@@ -312,7 +312,7 @@ class VersionHistoryMachine(RuleBasedStateMachine):
         outcomes = self._run(self._follow(earlier)), self._run(self._follow(later))
         results = (model.overlap(history, earlier.command, later.command) for history in self.histories)
         permitted = [each[0] for result in results for each in result if each[1:] == outcomes]
-        self._expect(permitted, outcomes, lost=not all(outcomes))
+        self._expect(permitted, outcomes, may_have_lost=not all(outcomes))
 
     @rule(action=ACTIONS, is_killed=st.booleans())
     def fill_disk(self, action: Action, is_killed: bool) -> None:
@@ -321,7 +321,9 @@ class VersionHistoryMachine(RuleBasedStateMachine):
         request = self._run(self._send(action))
         outcome = self._run(self._follow(request))
         results = [model.run_on_full_disk(history, request.command) for history in self.histories]
-        self._expect((history for history, ok in results if ok == outcome), outcome, lost=not outcome)
+        self._expect(
+            (history for history, ok in results if ok == outcome), outcome, may_have_lost=not outcome
+        )
         if is_killed:
             self._run(self.world.lb.kill())
             self.host.is_disk_full = False
@@ -330,7 +332,7 @@ class VersionHistoryMachine(RuleBasedStateMachine):
             if isinstance(action, Rollback) and outcome:
                 # The start resumes the unsaved rollback, and no failed change is retried during a deployment.
                 permitted += self.histories
-            self._expect(permitted, lost=not outcome)
+            self._expect(permitted, may_have_lost=not outcome)
         else:
             self.host.is_disk_full = False
             self._run(advance_time(2))
@@ -484,14 +486,14 @@ class VersionHistoryMachine(RuleBasedStateMachine):
         )
 
     def _expect(
-        self, permitted: Iterable[model.History], outcome: object = None, *, lost: bool = False
+        self, permitted: Iterable[model.History], outcome: object = None, *, may_have_lost: bool = False
     ) -> None:
         """Keep the permitted histories that agree with the service once it has settled.
 
         Args:
-            lost: Whether a command may have failed through no fault of its own. See `model.blur_failure`.
+            may_have_lost: See `model.blur_failure`.
         """
-        if lost:
+        if may_have_lost:
             permitted = model.blur_failure(permitted)
         histories, seen = list(permitted), self._run(self._observe())
         assert histories, f"the model does not permit the outcome {outcome}; the service has\n{pformat(seen)}"

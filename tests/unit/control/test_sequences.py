@@ -148,6 +148,9 @@ class CommandSequence:
     async def resize(self, name: str) -> None:
         one = self.services[name]
         if name != "c":
+            # A configured count applies only when its whole change has succeeded.
+            if self.world.controllers[name].status.stage == "running":
+                await self.world.settle()
             method, path, more = ("DELETE", "rm", -1) if one.n > 2 else ("POST", "add", 1)
             one.n += more
             assert (await self.world.call(method, f"/{name}/{path}", {"n": 1}))["N"] == one.n
