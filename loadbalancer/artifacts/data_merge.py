@@ -90,6 +90,15 @@ class DataMerge:
         merged = read_record(self._get_record(source), dict)
         return [file for file in files if merged.get(str(file.path)) != file.modified_at]
 
+    def list_deleted(self, name: str) -> list[PurePath]:
+        """Return a version folder's files that were merged, and have since been deleted from the data."""
+        merged = read_record(self._get_record(name), dict)
+        deleted = [
+            PurePath(path) for path in merged if not os.path.lexists(self._persistent.locate(PurePath(path)))
+        ]
+        files = self.list_folder_files(name, deleted)
+        return [file.path for file in files if merged.get(str(file.path)) == file.modified_at]
+
     def list_all_files(self, paths: Sequence[PurePath]) -> list[SourceFile]:
         """Return everything that the service has at `paths`: its data, and then what its folders have."""
         files: list[SourceFile] = []

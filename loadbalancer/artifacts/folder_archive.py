@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import IO
 
 from loadbalancer.artifacts.backup_format import InvalidBackupError
+from loadbalancer.artifacts.data_merge import DataMerge
 from loadbalancer.artifacts.disk import READ_BLOCK_BYTES, check_free_space, flush_files, read_blocks
 from loadbalancer.artifacts.file_kinds import JOURNAL_SUFFIXES
 from loadbalancer.artifacts.folder_store import FolderStore
@@ -35,7 +36,11 @@ def pack_folder(store: FolderStore, name: str, persist: Sequence[str] = ()) -> I
     compressor = zlib.compressobj(1, wbits=GZIP_WBITS)
     linked = PersistentPaths(store).list_linked(name)
     persistent = [path for path in linked if is_covered(path, parse_paths(persist))]
-    skipped = {store.root / name / f"{path}{end}" for path in persistent for end in ("", *JOURNAL_SUFFIXES)}
+
+    # The archive has no record of earlier merges, so a restored folder would bring deleted files back.
+    omitted = [*persistent, *DataMerge(store).list_deleted(name)]
+    skipped = {store.root / name / f"{path}{end}" for path in omitted for end in ("", *JOURNAL_SUFFIXES)}
+
     for top in (store.root / name, *store.list_metadata_files(name)):
         yield from filter(None, map(compressor.compress, _encode_tree(store.root, top, skipped)))
     # A removal deletes the manifest first, so this check needs no lock that a slow client could hold.

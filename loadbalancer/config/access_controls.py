@@ -16,7 +16,7 @@ Controls = dict[str, Any]
 ACCESS_CONTROLS = collect_traits(ServiceOptions, AccessControl)
 """The rule of each option that is an access control, by field name."""
 
-_HELD_CONTROLS = {name: rule for name, rule in ACCESS_CONTROLS.items() if rule.is_held}
+_KEPT_CONTROLS = {name: rule for name, rule in ACCESS_CONTROLS.items() if rule.is_kept}
 
 _SOURCE_FILES = {
     name: path.read_into
@@ -30,21 +30,21 @@ def select_access(options: Options) -> Controls:
     """Return the access controls that are on in `options`. A `CapacityLimit` is left out."""
     return {
         name: [*value] if isinstance(value, list | tuple) else value
-        for name in _HELD_CONTROLS
+        for name in _KEPT_CONTROLS
         if (value := options.get(name))
     }
 
 
 def replace_access(options: Options, controls: Options) -> dict[str, Any]:
     """Return the options with their access controls replaced by `controls`."""
-    return {name: value for name, value in options.items() if name not in _HELD_CONTROLS} | dict(controls)
+    return {name: value for name, value in options.items() if name not in _KEPT_CONTROLS} | dict(controls)
 
 
 def list_stricter_controls(new: Options, old: Options) -> list[str]:
     """Return the names of the controls that may reject a request under `new` which `old` admits."""
     return [
         name
-        for name, rule in _HELD_CONTROLS.items()
+        for name, rule in _KEPT_CONTROLS.items()
         if name not in _SOURCE_FILES and rule.is_stricter(name, new, old)
     ]
 
@@ -58,7 +58,7 @@ def keep_stricter_access(present: Options, restored: Options) -> Controls:
     stricter = list_stricter_controls(present, restored)
     controls = select_access(restored)
     for name in stricter:
-        controls |= _HELD_CONTROLS[name].keep(name, present, controls)
+        controls |= _KEPT_CONTROLS[name].keep(name, present, controls)
 
     # A control that stays also keeps its file, so that an edit of that file still revokes a user.
     for name, control in _SOURCE_FILES.items():
@@ -66,7 +66,7 @@ def keep_stricter_access(present: Options, restored: Options) -> Controls:
             controls[name] = present.get(name)
 
     # An exemption weakens several controls at once. It applies only if each of them had it.
-    for name, rule in _HELD_CONTROLS.items():
+    for name, rule in _KEPT_CONTROLS.items():
         if isinstance(rule, Exemption) and name not in stricter:
             active = [control for control in rule.controls if controls.get(control)]
             sources = [present if control in stricter else restored for control in active]
@@ -83,7 +83,7 @@ def select_dropped_access(current: Options, earlier: Options) -> Controls:
     """
     dropped: Controls = {}
     for name, value in select_access(earlier).items():
-        rule = _HELD_CONTROLS[name]
+        rule = _KEPT_CONTROLS[name]
         if isinstance(rule, HiddenEndpoint):
             if rule.is_stricter(name, earlier, current):
                 dropped |= rule.keep(name, earlier, dropped)

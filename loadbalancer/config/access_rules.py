@@ -38,7 +38,7 @@ class AccessControl:
     may_be_empty: bool = False
     hides_paths: bool = False
 
-    is_held: ClassVar[bool] = True
+    is_kept: ClassVar[bool] = True
     """Whether a rollback keeps the control, unless the user agrees to loosen it."""
     protects_content: ClassVar[bool] = True
     """Whether a user sets the option in order to keep content from some clients."""
@@ -146,7 +146,7 @@ class CapacityLimit(AccessControl):
 
     may_be_empty: bool = True
 
-    is_held: ClassVar[bool] = False
+    is_kept: ClassVar[bool] = False
     protects_content: ClassVar[bool] = False
 
 

@@ -25,7 +25,7 @@ from loadbalancer.api.plan import (
     format_note,
 )
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
-from loadbalancer.config.loader.sources import EMPTY_CONFIG_MESSAGE, check_services
+from loadbalancer.config.loader.sources import EMPTY_CONFIG_MESSAGE, SettingsError, check_services
 from loadbalancer.config.published_directories import identify_directory, is_in_working_directory
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_restart_options
@@ -213,6 +213,14 @@ class ConfigCommands:
             if controller is not None and controller.wanted is None and controller.active.routes:
                 add_failure(result, name, "keeps running until another service can take over its route")
         return result
+
+    async def can_remove(self, project: str, names: list[str]) -> bool:
+        """Return whether the other services do without these, according to their configuration."""
+        try:
+            await self._check_together(projects.remove_from_project(self._desired, project, names))
+        except SettingsError:
+            return False
+        return True
 
     async def remove(self, project: str, names: list[str]) -> None:
         """Like `down`, but without waiting. Each service stops once no other one needs it for a route."""

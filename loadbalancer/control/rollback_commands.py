@@ -52,9 +52,13 @@ class RollbackCommands:
             for other, change in changes.items()
             if other not in returning and _has_added_service(change)
         ]
+
+        # A rollback does not edit the configuration, which may name an added service in `depends-on` or
+        # `forward-auth`. The added services then stay.
         project = self._manager.controllers[name].project
-        result["removed"] = added if project else []
-        result["kept"] = self._list_kept(changes, options) + ([] if project else added)
+        removes = bool(project and added) and await self._config.can_remove(project, added)
+        result["removed"] = added if removes else []
+        result["kept"] = self._list_kept(changes, options) + ([] if removes else added)
 
         # Every service is checked before the first one changes.
         requests = {}

@@ -17,7 +17,12 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.control import change_groups
 from loadbalancer.control.change_groups import GroupMember, MemberStage
-from loadbalancer.control.dependencies import collect_needed, list_dependents, order_for_stop
+from loadbalancer.control.dependencies import (
+    collect_needed,
+    is_project_rolling_back,
+    list_dependents,
+    order_for_stop,
+)
 from loadbalancer.control.desired_state import (
     ChangeGroup,
     DesiredServices,
@@ -498,7 +503,9 @@ class ServiceManager:
                     controller.attach_publisher()
                     self._changed.set()
                 return
-            if list_dependents(self.controllers, name):
+            if list_dependents(self.controllers, name) or is_project_rolling_back(
+                self.controllers, controller.project
+            ):
                 return  # The loop tries again, because the service is still due.
             error = None
             try:

@@ -377,7 +377,7 @@ def add_deployment_routes(app: Quart, make_rollback: MakeRollbackRequest | None 
                 rollback_target=find_default_target(fleet.desired),
                 drift=drift,
                 project=current_service().project or None,
-                held_controls=fleet.desired.list_held_controls(),
+                held_controls=fleet.desired.list_kept_controls(),
                 unversioned_keys=[],
             )
         )

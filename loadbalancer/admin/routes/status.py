@@ -235,7 +235,7 @@ def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iter
             yield summary.describe_recovered_service(service.name, sampler.fleet.name, recovery)
         if failed := sampler.fleet.desired.failed_rollback:
             yield summary.describe_failed_rollback(service.name, sampler.fleet.name, failed)
-        if held := sampler.fleet.desired.list_held_controls():
+        if held := sampler.fleet.desired.list_kept_controls():
             yield summary.describe_held_controls(
                 service.name, sampler.fleet.name, held, sampler.fleet.desired.current or 0
             )

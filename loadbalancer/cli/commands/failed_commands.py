@@ -7,7 +7,6 @@ build. `rollback` would then undo the deployment before, which has done nothing 
 import hashlib
 import json
 import os
-import time
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -17,6 +16,7 @@ from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import get_project
 from loadbalancer.cli.project.lookup import find_project_directory
 from loadbalancer.config.defaults import get_state_folder
+from loadbalancer.util import clock_and_random
 from loadbalancer.util.private_files import write_atomically
 
 
@@ -30,7 +30,7 @@ def remember_failure(
         services: The services that the user has named, if any.
     """
     record = _locate_record(client, is_compose=is_compose)
-    started_at = time.time()
+    started_at = clock_and_random.wall_time()
     try:
         yield
     except (Exception, KeyboardInterrupt):

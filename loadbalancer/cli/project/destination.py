@@ -28,11 +28,16 @@ Table = Mapping[str, Any]
 _SERVICE_FIELDS = {**ServiceOptions.model_fields, **ROUTE_FIELDS}
 
 _SENSITIVE_NAME = re.compile(
-    r"SECRET|PASS|TOKEN|CREDENTIAL|SALT|BUCKET|DOMAIN|(KEY|URL|URI|DSN|HOSTS?|ADDR|ADDRESS|ENDPOINT)(_|$)",
+    r"SECRET|PASS|TOKEN|CREDENTIAL|SALT|BUCKET|DOMAIN|(KEYS?|PWD|URL|URI|DSN|HOSTS?|ADDR|ADDRESS|ENDPOINT)(_|$)"
+    r"|SERVERS?$",
     re.IGNORECASE,
 )
-_LOCATION = re.compile(r".*://|/|[\w-]+(\.[\w-]+)*\.[a-z]{2,}(:\d+)?$|\d+(\.\d+){3}(:\d+)?$")
-"""Matches a URL, an absolute path, a domain or file name, or an IP address."""
+_LOCATION = re.compile(
+    r".*://|/|[\w-]+(\.[\w-]+)*\.[a-z]{2,}(:\d+)?$|\d+(\.\d+){3}(:\d+)?$|[a-z][\w-]*:\d+$|(?i:.*\b(password|pwd)=)"
+)
+"""Matches a URL, an absolute path, a domain or file name, an IP address, a host with its port, or a
+connection string.
+"""
 
 _LOCAL_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104
 

@@ -774,7 +774,7 @@ class DesiredFleet(StoredState):
 
     # Configuration changes
 
-    def list_held_controls(self) -> list[str]:
+    def list_kept_controls(self) -> list[str]:
         """Return the keys of the access controls that a rollback has kept for the current version."""
         stored = self.settings.get(self.current or 0)
         return stored.kept_controls if stored else []

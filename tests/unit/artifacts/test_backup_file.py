@@ -2,12 +2,13 @@
 
 import io
 import tarfile
-from pathlib import Path
+from pathlib import Path, PurePath
 
 import pytest
 
 from loadbalancer.artifacts.backup_file import BackupReader, BackupWriter
 from loadbalancer.artifacts.backup_format import BackupManifest, InvalidBackupError
+from loadbalancer.artifacts.data_merge import DataMerge
 from loadbalancer.artifacts.folder_archive import check_complete, pack_folder, unpack_folder
 from loadbalancer.artifacts.folder_store import FolderStore
 from loadbalancer.artifacts.persistent_paths import PersistentPaths
@@ -101,3 +102,17 @@ def test_persistent_database_is_left_out_with_its_journals(tmp_path: Path) -> No
     with tarfile.open(fileobj=io.BytesIO(b"".join(pack_folder(store, NAME, ["app.db"])))) as archive:
         packed = [name for name in archive.getnames() if name.startswith(f"{NAME}/")]
     assert packed == [f"{NAME}/app.db-schema.sql"]
+
+
+def test_merged_upload_is_left_out_once_it_has_been_deleted(tmp_path: Path) -> None:
+    store = FolderStore(tmp_path)
+    store.create(NAME, [])
+    (tmp_path / NAME / "media").mkdir()
+    for name in ("kept.jpg", "deleted.jpg"):
+        (tmp_path / NAME / "media" / name).write_text(name)
+
+    DataMerge(store).merge_folder(NAME, [PurePath("media")], is_used=False)
+    PersistentPaths(store).locate(PurePath("media/deleted.jpg")).unlink()
+
+    with tarfile.open(fileobj=io.BytesIO(b"".join(pack_folder(store, NAME, ["media"])))) as archive:
+        assert [name for name in archive.getnames() if name.endswith(".jpg")] == [f"{NAME}/media/kept.jpg"]

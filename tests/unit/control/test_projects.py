@@ -256,3 +256,44 @@ async def test_restart_does_not_repeat_the_release_command_of_a_failed_first_up(
     await world.restart(how)
     await advance_time(600)
     assert len(world.migrations) == 1
+
+
+async def add_cache_with_new_code(world: ControlPlaneRig, **options: Any) -> None:
+    await world.start("")
+    await up(world, "shop")
+    services = {
+        "web": {"options": {"image": "shop:2", "host": "shop", "replicas": 1, **options}},
+        "cache": {"options": {"image": "cache:1", "host": "cache", "replicas": 1}},
+    }
+    await world.admin_request("PUT", "/lb/projects/shop", {"services": services, "names": [*services]})
+    await world.settle()
+
+
+@scenario
+async def test_rollback_removes_an_added_service_after_the_code_that_may_use_it(
+    world: ControlPlaneRig,
+) -> None:
+    await add_cache_with_new_code(world)
+    assert (await world.call("POST", "/web/rollback", {"scope": "project"}))["removed"] == ["cache"]
+
+    for _ in range(200):
+        running = world.running_images()
+        assert running.get("cache") or "shop:2" not in running["web"]
+        await advance_time(0.05)
+
+    await world.settle()
+    assert {name: images for name, images in world.running_images().items() if images} == {"web": ["shop:1"]}
+
+
+@pytest.mark.parametrize("options", [{"depends_on": ["cache"]}, {"forward_auth": "service://cache/check"}])
+@scenario
+async def test_rollback_keeps_an_added_service_that_the_configuration_names(
+    world: ControlPlaneRig, options: dict[str, Any]
+) -> None:
+    await add_cache_with_new_code(world, **options)
+    result = await world.call("POST", "/web/rollback", {"scope": "project"})
+    await world.settle()
+
+    assert (result["removed"], result["kept"]) == ([], ["cache"])
+    assert world.running_images() == {"web": ["shop:1"], "cache": ["cache:1"]}
+    assert not (await up(world, "blog", "blog"))["failures"]
