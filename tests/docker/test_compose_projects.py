@@ -75,8 +75,12 @@ def test_a_running_project_gets_deployments_and_rollback(project: UserProject) -
         project.write("release", "migrate fails")
         assert "migrate has exited" in project.loadbalancer("up", status=1)
         assert project.get_release() == "two"
-        output = project.loadbalancer(*rollback)
-        assert project.get_release() == "one", output
+
+        # The failed `up` has left nothing to undo, so only a version's number leads further back.
+        assert "rollback N" in project.loadbalancer(*rollback)
+        assert project.get_release() == "two"
+        project.loadbalancer(*rollback, "1")
+        assert project.get_release() == "one"
     assert project.read_releases("web") == ["one", "one"]
     assert (project.get_start("db"), project.get_start("web")) == (database, own)
 
