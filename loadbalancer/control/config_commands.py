@@ -317,7 +317,10 @@ class ConfigCommands:
         )
 
     def _has_failed(self, group: str) -> bool:
-        return any(one.group == group and one.status.message for one in self._manager.controllers.values())
+        return any(
+            controller.group == group and controller.status.message
+            for controller in self._manager.controllers.values()
+        )
 
     async def _check_published_directories(
         self, services: Sequence[ServiceSettings], loaded: LoadedConfig

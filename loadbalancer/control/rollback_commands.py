@@ -191,7 +191,7 @@ class RollbackCommands:
 def _has_failed(changes: Collection[LastChange]) -> bool:
     """Return whether the change with these parts has failed.
 
-    Several services need a while to return, and a database goes on to its new version. A rollback in that
+    Several services need a while to return, and a database continues to its new version. A rollback in that
     time must not reverse the database. For a service on its own, it merely joins the automatic rollback.
     """
     for change in changes:

@@ -280,7 +280,7 @@ class ServiceManager:
         ]
         running = [controller for controller in controllers if controller.status.stage is ChangeStage.RUNNING]
 
-        # A group cannot go on without a service whose engine is unreachable, and that may last.
+        # A group cannot continue without a service whose engine is unreachable, and that may last.
         members = [
             controller
             for controller in self.controllers.values()
@@ -357,7 +357,9 @@ class ServiceManager:
         # A service that another owner has taken over is no longer a member.
         controllers = [self.controllers.get(name) for name in group.services]
         return {
-            one.active.name: one.describe_member() for one in controllers if one and one.group == group.id
+            controller.active.name: controller.describe_member()
+            for controller in controllers
+            if controller and controller.group == group.id
         }
 
     def _decide_groups(self) -> None:
@@ -381,9 +383,11 @@ class ServiceManager:
 
         # The sample is nobody's application, so there is no reason to return to it.
         existing = [
-            one for one in self.controllers.values() if one.project == project and not _is_sample(one)
+            controller
+            for controller in self.controllers.values()
+            if controller.project == project and not _is_sample(controller)
         ]
-        has_served = any(one.fleet.desired.served for one in existing)
+        has_served = any(controller.fleet.desired.served for controller in existing)
         has_retired = any(state.retired_projects.get(name, "") == project for name in state.retired)
         names = [
             name for name in changed if name not in self.controllers or not _is_sample(self.controllers[name])
@@ -476,7 +480,10 @@ class ServiceManager:
         if not all(change_groups.has_ended(self._observe_group(group)) for group in groups):
             return True
         unpublished = [controller for controller in self.controllers.values() if not controller.is_published]
-        return any(one.wanted is not None and one.status.stage is ChangeStage.RUNNING for one in unpublished)
+        return any(
+            controller.wanted is not None and controller.status.stage is ChangeStage.RUNNING
+            for controller in unpublished
+        )
 
     async def _reconcile_service(self, name: str, *, force: bool = False) -> None:
         """Apply a service's desired options, or remove the service if it is marked for removal."""

@@ -247,7 +247,7 @@ class FleetView:
 
     @property
     def is_waiting_for_group(self) -> bool:
-        """Whether the running deployment cannot go on before another service has got further."""
+        """Whether the running deployment cannot continue before another service has got further."""
         return self._rollouts.is_waiting_for_group
 
     @property

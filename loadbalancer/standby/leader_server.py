@@ -135,7 +135,9 @@ class LeaderServer:
         sent_at, leaving, changes = -KEEP_ALIVE_SECONDS, False, 0
         while self._is_leader():
             updates = []
-            rotations = [shift_pause_deadline(one, -clock()) for one in lease_manager.get_changed_rotations()]
+            rotations = [
+                shift_pause_deadline(rotation, -clock()) for rotation in lease_manager.get_changed_rotations()
+            ]
             if changes != self._change_count:
                 changes = self._change_count
                 current = [registered.service for registered in self._registry.services.values()]

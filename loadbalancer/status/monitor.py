@@ -199,7 +199,9 @@ class StatusMonitor:
             is_external=bool(spec.upstream),
             has_static_files=snapshot.static is not None,
             workers_up=sum(worker.serving_instance is not None for worker in workers),
-            failing_healthchecks=_list_failing_healthchecks(one for one in members if one.is_in_rotation),
+            failing_healthchecks=_list_failing_healthchecks(
+                replica for replica in members if replica.is_in_rotation
+            ),
             failing_worker_healthchecks=_list_failing_healthchecks(workers),
         )
 

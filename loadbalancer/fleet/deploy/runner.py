@@ -140,7 +140,7 @@ class RolloutRunner:
 
     @property
     def is_waiting_for_group(self) -> bool:
-        """Whether the rollout cannot go on before another service has got further."""
+        """Whether the rollout cannot continue before another service has got further."""
         run = self.run
         if run is None or not self.is_prepared:
             return False

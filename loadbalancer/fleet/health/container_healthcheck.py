@@ -28,7 +28,7 @@ RETRY_SECONDS = 0.5
 async def require_healthchecks(replica_set: ReplicaSet, new: ServiceVersion) -> None:
     """Before the rollout of a new version, make it pass the check of each replica that passes it now.
 
-    The engine's status cannot answer that, because it may be several intervals old.
+    The engine's status cannot tell that, because it may be several intervals old.
     """
 
     async def compare(replica: Replica) -> None:

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class GroupDecision:
-    """The decision of `control.change_groups` for one service. The defaults let the service go on alone.
+    """The decision of `control.change_groups` for one service. The defaults let the service continue alone.
 
     Args:
         may_switch: Whether the new settings may take effect. This is false while they would give up a route

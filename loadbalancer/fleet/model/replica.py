@@ -261,7 +261,9 @@ class Replica:
 
     def will_resume(self, stopping: Instance) -> bool:
         """Return whether the next instance will reuse the container of a `stopping` one."""
-        is_waiting = not any(one.version.shares_replicas_with(self.target) for one in self.live_instances)
+        is_waiting = not any(
+            instance.version.shares_replicas_with(self.target) for instance in self.live_instances
+        )
         return is_waiting and stopping.phase is InstancePhase.STOPPING and self.may_resume(stopping, None)
 
     def may_resume(self, stopped: Instance, rollback_version: ServiceVersion | None) -> bool:
@@ -275,7 +277,7 @@ class Replica:
 
         # The replica has another container of that version, or runs this one again.
         shares_replicas = stopped.version.shares_replicas_with
-        if any(one.id and shares_replicas(one.version) for one in self.live_instances):
+        if any(instance.id and shares_replicas(instance.version) for instance in self.live_instances):
             return False
 
         return shares_replicas(self.target) or bool(rollback_version and shares_replicas(rollback_version))

@@ -109,7 +109,7 @@ class Deployment(BaseModel):
         options: The value that `DesiredFleet.applied` gets when the deployment ends, unless it fails.
         config: Likewise for `DesiredFleet.config`. The deployment itself already runs with it.
         group: The ID of the change that the deployment shares with other services, or empty.
-        note: Why the deployment goes on although that change has failed in another service.
+        note: Why the deployment continues although that change has failed in another service.
         keys: The idempotency keys of the requests that asked for version `new`. Each is `KEY:FINGERPRINT`,
             where the fingerprint identifies the request.
         rollback_keys: The idempotency keys of the requests that asked to return to version `old`.

@@ -118,7 +118,11 @@ def list_operation_keys(desired: DesiredFleet, request: ConfigRequest) -> list[s
     keys = [to_key(name) for name in before | after if before.get(name) != after.get(name)]
 
     counts = desired.applied_worker_counts
-    scaled = [one for one in request.spec.processes if counts.get(one.name, one.replicas) != one.replicas]
+    scaled = [
+        process
+        for process in request.spec.processes
+        if counts.get(process.name, process.replicas) != process.replicas
+    ]
     keys += [f"process.{process.name}.replicas" for process in scaled]
     return keys
 
