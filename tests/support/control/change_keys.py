@@ -128,7 +128,7 @@ class TableWriter:
         (self.folder / "ca.pem").write_bytes(trustme.CA().cert_pem.bytes())
         (self.folder / "pages").mkdir()
         (self.folder / "pages" / "503.html").write_text("later")
-        self._settings = Settings(backend=self.backend)  # type: ignore[arg-type]
+        self._settings = Settings.model_validate({"backend": self.backend})
 
     def edit(self, name: str, table: Table, keys: Iterable[str], rng: random.Random) -> Table:
         """Return `table` with another value for each of the keys, as far as the result is valid."""
@@ -194,7 +194,8 @@ class TableWriter:
         services = {}
         for name, table in file.items():
             options = self._convert(name, table)
-            service = services[name] = {"options": options}
+            service: dict[str, Any] = {"options": options}
+            services[name] = service
             service["error_pages"] = options.pop("error_page_contents", {})
             if path := options.pop("upstream_ca", None):
                 service["upstream_ca"] = Path(path).read_text()

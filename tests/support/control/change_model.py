@@ -171,7 +171,7 @@ def _restore(present: Table, earlier: Table) -> Table:
 def _keep_stricter_access(present: Table, earlier: Table) -> Table:
     """Like `_restore`, but no access control gets looser than it is."""
     # A list of those who are admitted stays if the earlier one admits anybody else.
-    kept = []
+    kept: list[str] = []
     for keys in (("allow",), ("basic_auth", "basic_auth_file")):
         admitted, admitted_earlier = _collect_entries(present, keys), _collect_entries(earlier, keys)
         if admitted and not (admitted_earlier and admitted_earlier <= admitted):

@@ -4,7 +4,6 @@ import asyncio
 import math
 from collections import Counter
 from collections.abc import Iterable
-from functools import partial
 from typing import Any
 
 from loadbalancer.config.key_kinds import REQUEST_OPTIONS, UNVERSIONED_OPTIONS
@@ -76,7 +75,8 @@ class Observer:
         watched: set[str] = set()
 
         # No request can come between two publications of one step of the event loop.
-        check_soon = partial(asyncio.get_running_loop().call_soon, self._check_publication, lb, published)
+        def check_soon() -> None:
+            asyncio.get_running_loop().call_soon(self._check_publication, lb, published)
 
         def follow_route_table() -> None:
             published.clear()

@@ -39,7 +39,7 @@ OWNERS = [
 PROJECT = ("db", "api", "web")
 
 
-def seeds(count: int) -> Any:
+def seeds(count: int) -> pytest.MarkDecorator:
     further = [pytest.param(seed, marks=pytest.mark.long) for seed in range(1, count * FUZZ_FACTOR)]
     return pytest.mark.parametrize("seed", [0, *further])
 
