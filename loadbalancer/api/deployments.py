@@ -208,6 +208,7 @@ class ServiceRollback(TypedDict):
         stricter_controls: The keys of the access controls in which the version admits more than is admitted
             now. They keep their present values, unless the request has `restore_access`.
         left_out_routes: The version's routes that it does not get back, because another service has them.
+        dropped_routes: The routes that the service gives up, and that no service of the rollback takes over.
         deployment: The rollback's progress. A dry run has none, and neither has a rollback that only restores
             the settings of the current version.
     """
@@ -218,6 +219,7 @@ class ServiceRollback(TypedDict):
     undone: DeploymentSummary | None
     stricter_controls: list[str]
     left_out_routes: list[str]
+    dropped_routes: list[str]
     deployment: NotRequired[DeploymentSchema]
 
 

@@ -66,6 +66,7 @@ class RollbackCommands:
             taken = self._list_taken_routes(other, [*returning, *result["removed"]])
             requests[other] = RollbackRequest(options.version, key, taken_routes=taken)
             result["services"].append(self._plan(other, requests[other], changes[other]))
+        self._add_dropped_routes(result["services"])
         if options.check:
             return result
 
@@ -155,7 +156,25 @@ class RollbackCommands:
             undone=serialize_deployment(undone) if undone else None,
             stricter_controls=settings.kept_controls if settings else [],
             left_out_routes=list(map(format_route, settings.left_out_routes)) if settings else [],
+            dropped_routes=[],
         )
+
+    def _add_dropped_routes(self, rollbacks: list[ServiceRollback]) -> None:
+        """Note the routes that lose their service. One may have come from a service that `apply` has removed,
+        which a rollback does not bring back.
+        """
+        controllers = [self._manager.controllers[planned["service"]] for planned in rollbacks]
+        restored = set()
+        for controller, planned in zip(controllers, rollbacks, strict=True):
+            stored = controller.fleet.desired.settings.get(planned["to_version"] or 0)
+            has_own_routes = stored is not None and not stored.is_partial
+            restored.update(
+                stored.effective.routes if stored and has_own_routes else controller.active.routes
+            )
+
+        for controller, planned in zip(controllers, rollbacks, strict=True):
+            dropped = [route for route in controller.active.routes if route not in restored]
+            planned["dropped_routes"] = list(map(format_route, dropped))
 
     @contextmanager
     def _announce_routes(self, rollbacks: list[ServiceRollback]) -> Iterator[None]:

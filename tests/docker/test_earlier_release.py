@@ -47,7 +47,8 @@ def test_adopts_and_rolls_back_fleet_of_earlier_release(fleet: str, tmp_path: Pa
                 lambda: not list_containers(fleet, label="loadbalancer.record"),
                 "the document has replaced the record",
             )
-            assert lb.call("DELETE", "/lb/deploy").status == 202
+            response = lb.call("DELETE", "/lb/deploy")
+            assert response.status == 202, response.body
             eventually(
                 lambda: lb.call("GET", "/lb/deploy").json["message"]["state"] == "rolled-back", "it is back"
             )

@@ -104,6 +104,10 @@ def _report_failed_change(client: AdminClient) -> None:
 def _print_plan(plan: RollbackResult) -> None:
     for planned in plan["services"]:
         print(make_printable(_describe_undone(planned)), file=sys.stderr)
+        if planned["dropped_routes"]:
+            subject = name_version(planned["to_version"] or 0, planned["service"])
+            routes = ", ".join(planned["dropped_routes"])
+            print(make_printable(f"note: {subject} does not serve {routes}"), file=sys.stderr)
     for name in plan["removed"]:
         print(
             f"{name}: the change has added it, so it is removed; its versions and data stay", file=sys.stderr

@@ -247,6 +247,10 @@ def _add_request_settings(desired: DesiredFleet, sources: _Sources) -> DesiredFl
     controls = saved.controls or _EarlierControls()
     present = sources.options.config.settings
 
+    # Release 1.0.0 stored no list of services, so each service seems to be new and has no route yet.
+    if not present.routes and "replica_headers" in saved.missing:
+        present = sources.configured.config.settings
+
     # After `down`, `up` adds the service with a bare entry while it uploads the code. That entry says nothing
     # about any version, so they all get their settings from the change that follows.
     is_removed = desired.is_removed or (sources.options.service.awaits_upload and not desired.members)

@@ -50,7 +50,7 @@ def render_status(seen: Any, named: bool = False) -> str:
 def make_rollback(deployment: Any = None, **fields: Any) -> Any:
     """Return the response of `POST /lb/rollback`, in which the default service goes back to version 1."""
     service = {"service": "default", "from_version": 2, "to_version": 1, "undone": None}
-    service |= {"stricter_controls": [], "left_out_routes": [], **fields}
+    service |= {"stricter_controls": [], "left_out_routes": [], "dropped_routes": [], **fields}
     if deployment is not None:
         service["deployment"] = deployment
     return {"has_failed": False, "changed_at": None, "services": [service], "removed": [], "kept": []}
