@@ -31,7 +31,9 @@ def test_adopts_and_rolls_back_fleet_of_earlier_release(fleet: str, tmp_path: Pa
         found: list[str] = json.loads(docker("inspect", "--format", "{{json .Config.Env}}", name))
         return found
 
-    old = DockerBalancer(fleet, "--drain-timeout", "1")
+    # The harness sets this variable, which old releases ignore. It must not count as an edit.
+    env = {"LB_SKEW_WINDOW": ""}
+    old = DockerBalancer(fleet, "--drain-timeout", "1", env=env)
     old.wrap("env", "--chdir", str(extract_release(commit, tmp_path)))
     with old:
         assert old.call("POST", "/lb/deploy", {"env": {"MARK": "two"}, "bake": 0}).status == 202
@@ -39,7 +41,7 @@ def test_adopts_and_rolls_back_fleet_of_earlier_release(fleet: str, tmp_path: Pa
         eventually(lambda: list_containers(fleet) == old.names, "the former containers are gone")
         before = old.container_ids()
         old.kill()
-        with DockerBalancer(fleet, "--drain-timeout", "1") as lb:
+        with DockerBalancer(fleet, "--drain-timeout", "1", env=env) as lb:
             assert lb.container_ids() == before
             assert {replica["version"] for replica in lb.state().values()} == {2}
             assert lb.request_status() == 200
