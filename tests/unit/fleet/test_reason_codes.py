@@ -113,5 +113,8 @@ def test_config_problem_is_not_reported_twice() -> None:
     services = [
         (ServiceSettings("shop", Settings.model_construct()), Diagnosis(ServiceStatus.DOWN, "x: one"))
     ]
-    assert len(list_problems(services, [], [ServiceConfigProblem.of("shop", "one")], [])) == 1
-    assert len(list_problems(services, [], [ServiceConfigProblem.of("shop", "two")], [])) == 2
+    problem = ServiceConfigProblem.of("shop", "one")
+    assert len(list_problems(services, [], [problem], [])) == 2
+
+    problem.is_outage = True
+    assert len(list_problems(services, [], [problem], [])) == 1
