@@ -111,7 +111,11 @@ def test_push_survives_unreliable_network_and_sends_only_new_layers(
         assert deploy(url_of(lb), "--folder", str(site)).error_code is ErrorCode.UNSUPPORTED_BY_BACKEND
         write_files(site, {"Dockerfile": "NONSENSE"})
         assert deploy(url_of(lb), "--build", str(site)).error_code is ErrorCode.DOCKER_ERROR
+
+        # The failed build has left nothing to undo.
         assert_succeeds(loadbalancer("rollback", "--url", url_of(lb)))
+        assert lb.call("GET", "/home").body == b"2"
+        assert_succeeds(loadbalancer("rollback", "2", "--url", url_of(lb)))
         assert lb.call("GET", "/home").body == b"1"
 
 

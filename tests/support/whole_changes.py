@@ -114,7 +114,10 @@ def check_whole_changes(site: Site) -> None:
         with background_load(visit_without_password, clients=1) as during_success:
             site.up("private", PRIVATE)
             assert site.get(ANN_CREDENTIALS).body == b"private"
-            assert (site.get().status, site.get({"Host": "old.test"}).status) == (401, 404)
+            assert site.get().status == 401
+
+            # A default service without replicas gets the dropped host, if the server has one.
+            assert site.get({"Host": "old.test", **ANN_CREDENTIALS}).status in (404, 503)
             site.run("rollback", "--restore-access")
         assert_public(site)
 

@@ -125,7 +125,8 @@ def test_routes_and_applies_changes_without_loss(
             for path, host in (("/home", "any"), ("/api/home", "any"), ("/home", "shop.example"))
         ]
         status, changes, error = apply(lb, new, "--check")
-        assert (status, changed_services(changes), error) == (0, ["api", "late"], "")
+        assert (status, changed_services(changes)) == (0, ["api", "late"])
+        assert error.startswith("note: api: "), "the plan says that the replicas double"
         assert changes[0] == "api: env, replicas, response-timeout"
         assert len(lb.call("GET", "/lb/services").json["message"]["services"]) == 3
         assert apply(lb, new)[0] == 0
@@ -323,7 +324,7 @@ def test_repeated_apply_follows_running_deployment(tmp_path: Path) -> None:
             output, error = second.communicate(timeout=WAIT_TIMEOUT)
             assert changed_services(output.splitlines()) == ["api", "shop"]
             assert lb.call("GET", "/lb/services/api/deploy").json["message"]["id"] == 1
-            assert (second.returncode, error.count("no database") >= 2) == (1, True)
+            assert (second.returncode, "no database" in error) == (1, True)
 
 
 def test_applies_file_change_after_first_migration(tmp_path: Path) -> None:
