@@ -108,4 +108,4 @@ def _describe_inactive_controls(active: ServiceEntry, wanted: ServiceEntry) -> s
     keys = list(map(to_key, list_stricter_controls(wanted.options, active.options)))
     if not keys:
         return ""
-    return f"the new {format_keys(keys)} {'is' if len(keys) == 1 else 'are'} not in effect"
+    return f"the change to {format_keys(keys)} is not in effect"

@@ -139,7 +139,7 @@ def _ask_about_access(plan: RollbackResult) -> bool:
     for planned in loosening:
         subject = name_version(planned["to_version"] or 0, planned["service"])
         keys = format_keys(planned["stricter_controls"])
-        click.echo(f"{subject} admits more clients than the present {keys}.", err=True)
+        click.echo(f"{subject} admits more clients, through its value of {keys}.", err=True)
     return click.confirm("Loosen those access controls too?", err=True)
 
 
@@ -212,7 +212,7 @@ def _print_notes(history: VersionList, client: AdminClient) -> None:
         command = format_command(
             "rollback", str(history["current"]), "--restore-access", service=client.service
         )
-        notes.append(f"to loosen {format_keys(held)} too, run: {command}")
+        notes.append(f"to restore {format_keys(held)} too, run: {command}")
 
     for note in notes:
         print(f"note: {note}", file=sys.stderr)

@@ -44,7 +44,9 @@ def describe_rollback_effects(desired: DesiredFleet, record: Deployment) -> str 
     settings = desired.settings.get(target)
     if settings is not None and settings.kept_controls:
         keys = format_keys(settings.kept_controls)
-        sentences.append(f"the present {keys} stays, because version {target} would admit more clients")
+        sentences.append(
+            f"the rollback does not restore {keys}, because version {target} would admit more clients"
+        )
     if settings is not None and settings.left_out_routes:
         routes = ", ".join(map(format_route, settings.left_out_routes))
         sentences.append(f"version {target} does not get {routes} back, which now belongs to another service")
