@@ -89,7 +89,9 @@ def test_sites_return_after_an_upgrade_of_the_system(tmp_path: Path) -> None:
 
         server.shell("find /etc/apt/sources.list* -type f -exec sed -i s/bookworm/trixie/g {} +")
         server.apt("update")
-        server.apt("-o Dpkg::Options::=--force-confold install python3 python3-venv")
+
+        # A full upgrade would also replace pip's wheel. That of Debian 12 does not run on Python 3.13.
+        server.apt("-o Dpkg::Options::=--force-confold install python3 python3-venv python3-pip-whl")
         server.apt("autoremove")
         assert server.shell("python3 --version").startswith("Python 3.13")
         server.reboot()

@@ -219,5 +219,5 @@ def run_server(
         yield server
     finally:
         # pytest shows this if a test has failed.
-        subprocess.run(["docker", "exec", server.name, "journalctl", "-u", "loadbalancer", "-n80", "-ocat"])
+        subprocess.run(["docker", "exec", server.name, "journalctl", "-u", "loadbalancer*", "-n80", "-ocat"])
         _run("docker", "rm", "--force", "--volumes", server.name)
