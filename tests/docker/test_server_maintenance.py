@@ -113,6 +113,11 @@ def test_half_a_gigabyte_is_enough(tmp_path: Path) -> None:
     newer = make_release(tmp_path / "newer", "log.warning('running the newer release')")
 
     with run_server(tmp_path, memory="512m") as server:
+        # On a host with cgroup v1, the container cannot see its limit. A real server knows its memory.
+        server.shell(
+            "sed -E 's/^(Mem(Total|Free|Available):).*/\\1 524288 kB/' /proc/meminfo > /run/meminfo"
+            " && mount --bind /run/meminfo /proc/meminfo"
+        )
         server.client("setup", LOGIN, "--backend", "process", *ACME_OPTIONS, "--yes")
         deploy_shop(server)
 
