@@ -99,6 +99,11 @@ def configure(log_format: Literal["auto", "text", "json"], level: str, *, runs_s
     logging.basicConfig(handlers=[handler], level=max(level_number, logging.WARNING), force=True)
 
 
+def is_text_for_samples() -> bool:
+    """Return whether the log is text only because of the samples."""
+    return _renderer.is_text_for_samples
+
+
 def switch_sample_log_to_json() -> None:
     """Switch to JSON if the log is text only because of the samples.
 
@@ -107,3 +112,4 @@ def switch_sample_log_to_json() -> None:
     """
     if _renderer.is_text_for_samples:
         _renderer.text_style = None
+        _renderer.is_text_for_samples = False

@@ -18,6 +18,7 @@ import structlog
 from loadbalancer.config.settings import Settings
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.services.registry import ServiceRegistry
+from loadbalancer.telemetry.logs import is_text_for_samples
 from loadbalancer.tls.context import CertificateSelector
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.workers import messages
@@ -107,6 +108,7 @@ class WorkerHandle:
         self._process: Process | None = None
         self._writer: asyncio.StreamWriter | None = None
         self._sockets: list[int] = []
+        self._is_text_for_samples = False
 
     @property
     def state(self) -> WorkerState:
@@ -162,9 +164,16 @@ class WorkerHandle:
         """Send the proxy process the list of replicas that receive requests, for each service whose list or
         pause state has changed.
         """
-        if self._writer is not None:
-            for rotation in self._lease_manager.get_changed_rotations():
-                self._send(rotation)
+        if self._writer is None:
+            return
+
+        # A deployment of an application changes the rotation, so the log's format follows here.
+        if self._is_text_for_samples and not is_text_for_samples():
+            self._is_text_for_samples = False
+            self._send(messages.LogJsonCommand())
+
+        for rotation in self._lease_manager.get_changed_rotations():
+            self._send(rotation)
 
     def send_services(self) -> None:
         """Send the proxy process the settings of all services, together with any changed lists of the
@@ -215,6 +224,7 @@ class WorkerHandle:
         if self._state is WorkerState.STOPPING:  # `kill` was called while the process was being spawned.
             _kill(process)
         certificate = self._context.certificate
+        self._is_text_for_samples = is_text_for_samples()
         self._send(
             messages.InitCommand(
                 number=self.number,
@@ -223,6 +233,7 @@ class WorkerHandle:
                 succession=self._context.handoff_socket,
                 certificates=messages.KeyPairMessage.from_selector(certificate) if certificate else [],
                 reset_key=self._context.reset_key,
+                is_text_for_samples=self._is_text_for_samples,
             )
         )
         self.send_services()

@@ -34,6 +34,7 @@ from loadbalancer.proxy.services.telemetry_setup import open_request_recorder
 from loadbalancer.telemetry.counters import Counters
 from loadbalancer.telemetry.log_stream import get_stderr_stream
 from loadbalancer.telemetry.logs import configure as configure_logs
+from loadbalancer.telemetry.logs import switch_sample_log_to_json
 from loadbalancer.tls.context import CertificateError, CertificateSelector
 from loadbalancer.tls.setup import create_selector, watch_certificates
 from loadbalancer.util.clock_and_random import new_rng
@@ -91,7 +92,7 @@ async def _serve(channel: socket.socket, listeners: Sequence[socket.socket]) -> 
                 for message in command.services
             )
 
-        configure_logs(settings.log_format, settings.log_level)
+        configure_logs(settings.log_format, settings.log_level, runs_samples=init.is_text_for_samples)
 
         def send(message: ControlMessage) -> None:
             if not writer.is_closing():
@@ -259,6 +260,8 @@ async def _handle_commands(
                 acceptor.renew(command.certificates)
             elif isinstance(command, messages.ReopenLogCommand) and recorder is not None:
                 recorder.reopen()
+            elif isinstance(command, messages.LogJsonCommand):
+                switch_sample_log_to_json()
             elif isinstance(command, messages.DrainCommand):
                 await acceptor.drain(command.patience, is_replaced=command.is_replaced)
                 return
