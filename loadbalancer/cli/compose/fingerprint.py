@@ -13,6 +13,7 @@ from loadbalancer.cli.compose.image import Image
 from loadbalancer.cli.compose.model import get_image
 from loadbalancer.cli.compose.observed import ObservedProject, get_health
 from loadbalancer.cli.compose.plan import Plan
+from loadbalancer.config.image_record import ImageRecord, compute_content_digest
 
 _LOCAL_PULL_POLICIES = (None, "missing", "if_not_present", "never", "build")
 """With any other policy, only a registry knows whether a service is up to date."""
@@ -33,10 +34,13 @@ def is_unchanged(stored: str, plan: Plan, observed: ObservedProject, images: Map
     if compute(plan, observed, current) != stored:
         return False
 
-    used = [(name, template.image_id) for name, template in current.items()]
+    # Compose tells images apart by their IDs, and a load balancer by their content.
+    used = [(name, template.image_record) for name, template in current.items()]
     for name in (*plan.before, *plan.after):
-        used += [(name, container["Image"]) for container in observed.list_plain(name)]
-    return all(images.get(get_image(plan.model, name), {}).get("Id") == id for name, id in used)
+        used += [(name, ImageRecord(container["Image"])) for container in observed.list_plain(name)]
+
+    named = {name: ImageRecord(image["Id"], compute_content_digest(image)) for name, image in images.items()}
+    return all(record.has_same_content(named.get(get_image(plan.model, name))) for name, record in used)
 
 
 def is_settled(plan: Plan, observed: ObservedProject, service: str) -> bool:

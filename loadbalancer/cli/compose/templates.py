@@ -1,13 +1,13 @@
 """Gives a web service's table its container templates: new ones from Compose, or those that it runs."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from loadbalancer.api.plan import PlanNote
 from loadbalancer.cli.compose import comparison, definitions, discarded_files, replicas, tables
 from loadbalancer.cli.compose.image import inspect_images
 from loadbalancer.cli.compose.observed import ObservedProject
 from loadbalancer.cli.compose.plan import Plan, WebPlan
-from loadbalancer.cli.compose.project import ComposeProject
+from loadbalancer.cli.compose.project import ComposeProject, Container
 from loadbalancer.cli.project.file import ServiceTable
 from loadbalancer.config.container_template import CONTENT_DIGEST_KEY, ContainerTemplate
 from loadbalancer.config.image_record import compute_content_digest
@@ -49,10 +49,12 @@ def add_new(
     names = [service + definitions.TEMPLATE_SUFFIX for service in services]
     templates = project.create_templates(definitions.build_template_model(plan, web), names)
     by_service = dict(zip(services, templates, strict=True))
-    images = inspect_images(template["Image"] for template in templates)
-    for template in templates:
-        if image := images.get(template["Image"]):
-            template[CONTENT_DIGEST_KEY] = compute_content_digest(image)
+
+    current = get_current(web, observed)
+    ids = [template["Image"] for template in templates] + [template.image_id for template in current.values()]
+    digests = {id: compute_content_digest(image) for id, image in inspect_images(ids).items()}
+    for name, template in by_service.items():
+        identify_image(template, current.get(name), digests)
     tables.set_templates(table, web, by_service)
 
     # The workers that release 1.1.0 has deployed are not containers of their Compose services. Changing
@@ -63,6 +65,24 @@ def add_new(
 
     replicas.identify_workers(project, web, by_service)
     tables.set_templates(table, web, by_service)
+
+
+def identify_image(
+    template: Container, current: ContainerTemplate | None, digests: Mapping[str, str]
+) -> None:
+    """Add the content digest of its image to a new template. An image that was rebuilt with the same content
+    has another ID, so the template takes that of the current version, which may have recorded nothing else.
+
+    Args:
+        digests: The content digest of each image that exists, by ID.
+    """
+    digest = digests.get(template["Image"])
+    if digest is None:
+        return
+
+    template[CONTENT_DIGEST_KEY] = digest
+    if current is not None and digests.get(current.image_id) == digest:
+        template["Image"] = current.image_id
 
 
 def list_discarded_files(

@@ -31,7 +31,8 @@ from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service
 from loadbalancer.cli.compose.observed import LABEL_DIRECTORY, ObservedProject
 from loadbalancer.cli.compose.plan import Plan, build_plan
 from loadbalancer.cli.compose.project import ComposeProject, Container
-from loadbalancer.config.container_template import COMPOSE_SERVICE_KEY
+from loadbalancer.config.container_template import COMPOSE_SERVICE_KEY, ContainerTemplate
+from loadbalancer.config.image_record import compute_content_digest
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.state.desired import DesiredFleet, MemberEntry
@@ -287,7 +288,8 @@ def test_any_difference_from_the_previous_up_is_a_change() -> None:
         saved = DesiredFleet(versions=(ServiceVersion(spec=current),), current=1)
         return ObservedProject([make_own(), make_container("db") | database], saved={"shop-web": saved})
 
-    images = {"shop-web": {"Id": IMAGE_ID}, "shop-db": {"Id": IMAGE_ID}}
+    images = {name: {"Id": IMAGE_ID, "RootFS": {}} for name in ("shop-web", "shop-db")}
+    rebuilt = {"Id": "rebuilt", "RootFS": {}}
     stored = fingerprint.compute(plan, observe(), templates.get_planned(plan, web, table))
     assert fingerprint.is_unchanged(stored, plan, observe(), images)
 
@@ -297,9 +299,24 @@ def test_any_difference_from_the_previous_up_is_a_change() -> None:
     for observed in (rolled_back, observe(Id="recreated"), replace(observe(), saved={})):
         assert not fingerprint.is_unchanged(stored, plan, observed, images)
     for name in images:
-        assert not fingerprint.is_unchanged(stored, plan, observe(), images | {name: {"Id": "rebuilt"}})
+        assert not fingerprint.is_unchanged(stored, plan, observe(), images | {name: rebuilt})
     assert not fingerprint.is_unchanged(stored, make_plan(db={"command": "edited"}), observe(), images)
     assert not fingerprint.is_unchanged("", plan, observe(), images)
+
+    recorded = spec.container_template.model_copy(
+        update={"image_content_digest": compute_content_digest(rebuilt)}
+    )
+    observed = observe(spec.model_copy(update={"container_template": recorded}))
+    assert fingerprint.is_unchanged(stored, plan, observed, images | {"shop-web": rebuilt})
+
+
+@pytest.mark.parametrize(("old_content", "id"), [("same", IMAGE_ID), ("other", "new"), (None, "new")])
+def test_a_rebuilt_image_with_the_same_content_keeps_the_id_in_use(old_content: str | None, id: str) -> None:
+    """Release 1.2.0 has recorded only the ID of a worker's image."""
+    digests = {"new": "same"} | ({IMAGE_ID: old_content} if old_content else {})
+    template = {"Image": "new"}
+    templates.identify_image(template, ContainerTemplate(image="jobs", image_id=IMAGE_ID), digests)
+    assert template["Image"] == id
 
 
 def running(health: str) -> dict[str, Any]:
