@@ -223,13 +223,26 @@ class ServiceRollback(TypedDict):
     deployment: NotRequired[DeploymentSchema]
 
 
+class RestoredService(TypedDict):
+    """A service that a rollback brings back, because the undone change had removed it.
+
+    Args:
+        left_out_routes: As in `ServiceRollback`.
+        failure: Why the service is not back. The whole rollback has failed then.
+    """
+
+    service: str
+    left_out_routes: list[str]
+    failure: NotRequired[str]
+
+
 class RollbackResult(TypedDict):
     """What a rollback does.
 
     Args:
         has_failed: Whether the last change has failed, so that there is nothing to undo.
         changed_at: When that change began, as a Unix timestamp, or None if it is still being deployed.
-        removed: The services that the change has added to a project. They are removed, as by `down`.
+        removed: The services that the change has added. They are removed, as by `down`.
         kept: The other services of the change that stay as they are.
     """
 
@@ -237,6 +250,7 @@ class RollbackResult(TypedDict):
     changed_at: float | None
     services: list[ServiceRollback]
     removed: list[str]
+    restored: list[RestoredService]
     kept: list[str]
 
 

@@ -4,7 +4,7 @@ A version consists of a `ServiceSpec`, which says how to run its replicas, and o
 kept apart because a container's label stores the spec, and the settings may hold passwords and API keys.
 """
 
-from collections.abc import Collection
+from collections.abc import Container
 from typing import Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -51,9 +51,16 @@ class RequestSettings(BaseModel):
     def with_access(self, controls: Controls) -> Self:
         return self.model_copy(update={"options": replace_access(self.options, controls)})
 
-    def without_routes(self, routes: Collection[RouteKey]) -> Self:
+    def without_routes(self, routes: Container[RouteKey]) -> Self:
         left_out = [route for route in self.routes if route in routes]
         return self.model_copy(update={"without": (*self.without, *left_out)})
+
+    def with_hosts_of(self, other: "RequestSettings") -> Self:
+        """Return these settings with the hosts of `other`, of which the same ones redirect."""
+        options = {name: value for name, value in self.options.items() if name != "redirect_host"}
+        if "redirect_host" in other.options:
+            options["redirect_host"] = other.options["redirect_host"]
+        return self.model_copy(update={"hosts": other.hosts, "without": other.without, "options": options})
 
     def diff(self, other: "RequestSettings") -> list[str]:
         """Return the keys of the configuration file in which `other` differs from these settings."""

@@ -7,12 +7,14 @@ The modules, in reading order:
 - `change_status`: derives the status of a service's change from the stored state. No I/O.
 - `routes`: decides which service has each route. No I/O.
 - `change_groups`: makes a change to several services succeed or fail as one. No I/O.
+- `group_members`: observes how far each service of such a change has got.
 - `data_checks`: looks at a service's folders for the facts that `data_notes` needs.
 - `data_notes`: finds the steps of a plan that would detach or share data.
 - `renaming`: decides about `renamed-from`, and recognizes a renamed service. No I/O.
 - `projects`: decides which services are wanted when a project changes its own. No I/O.
 - `change_plan`: turns the stored state and a change request into a plan. No I/O.
 - `config_commands`: carries out `apply`, `up` and `down`.
+- `rollback_plan`: finds a project's last change, and what each service does to undo it. No I/O.
 - `rollback_commands`: carries out `rollback`.
 - `control_plane`: reloads configurations and serves the admin API for one leadership term.
 - `former_fleet`: finds the state that a sample service saved before it had a fleet of its own.

@@ -36,6 +36,7 @@ from loadbalancer.control.data_checks import DataInspector
 from loadbalancer.control.data_notes import ServiceData
 from loadbalancer.control.desired_state import DesiredServices, LoadedConfig, ServiceEntry, index_by_name
 from loadbalancer.control.failure_causes import ConfigFailureCause, log_config_failure
+from loadbalancer.control.group_members import observe_member
 from loadbalancer.control.process_context import (
     BalancerProcessContext,
     reload_configuration,
@@ -108,7 +109,7 @@ class ConfigCommands:
             specs = await _build_specs(service for service in configuration.services if service.has_replicas)
             plan = await self._plan(ChangeRequest(loaded.services, specs, force=force))
             if len(plan.wanted) > len(loaded.services):
-                await self._check_together(plan.wanted)
+                await self.check_together(plan.wanted)
             plan = _add_notices(plan, [warning.message for warning in configuration.warnings])
             result = _build_result(plan)
             result["drift"] = await self._predict_drift(loaded.services, specs, force=force)
@@ -156,7 +157,7 @@ class ConfigCommands:
             specs = await _build_specs(services)
             plan = await self._plan(ChangeRequest(entries, specs, project, force=True, names=request.names))
             wanted = plan.wanted
-            await self._check_together(wanted)
+            await self.check_together(wanted)
             plan = _add_notices(plan, loaded.notices)
             builds = any(sent.source == "build" for sent in request.services.values())
             result: ProjectResult = {
@@ -198,7 +199,7 @@ class ConfigCommands:
         """
         async with self.lock:
             plan = await self._plan(ChangeRequest(project=project, removed=names))
-            await self._check_together(plan.wanted)
+            await self.check_together(plan.wanted)
             result = _build_result(plan)
             log.info(
                 "configuration applied",
@@ -214,18 +215,13 @@ class ConfigCommands:
                 add_failure(result, name, "keeps running until another service can take over its route")
         return result
 
-    async def can_remove(self, project: str, names: list[str]) -> bool:
-        """Return whether the other services do without these, according to their configuration."""
+    async def can_run_together(self, wanted: Sequence[ServiceEntry]) -> bool:
+        """Return whether every service has those that its `depends-on` and `forward-auth` name."""
         try:
-            await self._check_together(projects.remove_from_project(self._desired, project, names))
+            await self.check_together(wanted)
         except SettingsError:
             return False
         return True
-
-    async def remove(self, project: str, names: list[str]) -> None:
-        """Like `down`, but without waiting. Each service stops once no other one needs it for a route."""
-        async with self.lock:
-            await self._manager.remove(project, projects.remove_from_project(self._desired, project, names))
 
     async def describe_change(self, name: str, id: int | None) -> ChangeState:
         """Return the state of the named service's change `id`, or of its latest change."""
@@ -313,7 +309,7 @@ class ConfigCommands:
     def _has_returned(self, entry: ServiceEntry) -> bool:
         controller = self._manager.controllers.get(entry.name)
         return bool(
-            controller and controller.group and controller.describe_member().stage is MemberStage.RETURNED
+            controller and controller.group and observe_member(controller).stage is MemberStage.RETURNED
         )
 
     def _has_failed(self, group: str) -> bool:
@@ -364,7 +360,7 @@ class ConfigCommands:
             configuration is not None and (await to_loaded_config(configuration)).services == loaded.services
         )
 
-    async def _check_together(self, wanted: Sequence[ServiceEntry]) -> None:
+    async def check_together(self, wanted: Sequence[ServiceEntry]) -> None:
         """Check the references between services, which may have different owners."""
         services = []
         for entry in wanted:

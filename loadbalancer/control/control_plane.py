@@ -27,7 +27,7 @@ from loadbalancer.api.plan import (
 from loadbalancer.config.loader.project_tables import ProjectRequest
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, is_sample
 from loadbalancer.control.backup import BackupExporter
-from loadbalancer.control.change_groups import form_group
+from loadbalancer.control.change_groups import form_group, record_removal
 from loadbalancer.control.change_plan import list_edits
 from loadbalancer.control.config_commands import ConfigCommands
 from loadbalancer.control.dependencies import observe_dependencies
@@ -121,7 +121,7 @@ class ControlPlane:
         self._startup_problems: list[StatusProblem] = []
         self._manager = ServiceManager(context, self._create_controller)
         self._config = ConfigCommands(context, self._manager, find_platform, self._make_backend)
-        rollbacks = RollbackCommands(self._manager, self._config)
+        rollbacks = RollbackCommands(self._manager, self._config, context.shutdown)
         identify = TrustedProxies(settings.trusted_proxies).identify_for_admin
         auth = AdminAuth(settings.admin_token, identify)
         admin_context = AdminContext(
@@ -413,7 +413,7 @@ class ControlPlane:
         await run_samplers(lambda: [controller.sampler for controller in controllers], counters)
 
     def _create_controller(self, entry: ServiceEntry, startup: StartupContext | None) -> ServiceController:
-        controller = ServiceController(
+        controller: ServiceController = ServiceController(
             entry,
             startup,
             self._context,
@@ -422,6 +422,7 @@ class ControlPlane:
             lambda: self._manager.list_neighbors(entry.name),
             self._manager.follow_switch,
             lambda: observe_dependencies(self._manager.controllers, entry.name),
+            lambda: self._manager.list_taken_routes(controller.project, [entry.name]),
         )
         if (webhook := self._webhook) is not None:
             service = {} if entry.name == DEFAULT_SERVICE else {"service": entry.name}
@@ -452,8 +453,11 @@ def _group_edits(stored: DesiredServices, merged: DesiredServices) -> DesiredSer
     # A change that has failed or was interrupted is tried again, so it joins the new one.
     previous = stored.groups.get("")
     changed = [edit["service"] for edit in edits if edit["service"] not in samples]
-    group = form_group(new_token(4), changed, previous.services if previous else (), is_first=is_first)
-    return merged.with_group("", group)
+    unfinished = previous.services if previous and previous.rollback is None else ()
+
+    id = new_token(4)
+    merged = merged.with_group("", form_group(id, changed, unfinished, is_first=is_first))
+    return record_removal(merged, "", changed, id, merged.given.read_at)
 
 
 def _log_replaced_sample(desired: DesiredServices) -> None:

@@ -46,18 +46,6 @@ def list_dependents(controllers: Controllers, service: str) -> list[ServiceContr
     return [controllers[name] for name in earlier if service in _list_needed(controllers[name])]
 
 
-def is_project_rolling_back(controllers: Controllers, project: str) -> bool:
-    """Return whether a service of a project still runs a version that a user has rolled back.
-
-    That version may use a service which the rollback removes, even without `depends-on`.
-    """
-    staying = [controller for controller in controllers.values() if not controller.is_leaving]
-    records = [
-        controller.fleet.desired.in_progress for controller in staying if controller.project == project
-    ]
-    return bool(project) and any(record is not None and record.is_manual_rollback for record in records)
-
-
 def _list_dependencies(entry: ServiceEntry) -> Iterable[str]:
     names: Iterable[str] = entry.options.get("depends_on", ())
     return names

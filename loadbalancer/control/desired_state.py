@@ -252,13 +252,58 @@ class LoadedConfig(BaseModel):
     read_at: float = 0.0
 
 
+class GroupRollback(BaseModel):
+    """What a rollback of several services asks of each, and what it takes to reverse that.
+
+    Args:
+        key: The command's idempotency key. Each service records it in its deployment.
+        versions: The version to which each service returns, by name.
+        restores_access: Whether the user has agreed to loosen access controls.
+        removed: The services that the undone change had added. They are wanted again if the rollback fails.
+        restored: The names of those that it had removed. They are removed again if the rollback fails.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    key: str
+    versions: dict[str, int] = {}
+    restores_access: bool = False
+    removed: tuple[ServiceEntry, ...] = ()
+    restored: tuple[str, ...] = ()
+
+
 class ChangeGroup(BaseModel):
-    """The services that one command adds, changes and removes together. See `change_groups`."""
+    """The services that one command adds, changes and removes together. See `change_groups`.
+
+    A rollback has the ID of the change that it undoes. If it fails, the next one thus finds the same
+    services.
+    """
 
     model_config = ConfigDict(frozen=True)
 
     id: str
     services: tuple[str, ...]
+    rollback: GroupRollback | None = None
+
+
+class ServiceRemoval(BaseModel):
+    """The services that a project's last change has removed. No fleet is left to remember that for
+    `rollback`.
+
+    Args:
+        group: The ID of the change.
+        started_at: When it began, as a Unix timestamp.
+        services: The entries with which the services last served.
+        rollback_key: Empty, unless the change is a rollback. It then has no `services`, because a second
+            rollback must not undo the first.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    group: str
+    started_at: float
+    services: tuple[ServiceEntry, ...] = ()
+    rollback_key: str = ""
 
 
 class DesiredServices(StoredState):
@@ -271,6 +316,7 @@ class DesiredServices(StoredState):
         services: The services that exist now, with the routes that they have. The options are only a copy of
             what each fleet has in effect, for the time until that fleet has started.
         groups: The unfinished or failed change of each project that has changed several services at once.
+        removals: The last change of each project, if it has removed services.
         retired: The names of removed services whose versions are still stored.
         retired_projects: The project of each retired service that had one. Its versions hold that project's
             secrets.
@@ -282,6 +328,7 @@ class DesiredServices(StoredState):
     wanted: tuple[ServiceEntry, ...] = ()
     services: tuple[ServiceEntry, ...] = ()
     groups: dict[str, ChangeGroup] = {}  # noqa: RUF012 (pydantic copies it)
+    removals: dict[str, ServiceRemoval] = {}  # noqa: RUF012
     retired: tuple[str, ...] = ()
     retired_projects: dict[str, str] = {}  # noqa: RUF012 (pydantic copies it)
     retired_origins: dict[str, ProjectOrigin] = {}  # noqa: RUF012
@@ -357,6 +404,12 @@ class DesiredServices(StoredState):
             groups[project] = group
         return self.model_copy(update={"groups": groups})
 
+    def with_removal(self, project: str, removal: ServiceRemoval | None) -> Self:
+        removals = {other: stored for other, stored in self.removals.items() if other != project}
+        if removal is not None:
+            removals[project] = removal
+        return self.model_copy(update={"removals": removals})
+
     def merge_config(self, loaded: LoadedConfig) -> Self:
         """Return a copy of this state that includes the differences between the previously merged
         configuration and `loaded`.
@@ -390,7 +443,10 @@ class DesiredServices(StoredState):
         edited = [entry for name, entry in desired.items() if not entry.project and entry not in self.wanted]
         check_routes(edited, projects)
 
-        # `down` may have removed the last service, which an unchanged configuration does not undo.
+        # An unchanged configuration undoes nothing. `down` may have removed the last service, and a rollback
+        # may have restored one whose route the configuration gives to another.
+        if before == after and desired == index_by_name(self.wanted):
+            return self.with_services(self.wanted, loaded)
         if (desired or before == after) and not find_route_conflict(desired.values()):
             return self.with_services([*desired.values()], loaded)
         others = [entry for entry in self.wanted if entry.project and entry.name not in after]
@@ -411,6 +467,14 @@ class DesiredServices(StoredState):
         services = tuple(entry for entry in self.services if entry.name not in removed)
         retired = {*self.retired} - removed | {name for name in removed if keep_versions[name]}
         return self._with_retired(sorted(retired)).model_copy(update={"services": services})
+
+    def forget_service(self, name: str) -> Self:
+        """Return a copy of this state without any trace of a retired service, whose entry holds secrets."""
+        state = self.without_services({name: False})
+        for project, removal in self.removals.items():
+            services = tuple(entry for entry in removal.services if entry.name != name)
+            state = state.with_removal(project, removal.model_copy(update={"services": services}))
+        return state
 
     def check_retired(self, name: str) -> None:
         """Check that the named service has been removed and still has stored versions that can be deleted.

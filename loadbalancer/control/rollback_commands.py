@@ -1,29 +1,44 @@
-"""Carries out `rollback`: finds the last change, and undoes it in every service that it has changed."""
+"""The command `rollback`, which undoes the last change in all the services that it has changed.
 
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager
+`rollback_plan` chooses the services. One service rolls back on its own. Several form a group, as the services
+of any other change do, so that either all of them go back or none does.
+"""
+
+import asyncio
+from collections.abc import Container, Sequence
 from dataclasses import replace
 
 from loadbalancer.admin.common.serializers import serialize_deployment
 from loadbalancer.admin.routes.rollback import RollbackOptions
-from loadbalancer.api.deployments import RollbackResult, ServiceRollback
+from loadbalancer.api.deployments import RestoredService, RollbackResult, ServiceRollback
 from loadbalancer.config.services import RouteKey, format_route
 from loadbalancer.control.config_commands import ConfigCommands
+from loadbalancer.control.desired_state import ChangeGroup, GroupRollback, ServiceEntry, index_by_name
+from loadbalancer.control.rollback_plan import RollbackPlan, plan_rollback
 from loadbalancer.control.service_controller import ServiceController
-from loadbalancer.control.service_manager import ServiceManager, bind_service_name
-from loadbalancer.fleet.state.rollback import ChangeResult, LastChange, RollbackRequest, find_last_change
+from loadbalancer.control.service_manager import FAST_POLL_SECONDS, ServiceManager, bind_service_name
+from loadbalancer.error_codes import ErrorCode
+from loadbalancer.errors import ConflictError, ShuttingDownError
+from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.state.rollback import LastChange, RollbackRequest, find_last_change
+from loadbalancer.util.clock_and_random import new_token
+from loadbalancer.util.shutdown import ShutdownController
+
+SHUTDOWN_MESSAGE = "the load balancer is shutting down; the next one will continue the rollback"
 
 
 class RollbackCommands:
     """Plans and starts rollbacks for one leadership term."""
 
-    def __init__(self, manager: ServiceManager, config: ConfigCommands) -> None:
+    def __init__(self, manager: ServiceManager, config: ConfigCommands, shutdown: ShutdownController) -> None:
         self._manager = manager
         self._config = config
+        self._shutdown = shutdown
 
     def make_request(self, name: str, to: int | None, key: str) -> RollbackRequest:
         """Return the request with which one service rolls back alone, and loosens no access control."""
-        return RollbackRequest(to, key, taken_routes=self._list_taken_routes(name, [name]))
+        project = self._manager.controllers[name].project
+        return RollbackRequest(to, key, taken_routes=self._manager.list_taken_routes(project, [name]))
 
     async def roll_back(self, name: str, options: RollbackOptions, key: str) -> RollbackResult:
         """Undo the last change of the service `name` or of its project, or only say what that would do.
@@ -31,209 +46,276 @@ class RollbackCommands:
         Raises:
             LoadBalancerError: One of the services cannot roll back. None has changed.
         """
-        changes = self._find_last_changes(name, options)
-        is_deploying, changed_at = max(map(_rank_by_recency, changes.values()))
-        result = RollbackResult(
-            has_failed=False,
-            changed_at=None if is_deploying else changed_at,
-            services=[],
-            removed=[],
-            kept=[],
+        project = self._manager.controllers[name].project
+        key = key or new_token(16)
+
+        async with self._config.lock:
+            # The client repeats its request after an interruption, and a second user may ask for the same.
+            if (earlier := self._find_earlier_rollback(project, options, key)) is not None:
+                result = self._describe_earlier_rollback(project, earlier)
+                key = earlier.key
+            else:
+                result = await self._plan_and_start(name, options, key)
+
+        if not options.check:
+            await self._follow(project, result, key)
+        return result
+
+    # Planning
+
+    async def _plan_and_start(self, name: str, options: RollbackOptions, key: str) -> RollbackResult:
+        state = self._manager.store.desired
+        project = self._manager.controllers[name].project
+        last_changes = {
+            other: find_last_change(controller.fleet.desired)
+            for other, controller in self._manager.controllers.items()
+            if other == name or (controller.project == project and controller.is_open and controller.wanted)
+        }
+        plan = plan_rollback(
+            name, options, last_changes, state.removals.get(project), is_project=bool(project)
+        )
+        await self._keep_needed_services(plan)
+
+        taken = self._manager.list_taken_routes(project, [*plan.returning, *plan.removed])
+        request = RollbackRequest(
+            options.version, key, taken_routes=taken, group=plan.group if plan.is_transaction else ""
         )
 
-        # A change that has failed has undone itself. Only `rollback N` goes further back.
-        if options.version is None and _has_failed(changes.values()):
-            result["has_failed"] = True
-            return result
-
-        returning = [name] if options.version is not None else self._choose_returning(changes, key)
-        added = [
-            other
-            for other, change in changes.items()
-            if other not in returning and _has_added_service(change)
-        ]
-
-        # A rollback does not edit the configuration, which may name an added service in `depends-on` or
-        # `forward-auth`. The added services then stay.
-        project = self._manager.controllers[name].project
-        removes = bool(project and added) and await self._config.can_remove(project, added)
-        result["removed"] = added if removes else []
-        result["kept"] = self._list_kept(changes, options) + ([] if removes else added)
-
         # Every service is checked before the first one changes.
-        requests = {}
-        for other in returning:
-            taken = self._list_taken_routes(other, [*returning, *result["removed"]])
-            requests[other] = RollbackRequest(options.version, key, taken_routes=taken)
-            result["services"].append(self._plan(other, requests[other], changes[other]))
-        self._add_dropped_routes(result["services"])
+        planned = {other: self._check_rollback(other, request) for other in plan.returning}
+        restored = [_leave_out_routes(entry, taken) for entry in plan.restored]
+        result = self._describe_plan(plan, planned, restored, request)
         if options.check:
             return result
 
-        with self._announce_routes(result["services"]):
-            for planned in result["services"]:
-                request = replace(requests[planned["service"]], restores_access=options.restore_access)
-                await self._start(planned, request)
-        if result["removed"]:
-            await self._config.remove(project, result["removed"])
+        if plan.is_transaction:
+            await self._start_transaction(project, plan, result, restored, options, key)
+            return result
+
+        for other in plan.returning:
+            with bind_service_name(other):
+                fleet = self._manager.controllers[other].fleet
+                await fleet.start_rollback(replace(request, restores_access=options.restore_access))
         return result
 
-    def _find_last_changes(self, name: str, options: RollbackOptions) -> dict[str, LastChange]:
-        """Return the change to undo, as each of its services has recorded it."""
-        controllers = self._manager.controllers
-        project = controllers[name].project
-        changes = {
-            other: find_last_change(controller.fleet.desired)
-            for other, controller in controllers.items()
-            if other == name or (controller.project == project and controller.is_open and controller.wanted)
-        }
-        if options.version is not None or options.scope == "service":
-            return {name: changes[name]}
+    async def _keep_needed_services(self, plan: RollbackPlan) -> None:
+        """Take those additions and removals out of `plan` that would leave a service without one that it
+        needs.
 
-        if options.scope == "project" and project:
-            name = max(changes, key=lambda other: _rank_by_recency(changes[other]))
-        group = changes[name].group
-        return {
-            other: change
-            for other, change in changes.items()
-            if other == name or (group and change.group == group)
-        }
+        A rollback does not edit the configuration, which may name a service in `depends-on` or
+        `forward-auth`.
+        """
+        # Another owner may have taken the name of a removed service.
+        owners = self._manager.store.desired.projects
+        plan.restored = [
+            entry for entry in plan.restored if owners.get(entry.name, entry.project) == entry.project
+        ]
 
-    def _choose_returning(self, changes: dict[str, LastChange], key: str) -> list[str]:
-        """Return the services that go back to the version that they had before the change."""
-        returning = []
-        for name, change in changes.items():
-            is_repeated = self._manager.controllers[name].fleet.desired.is_retry(key)
-            is_deployed = change.result is ChangeResult.DEPLOYED and not _has_added_service(change)
-            if is_repeated or is_deployed or change.result is ChangeResult.DEPLOYING:
-                returning.append(name)
+        if plan.removed and not await self._config.can_run_together(self._list_wanted(plan, plan.restored)):
+            plan.keep_added_services()
 
-        # If none can, the error of one of them says why.
-        return returning or list(changes)[:1]
+        if plan.restored:
+            await self._config.check_together(self._list_wanted(plan, plan.restored))
 
-    def _list_kept(self, changes: dict[str, LastChange], options: RollbackOptions) -> list[str]:
-        """Return the other services that the change has deployed, if the user has asked only for one."""
-        groups = {change.group for change in changes.values() if change.group}
-        if options.version is not None or not groups:
-            return []
+    def _list_wanted(self, plan: RollbackPlan, restored: Sequence[ServiceEntry]) -> list[ServiceEntry]:
+        staying = [entry for entry in self._manager.store.desired.wanted if entry.name not in plan.removed]
+        return [*index_by_name([*restored, *staying]).values()]
 
-        kept = []
-        for name, controller in self._manager.controllers.items():
-            change = find_last_change(controller.fleet.desired)
-            if name not in changes and change.group in groups and change.result is ChangeResult.DEPLOYED:
-                kept.append(name)
-        return kept
-
-    def _list_taken_routes(self, name: str, yielding: Collection[str]) -> set[RouteKey]:
-        """Return the routes that `name` cannot get back. The `yielding` services give theirs up."""
-        project = self._manager.controllers[name].project
-        taken = set()
-        for other, controller in self._manager.controllers.items():
-            if other in yielding or controller.wanted is None:
-                continue
-            taken.update(controller.active.routes)
-            if controller.project != project:
-                taken.update(controller.wanted.routes)
-        return taken
-
-    def _plan(self, name: str, request: RollbackRequest, change: LastChange) -> ServiceRollback:
+    def _check_rollback(self, name: str, request: RollbackRequest) -> DesiredFleet:
+        """Return the state with which a service would start its rollback, or raise its error."""
         fleet = self._manager.controllers[name].fleet
         fleet.check_open()
-        planned = fleet.plan_rollback(request)
+        return fleet.plan_rollback(request)
 
-        record = planned.follow(request.key) or planned.in_progress
-        target = planned.in_progress.target if planned.in_progress else planned.active
-        source = planned.active
-        if record is not None:
-            source = record.old if record.new == target else record.new
-
-        settings = planned.settings.get(target or 0)
-        undone = change.deployment if request.to is None else None
-        return ServiceRollback(
-            service=name,
-            from_version=source,
-            to_version=target,
-            undone=serialize_deployment(undone) if undone else None,
-            stricter_controls=settings.kept_controls if settings else [],
-            left_out_routes=list(map(format_route, settings.left_out_routes)) if settings else [],
-            dropped_routes=[],
+    def _describe_plan(
+        self,
+        plan: RollbackPlan,
+        planned: dict[str, DesiredFleet],
+        restored: Sequence[ServiceEntry],
+        request: RollbackRequest,
+    ) -> RollbackResult:
+        result = RollbackResult(
+            has_failed=plan.has_failed,
+            changed_at=plan.changed_at,
+            services=[],
+            removed=plan.removed,
+            restored=[],
+            kept=plan.kept,
         )
 
-    def _add_dropped_routes(self, rollbacks: list[ServiceRollback]) -> None:
-        """Note the routes that lose their service. One may have come from a service that `apply` has removed,
-        which a rollback does not bring back.
-        """
-        controllers = [self._manager.controllers[planned["service"]] for planned in rollbacks]
-        restored = set()
-        for controller, planned in zip(controllers, rollbacks, strict=True):
-            stored = controller.fleet.desired.settings.get(planned["to_version"] or 0)
-            has_own_routes = stored is not None and not stored.is_partial
-            restored.update(
-                stored.effective.routes if stored and has_own_routes else controller.active.routes
-            )
+        remaining_routes: set[RouteKey] = set()
+        for before, entry in zip(plan.restored, restored, strict=True):
+            left_out = [format_route(route) for route in before.routes if route not in entry.routes]
+            result["restored"].append(RestoredService(service=entry.name, left_out_routes=left_out))
+            remaining_routes.update(entry.routes)
 
-        for controller, planned in zip(controllers, rollbacks, strict=True):
-            dropped = [route for route in controller.active.routes if route not in restored]
-            planned["dropped_routes"] = list(map(format_route, dropped))
+        for name, desired in planned.items():
+            undone = plan.returning[name] if request.to is None else None
+            rollback = _describe_service(name, desired, request.key, undone)
+            result["services"].append(rollback)
+            remaining_routes.update(desired.get_settings(rollback["to_version"]).routes)
 
-    @contextmanager
-    def _announce_routes(self, rollbacks: list[ServiceRollback]) -> Iterator[None]:
-        """Tell which routes the services get back. They start one after the other, and the first may be done
-        before the next has begun. It must not drop a route that the next one is about to take.
-        """
-        controllers = [self._manager.controllers[planned["service"]] for planned in rollbacks]
-        for controller, planned in zip(controllers, rollbacks, strict=True):
-            controller.returning_routes = controller.fleet.desired.get_settings(planned["to_version"]).routes
-        try:
-            yield
-        finally:
-            for controller in controllers:
-                controller.returning_routes = ()
+        for rollback in result["services"]:
+            routes = self._manager.controllers[rollback["service"]].active.routes
+            rollback["dropped_routes"] = [
+                format_route(route) for route in routes if route not in remaining_routes
+            ]
+        return result
 
-    async def _start(self, planned: ServiceRollback, request: RollbackRequest) -> None:
-        controller: ServiceController = self._manager.controllers[planned["service"]]
-        previous = controller.fleet.desired.current_version
-        with bind_service_name(planned["service"]):
-            state = await controller.fleet.start_rollback(request)
+    # Starting and following
 
+    async def _start_transaction(
+        self,
+        project: str,
+        plan: RollbackPlan,
+        result: RollbackResult,
+        restored: Sequence[ServiceEntry],
+        options: RollbackOptions,
+        key: str,
+    ) -> None:
+        wanted = index_by_name(self._manager.store.desired.wanted)
+        rollback = GroupRollback(
+            key=key,
+            versions={service["service"]: service["to_version"] or 0 for service in result["services"]},
+            restores_access=options.restore_access,
+            removed=tuple(wanted[name] for name in plan.removed),
+            restored=tuple(entry.name for entry in restored),
+        )
+
+        names = (*rollback.versions, *plan.removed, *rollback.restored)
+        group = ChangeGroup(id=plan.group, services=names, rollback=rollback)
+        await self._manager.roll_back(project, group, self._list_wanted(plan, restored))
+
+    def _find_earlier_rollback(
+        self, project: str, options: RollbackOptions, key: str
+    ) -> GroupRollback | None:
+        """Return the project's rollback in progress, or the one that a request with this key has started."""
+        state = self._manager.store.desired
+        group = state.groups.get(project)
+        undoes_whole_change = options.version is None and options.scope != "service"
+        if group is not None and group.rollback is not None and undoes_whole_change:
+            return group.rollback
+
+        removal = state.removals.get(project)
+        if removal is not None and removal.rollback_key == key:
+            return GroupRollback(key=key)
+
+        for controller in self._manager.controllers.values():
+            if controller.project == project and controller.fleet.desired.is_retry(key):
+                return GroupRollback(key=key)
+        return None
+
+    def _describe_earlier_rollback(self, project: str, rollback: GroupRollback) -> RollbackResult:
+        services = []
+        for name, controller in self._manager.controllers.items():
+            if controller.project != project:
+                continue
+
+            # After a restart, a service may not have begun its part yet.
+            desired = controller.fleet.desired
+            if controller.rollback is not None:
+                desired = self._check_rollback(name, controller.rollback)
+            if desired.follow(rollback.key) is not None:
+                services.append(_describe_service(name, desired, rollback.key, None))
+
+        return RollbackResult(
+            has_failed=False,
+            changed_at=None,
+            services=services,
+            removed=[entry.name for entry in rollback.removed],
+            restored=[RestoredService(service=name, left_out_routes=[]) for name in rollback.restored],
+            kept=[],
+        )
+
+    async def _follow(self, project: str, result: RollbackResult, key: str) -> None:
+        """Add the deployment of each service to `result`, and the failures of the restored services."""
+        await self._manager.start_group(project)
+
+        # A restored service that fails is removed again, so no client could ask for its state afterwards.
+        if result["restored"]:
+            controllers = [
+                self._manager.controllers.get(service["service"]) for service in result["restored"]
+            ]
+            await self._shutdown.run_with_grace(self._wait_for_end(project, key), 0)
+            if self._shutdown.requested.is_set():
+                raise ShuttingDownError(SHUTDOWN_MESSAGE)
+
+            for restored, controller in zip(result["restored"], controllers, strict=True):
+                if failure := _describe_failure(controller):
+                    restored["failure"] = failure
+
+        for service in result["services"]:
+            await self._add_deployment(service, key)
+        await self._manager.follow_services()
+
+    async def _wait_for_end(self, project: str, key: str) -> None:
+        while True:
+            group = self._manager.store.desired.groups.get(project)
+            if group is None or group.rollback is None or group.rollback.key != key:
+                break
+            await asyncio.sleep(FAST_POLL_SECONDS)
+        await self._manager.wait_until_applied((), project)
+
+    async def _add_deployment(self, service: ServiceRollback, key: str) -> None:
         # Only the settings of the current version have changed, which needs no deployment.
-        if planned["from_version"] == planned["to_version"]:
-            await self._manager.follow_services()
+        if service["from_version"] == service["to_version"]:
             return
 
-        deployment = planned["deployment"] = state.as_dict()
-        target = controller.fleet.desired.find_version(planned["to_version"])
-        if previous and target and (notes := await controller.check_data(previous.spec, target.spec)):
+        controller = self._manager.controllers[service["service"]]
+        desired = controller.fleet.desired
+        if (record := desired.follow(key)) is None:
+            raise controller.failure or ShuttingDownError(SHUTDOWN_MESSAGE)
+        deployment = service["deployment"] = controller.fleet.describe_deployment(record).as_dict()
+
+        specs = {version.number: version.spec for version in desired.versions}
+        running = specs.get(service["from_version"] or 0)
+        target = specs.get(service["to_version"] or 0)
+        if running and target and (notes := await controller.check_data(running, target)):
             deployment["data_notes"] = notes
 
 
-def _has_failed(changes: Collection[LastChange]) -> bool:
-    """Return whether the change with these parts has failed.
-
-    Several services need a while to return, and a database continues to its new version. A rollback in that
-    time must not reverse the database. For a service on its own, it merely joins the automatic rollback.
+def _leave_out_routes(entry: ServiceEntry, taken: Container[RouteKey]) -> ServiceEntry:
+    """Return the entry with which a removed service returns, or raise `ConflictError` if it has no route
+    left.
     """
-    for change in changes:
-        if change.result is ChangeResult.FAILED:
-            return True
+    routes = [route for route in entry.routes if route not in taken]
+    if entry.routes and not routes:
+        lost = ", ".join(map(format_route, entry.routes))
+        raise ConflictError(
+            f"cannot restore the service {entry.name}: {lost} now belongs to another service; free that "
+            "route first, or roll back one service with --service",
+            code=ErrorCode.ROUTE_IN_USE,
+        )
+    return entry.with_routes(routes)
 
-        record = change.deployment
-        is_returning = change.result is ChangeResult.DEPLOYING and record is not None and record.has_failed
-        if is_returning and len(changes) > 1:
-            return True
-    return False
 
+def _describe_service(
+    name: str, desired: DesiredFleet, key: str, undone: LastChange | None
+) -> ServiceRollback:
+    """Describe the rollback that has started in `desired`, or that a request with `key` once started."""
+    record = desired.follow(key) or desired.in_progress
+    source = target = desired.active
+    if record is not None:
+        is_reversal = key in record.rollback_keys
+        source, target = (record.new, record.old) if is_reversal else (record.old, record.new)
 
-def _has_added_service(change: LastChange) -> bool:
-    record = change.deployment
-    return (
-        change.result is ChangeResult.DEPLOYED
-        and record is not None
-        and record.old is None
-        and bool(record.group)
+    settings = desired.settings.get(target or 0)
+    return ServiceRollback(
+        service=name,
+        from_version=source,
+        to_version=target,
+        undone=serialize_deployment(undone.deployment) if undone and undone.deployment else None,
+        stricter_controls=settings.kept_controls if settings else [],
+        left_out_routes=list(map(format_route, settings.left_out_routes)) if settings else [],
+        dropped_routes=[],
     )
 
 
-def _rank_by_recency(change: LastChange) -> tuple[bool, float]:
-    started_at = change.started_at.timestamp() if change.started_at else 0.0
-    return change.result is ChangeResult.DEPLOYING, started_at
+def _describe_failure(controller: ServiceController | None) -> str:
+    """Return why a service that a rollback was to restore does not run, or "" if it does."""
+    if controller is not None and controller.wanted is not None:
+        return controller.status.message
+
+    change = controller.fleet.desired.change if controller else None
+    reason = (controller and controller.failure) or (change and change.reason)
+    return str(reason or "another command has removed it")

@@ -37,6 +37,22 @@ class RouteClaim:
     is_leaving: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class TakenRoutes:
+    """The routes that a rollback cannot give back to a service.
+
+    Args:
+        routes: The routes of the other services.
+        hosts: The hosts that only other projects serve. A path below one would take some of their requests.
+    """
+
+    routes: Collection[RouteKey]
+    hosts: Collection[str]
+
+    def __contains__(self, route: object) -> bool:
+        return route in self.routes or (isinstance(route, tuple) and route[0] in self.hosts)
+
+
 def assign_routes(claims: Mapping[str, RouteClaim]) -> dict[str, list[RouteKey]]:
     """Return the routes of each service, by name."""
     holders = {route: name for name, claim in claims.items() for route in claim.held}

@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 
@@ -12,10 +12,9 @@ from loadbalancer.api.plan import PlanNote
 from loadbalancer.config.service_options import ServiceOptions
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey, ServiceSettings, is_sample
-from loadbalancer.control.change_groups import GroupMember, MemberStage
 from loadbalancer.control.change_status import ChangeStatus, ServiceProgress, evaluate_change
 from loadbalancer.control.data_checks import check_switch
-from loadbalancer.control.desired_state import ServiceEntry
+from loadbalancer.control.desired_state import ChangeGroup, ServiceEntry
 from loadbalancer.control.failure_causes import log_config_failure
 from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.control.routes import RouteClaim
@@ -37,11 +36,12 @@ from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
 from loadbalancer.fleet.member_list_announcer import MemberListAnnouncer, MemberListClient
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.dependencies import ListDependencies
+from loadbalancer.fleet.model.group_decision import WAIT, GroupDecision
 from loadbalancer.fleet.model.options import FleetOptions, ServiceConfig
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.model.shared_secret import FleetToken
 from loadbalancer.fleet.state.changes import ChangeStage, ConfigChange
-from loadbalancer.fleet.state.desired import RollbackCause
+from loadbalancer.fleet.state.rollback import RollbackRequest
 from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.static.pages import has_static_page
 from loadbalancer.status.traffic_sampler import TrafficSampler
@@ -90,6 +90,7 @@ class ServiceController:
         make_backend: Creates the backend that runs the replicas.
         standby_demand: Returns the counts of the requests that standbys send to the named service.
         on_config_change: See `Fleet`.
+        list_taken_routes: Returns the routes that a rollback cannot give back to the service.
     """
 
     def __init__(
@@ -102,6 +103,7 @@ class ServiceController:
         list_neighbors: Callable[[], Mapping[str, ServiceSpec]],
         on_config_change: Callable[[bool], None],
         list_dependencies: ListDependencies,
+        list_taken_routes: Callable[[], Container[RouteKey]],
     ) -> None:
         self.active = entry
         """The entry with which the proxy serves the service."""
@@ -111,10 +113,10 @@ class ServiceController:
         """The fingerprint of `wanted`, or "" if there is none."""
         self.group = ""
         """The ID of the change that the service shares with others, or ""."""
-        self.returning_routes: Collection[RouteKey] = ()
-        """The routes that a rollback is about to give back to the service."""
-        self._attempted: tuple[str, str] | None = None
-        """The values of `fingerprint` and `group` that the fleet was last given."""
+        self.rollback: RollbackRequest | None = None
+        """The service's part, if that change is a rollback in which it returns to an earlier version."""
+        self._attempted: tuple[str, str, RollbackRequest | None] | None = None
+        """The values of `fingerprint`, `group` and `rollback` that the fleet was last given."""
         self._last_applied = entry
         """The last wanted entry that has taken effect. It supplies the options that a `ServiceSpec` holds."""
         self._live: tuple[ServiceEntry, ServiceConfig | None, ServiceEntry] = entry, None, entry
@@ -126,6 +128,7 @@ class ServiceController:
         self._startup = startup
         self._context = context
         self._on_config_change = on_config_change
+        self._list_taken_routes = list_taken_routes
         service = resolve_service(entry, context.settings)
         self._registered = context.registry.get_or_create(service)
         metrics = self._registered.metrics
@@ -172,11 +175,25 @@ class ServiceController:
         metrics.attach_fleet(self.fleet)
         self.sampler = TrafficSampler(self.fleet, metrics)
 
-    def set_wanted(self, wanted: ServiceEntry | None, group: str) -> None:
+    def set_wanted(self, wanted: ServiceEntry | None, group: ChangeGroup | None) -> None:
         if wanted is not self.wanted:
             self.fingerprint = wanted.compute_fingerprint() if wanted else ""
         self.wanted = wanted
-        self.group = group
+        self.group = group.id if group else ""
+
+        rollback = _select_rollback(group, self.active.name) if wanted else None
+        if rollback != self.rollback:
+            self.rollback = rollback
+            self.fleet.follow_rollback(rollback.key if rollback else "", WAIT)
+
+    def follow_group(self, decision: GroupDecision) -> None:
+        """Pass the latest decision about the change `group` on to the fleet."""
+        if not self.is_attempted:
+            return
+        if self.rollback is not None:
+            self.fleet.follow_rollback(self.rollback.key, decision)
+        else:
+            self.fleet.follow_group(self.group, decision)
 
     # What the proxy gets
 
@@ -230,17 +247,27 @@ class ServiceController:
             return []
         return desired.get_settings(record.old).routes
 
+    @property
+    def target_routes(self) -> list[RouteKey]:
+        """The routes that the service has if its change or its rollback succeeds."""
+        if self.rollback is not None:
+            return self.fleet.desired.get_settings(self.rollback.to).routes
+        return self.wanted.routes if self.wanted else []
+
     def _list_awaited_routes(self) -> list[RouteKey]:
         if self.wanted is None:
             return []
-        if self.change is None and self.failure is None:
-            return self.wanted.routes
+
+        has_begun = self.is_attempted if self.rollback else bool(self.change or self.failure)
+        if not has_begun:
+            return self.target_routes
 
         desired = self.fleet.desired
         deployment = desired.in_progress
-        routes = list(self.returning_routes)
         if deployment is None:
-            return routes
+            return []
+
+        routes = []
         if deployment.target is not None:
             routes += desired.get_settings(deployment.target).routes
 
@@ -344,7 +371,7 @@ class ServiceController:
     @property
     def is_attempted(self) -> bool:
         """Whether the fleet has been given `wanted`, as a part of the present group."""
-        return self._attempted == (self.fingerprint, self.group)
+        return self._attempted == (self.fingerprint, self.group, self.rollback)
 
     @property
     def awaits_engine(self) -> bool:
@@ -381,47 +408,6 @@ class ServiceController:
             return False
         expected = set(self.live_entry.routes).intersection(self.wanted.routes)
         return not expected.issubset(self.active.routes)
-
-    def describe_member(self) -> GroupMember:
-        """Return the service's part in the change that it shares with others."""
-        stage = self._find_member_stage()
-        if self.wanted is None or stage is MemberStage.DONE:
-            return GroupMember(stage)
-
-        before = set(self.active.routes)
-        after = set(self.wanted.routes)
-        return GroupMember(stage, gained=after - before, lost=before - after)
-
-    def _find_member_stage(self) -> MemberStage:
-        if self.wanted is None:  # It is removed when the others have finished.
-            return MemberStage.DONE
-        if not self.is_attempted or self.awaits_engine:
-            return MemberStage.WORKING
-
-        change = self.change
-        if change is None:
-            return MemberStage.FAILED if self.failure else MemberStage.WORKING
-        if change.stage is ChangeStage.DONE:
-            return MemberStage.DONE
-
-        # A change that a user has aborted earlier is not deployed again, and must not stop the others.
-        if change.stage is ChangeStage.ABORTED:
-            return MemberStage.ABORTED if change.group == self.group else MemberStage.DONE
-
-        deployment = self.fleet.desired.follow("", change.deployment)
-        if deployment is None:
-            if change.stage is ChangeStage.RUNNING:
-                return MemberStage.COMPLETE
-            return MemberStage.FAILED if self.failure else MemberStage.RETURNED
-
-        # The others return as soon as this rollback begins, not only when it has ended.
-        if deployment.cause == RollbackCause.OTHER_SERVICE_FAILED:
-            return MemberStage.RETURNED
-        if deployment.has_failed or change.stage is ChangeStage.FAILED:
-            return MemberStage.FAILED
-        if self.fleet.is_rollout_complete:
-            return MemberStage.COMPLETE
-        return MemberStage.PREPARED if self.fleet.is_rollout_prepared else MemberStage.WORKING
 
     def _observe_replicas(self) -> tuple[bool, str]:
         """Return whether the service is serving, and the reason if it is not and waiting would not help."""
@@ -474,13 +460,14 @@ class ServiceController:
         no longer wanted keeps what it has. An error is stored in `failure` instead of being raised.
         """
         entry = self.wanted or self.active
-        attempt = self.fingerprint, self.group
+        rollback = self.rollback
+        attempt = self.fingerprint, self.group, rollback
         service = resolve_service(entry, self._context.settings)
         options = replace(
             build_entry_options(entry, service, self._context.rng),
             fingerprint=entry.compute_fingerprint(),
             is_leaving=self.wanted is None,
-            group=self.group if self.wanted else "",
+            group=self.group if self.wanted and not rollback else "",
         )
         self._log_new_affinity_risk(service.settings)
         await self._configure_components(service.settings)
@@ -491,6 +478,8 @@ class ServiceController:
                 await self.fleet.configure(options, force=force)
             else:
                 await self._open(options, force=force)
+            if rollback is not None:
+                await self.fleet.start_rollback(replace(rollback, taken_routes=self._list_taken_routes()))
         except LoadBalancerError as error:
             # No user is present to retry a failed startup. A failed migration during `apply` is left to the
             # user, and so is a failed `up`.
@@ -533,7 +522,6 @@ class ServiceController:
         """Continue the work of a closed controller of the same service, without resetting its backoff or
         logging its error again.
         """
-        self.set_wanted(retired.wanted, retired.group)
         self._backoff = retired._backoff
         self._logged_error = retired._logged_error
 
@@ -601,6 +589,16 @@ class ServiceController:
             self._announcer_stack.enter_context(self.fleet.watch(announcer.notify_changed))
             announcer.start()
             self._announcer_stack.push_async_callback(announcer.close)
+
+
+def _select_rollback(group: ChangeGroup | None, name: str) -> RollbackRequest | None:
+    if group is None or group.rollback is None or name not in group.rollback.versions:
+        return None
+
+    rollback = group.rollback
+    return RollbackRequest(
+        rollback.versions[name], rollback.key, restores_access=rollback.restores_access, group=group.id
+    )
 
 
 def _add_demands(first: RequestDemand, second: RequestDemand) -> RequestDemand:

@@ -14,12 +14,11 @@ from typing import Any
 import structlog
 
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.config.services import DEFAULT_SERVICE
+from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey
 from loadbalancer.control import change_groups
-from loadbalancer.control.change_groups import GroupMember, MemberStage
+from loadbalancer.control.change_groups import MemberStage
 from loadbalancer.control.dependencies import (
     collect_needed,
-    is_project_rolling_back,
     list_dependents,
     order_for_stop,
 )
@@ -31,8 +30,10 @@ from loadbalancer.control.desired_state import (
     index_by_name,
 )
 from loadbalancer.control.failure_causes import ConfigFailureCause
+from loadbalancer.control.group_members import observe_group
 from loadbalancer.control.process_context import BalancerProcessContext
 from loadbalancer.control.route_publisher import RoutePublisher
+from loadbalancer.control.routes import TakenRoutes
 from loadbalancer.control.service_controller import ServiceController, StartupContext
 from loadbalancer.errors import BackendError, EngineUnavailableError, NotLeaderError
 from loadbalancer.fleet.model.storage import StateStorage
@@ -40,7 +41,7 @@ from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.log_codes import LogCode
 from loadbalancer.status.summary import ServiceConfigProblem
-from loadbalancer.util.clock_and_random import new_token
+from loadbalancer.util.clock_and_random import new_token, wall_time
 from loadbalancer.util.fifo_lock import FifoReadWriteLock
 from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask, get_task_result
 from loadbalancer.util.time_slicing import yield_if_needed
@@ -135,6 +136,26 @@ class ServiceManager:
             if name != service and not controller.is_leaving
         }
 
+    def list_taken_routes(self, project: str, yielding: Collection[str]) -> TakenRoutes:
+        """Return the routes that a rollback cannot give back to the services of a project.
+
+        Args:
+            yielding: The services that roll back, and so give up their present routes.
+        """
+        taken: set[RouteKey] = set()
+        foreign: set[RouteKey] = set()
+        own: set[RouteKey] = set()
+        for name, controller in self.controllers.items():
+            if controller.project == project:
+                own.update(controller.active.routes)
+                if name not in yielding and controller.wanted is not None and controller.rollback is None:
+                    taken.update(controller.active.routes)
+            elif controller.wanted is not None:
+                foreign.update(controller.active.routes, controller.wanted.routes)
+
+        hosts = {host for host, _ in foreign if host} - {host for host, _ in own}
+        return TakenRoutes(taken | foreign, hosts)
+
     async def start(self, state: DesiredServices, startup: StartupContext, storage: StateStorage) -> None:
         """Start the services of a desired state. A service that fails to start is retried indefinitely.
 
@@ -201,7 +222,18 @@ class ServiceManager:
             if changed is not None:
                 state = state.with_group(project, self._form_group(state, project, changed))
             state = state.with_services(services, given).model_copy(update={"recovery": ""})
+            group = state.groups.get(project)
+            id = group.id if group else new_token(4)
+            state = change_groups.record_removal(state, project, changed or (), id, wall_time())
             return self._copy_active(state)
+
+        await self.store.update(change)
+
+    async def roll_back(self, project: str, group: ChangeGroup, services: Sequence[ServiceEntry]) -> None:
+        """Like `update`, for a rollback of several services. One write begins it in all of them."""
+
+        def change(state: DesiredServices) -> DesiredServices:
+            return self._copy_active(state.with_group(project, group).with_services(services, state.given))
 
         await self.store.update(change)
 
@@ -212,7 +244,10 @@ class ServiceManager:
             if (group := state.groups.get(project)) is not None:
                 remaining = tuple(name for name in group.services if name in index_by_name(services))
                 state = state.with_group(project, group.model_copy(update={"services": remaining}))
-            return state.with_services(services, state.given).model_copy(update={"recovery": ""})
+
+            removed = index_by_name(state.wanted).keys() - index_by_name(services)
+            state = state.with_services(services, state.given).model_copy(update={"recovery": ""})
+            return change_groups.record_removal(state, project, removed, new_token(4), wall_time())
 
         await self.store.update(change)
 
@@ -249,11 +284,8 @@ class ServiceManager:
                 changing[entry.name] = entry.compute_fingerprint()
         await self._run_for_each(changing, lambda name: self._reconcile_service(name, force=force))
 
-        # These services of an earlier command have joined the group.
-        joined = [
-            name for name in members if name in self.controllers and not self.controllers[name].is_attempted
-        ]
-        await self._run_for_each(joined, self._reconcile_service)
+        # Services of an earlier command may have joined the group.
+        await self.start_group(project)
 
         while True:
             await self.follow_services()
@@ -261,12 +293,22 @@ class ServiceManager:
                 break
             await asyncio.sleep(FAST_POLL_SECONDS)
 
+        # The last service may have finished during that step. Its group still holds the removed ones then.
+        await self.follow_services()
+
         leaving = {
             name for name, one in self.controllers.items() if one.is_leaving and one.is_removed_by(project)
         }
         for names in order_for_stop(self.controllers):
             await self._run_for_each([name for name in names if name in leaving], self._reconcile_service)
         await self._log_errors()
+
+    async def start_group(self, project: str) -> None:
+        """Make each service in the project's group begin its part, unless it has."""
+        group = self.store.desired.groups.get(project)
+        members = [name for name in group.services if name in self.controllers] if group else []
+        waiting = [name for name in members if not self.controllers[name].is_attempted]
+        await self._run_for_each(waiting, self._reconcile_service)
 
     def _is_awaited(self, changing: dict[str, str], project: str) -> bool:
         """Return whether a command must still wait for the services in `changing`, which maps each name to
@@ -317,7 +359,7 @@ class ServiceManager:
         async with self._locks[name]:
             self.store.desired.check_retired(name)
             await self._create_controller(ServiceEntry(name=name), None).retire(forget=True)
-            await self.store.update(lambda state: state.without_services({name: False}))
+            await self.store.update(lambda state: state.forget_service(name))
         log.info("service forgotten", code=LogCode.SERVICE_PURGED, service=name)
 
     async def stop_background(self) -> None:
@@ -353,29 +395,27 @@ class ServiceManager:
             await yield_if_needed()
             controller.log_new_failure()
 
-    def _observe_group(self, group: ChangeGroup) -> dict[str, GroupMember]:
-        # A service that another owner has taken over is no longer a member.
-        controllers = [self.controllers.get(name) for name in group.services]
-        return {
-            controller.active.name: controller.describe_member()
-            for controller in controllers
-            if controller and controller.group == group.id
-        }
-
     def _decide_groups(self) -> None:
         for group in self.store.desired.groups.values():
-            for name, decision in change_groups.decide(self._observe_group(group)).items():
-                if self.controllers[name].is_attempted:
-                    self.controllers[name].fleet.follow_group(group.id, decision)
+            members = observe_group(self.controllers, group)
+            decisions = change_groups.decide(members, is_rollback=group.rollback is not None)
+            for name, decision in decisions.items():
+                self.controllers[name].follow_group(decision)
 
     def _form_group(
         self, state: DesiredServices, project: str, changed: Collection[str]
     ) -> ChangeGroup | None:
         """Return the group that replaces the project's previous one."""
+        self._decide_groups()  # The members must learn of a failure while their group still exists.
+
+        # The services of a rollback finish it on their own once a change has come between.
+        previous = state.groups.get(project)
+        if previous is not None and previous.rollback is not None and not changed:
+            return previous
+
         unfinished = []
-        if (previous := state.groups.get(project)) is not None:
-            self._decide_groups()  # Its members must learn of a failure while the group still exists.
-            members = self._observe_group(previous)
+        if previous is not None and previous.rollback is None:
+            members = observe_group(self.controllers, previous)
             if not any(decision.failure for decision in change_groups.decide(members).values()):
                 unfinished = [
                     name for name, member in members.items() if member.stage is not MemberStage.DONE
@@ -397,10 +437,10 @@ class ServiceManager:
         )
 
     def _record_progress(self, state: DesiredServices) -> DesiredServices:
-        """Return `state` with the entries that the proxy has, and without the groups that have succeeded."""
+        """Return `state` with the entries that the proxy has, and without the groups that have ended."""
         for project, group in state.groups.items():
-            if change_groups.has_succeeded(self._observe_group(group)):
-                state = state.with_group(project, None)
+            members = observe_group(self.controllers, group)
+            state = change_groups.end_group(state, project, members, wall_time())
         return self._copy_active(state)
 
     def _copy_active(self, state: DesiredServices, *, is_new: bool = True) -> DesiredServices:
@@ -436,19 +476,25 @@ class ServiceManager:
                 created[entry.name] = self._create_controller(entry, self._startup)
 
         previous = dict(self.controllers)
-        wanted = index_by_name(state.wanted)
-        groups = {
-            (project, name): group.id for project, group in state.groups.items() for name in group.services
-        }
         self.controllers.clear()
         for entry in state.services:
-            controller = self.controllers[entry.name] = previous.get(entry.name) or created[entry.name]
-            project = wanted.get(entry.name, entry).project
-            controller.set_wanted(wanted.get(entry.name), groups.get((project, entry.name), ""))
+            self.controllers[entry.name] = previous.get(entry.name) or created[entry.name]
+        self._assign_wanted()
 
         has_other_services = list(previous) != list(self.controllers) or self._startup is not None
         await self._publisher.publish_gradually(force=has_other_services)
         self._changed.set()
+
+    def _assign_wanted(self) -> None:
+        """Give each controller its wanted entry and its group."""
+        state = self.store.desired
+        wanted = index_by_name(state.wanted)
+        groups = {
+            (project, name): group for project, group in state.groups.items() for name in group.services
+        }
+        for name, controller in self.controllers.items():
+            project = wanted.get(name, controller.active).project
+            controller.set_wanted(wanted.get(name), groups.get((project, name)))
 
     async def _run(self) -> None:
         """Run the loop that moves routes to their new services, removes unwanted services and retries failed
@@ -477,7 +523,7 @@ class ServiceManager:
 
     def _has_pending_change(self) -> bool:
         groups = self.store.desired.groups.values()
-        if not all(change_groups.has_ended(self._observe_group(group)) for group in groups):
+        if not all(change_groups.has_ended(observe_group(self.controllers, group)) for group in groups):
             return True
         unpublished = [controller for controller in self.controllers.values() if not controller.is_published]
         return any(
@@ -510,9 +556,7 @@ class ServiceManager:
                     controller.attach_publisher()
                     self._changed.set()
                 return
-            if list_dependents(self.controllers, name) or is_project_rolling_back(
-                self.controllers, controller.project
-            ):
+            if list_dependents(self.controllers, name):
                 return  # The loop tries again, because the service is still due.
             error = None
             try:
@@ -523,6 +567,7 @@ class ServiceManager:
                 error = failure
             if self.controllers.get(name) is controller:  # It is desired again, or its removal failed.
                 successor = self.controllers[name] = self._create_controller(controller.active, None)
+                self._assign_wanted()
                 successor.inherit_state(controller)
                 successor.record_result(error, should_retry=True)
 

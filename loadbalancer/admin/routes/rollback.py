@@ -57,7 +57,9 @@ def add_rollback_route(app: Quart, routes: RollbackRoutes) -> None:
     @document_response(FailureResponse, 403)
     @document_response(FailureResponse, 409)
     async def undo_change() -> Response:
-        """Undo the last change, or return to a version. Responds without waiting for the result."""
+        """Undo the last change, or return to a version. Waits for the result only if a removed service
+        returns.
+        """
         body = await request.body
         fields = parse_json_object(body, example='{"version": 3}') if body.strip() else {}
         options = validate_fields(RollbackOptions, fields)

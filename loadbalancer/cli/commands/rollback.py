@@ -77,7 +77,7 @@ def rollback(
 
     # Every question comes before the first change.
     names = [planned["service"] for planned in plan["services"]]
-    announce_change(client, *names)
+    announce_change(client, *names, *(restored["service"] for restored in plan["restored"]))
     _print_plan(plan)
     confirm_discarded_files(client, yes=yes, is_rollback=True, version=version)
     restore_access = restore_access or _ask_about_access(plan)
@@ -112,6 +112,14 @@ def _print_plan(plan: RollbackResult) -> None:
         print(
             f"{name}: the change has added it, so it is removed; its versions and data stay", file=sys.stderr
         )
+    for restored in plan["restored"]:
+        name = restored["service"]
+        print(f"{name}: the change has removed it, so it starts again", file=sys.stderr)
+        if routes := ", ".join(restored["left_out_routes"]):
+            print(
+                make_printable(f"note: {name} does not get {routes} back from another service"),
+                file=sys.stderr,
+            )
     for name in plan["kept"]:
         print(f"note: the change has also deployed {name}, which stays as it is", file=sys.stderr)
 
@@ -149,10 +157,11 @@ def _follow_services(result: RollbackResult, client: AdminClient) -> None:
         _report_failed_change(client)
 
     printers = make_printers([planned["service"] for planned in result["services"]])
+    is_named = len(printers) > 1 or result["restored"] or result["removed"] or get_scope()
     errors = []
     for planned in result["services"]:
         name = planned["service"]
-        service_client = client.for_service(name) if len(printers) > 1 or get_scope() else client
+        service_client = client.for_service(name) if is_named else client
         if "deployment" not in planned:
             print_result(
                 f"{name_version(planned['to_version'] or 0, name)} keeps serving, with its restored settings."
@@ -162,6 +171,17 @@ def _follow_services(result: RollbackResult, client: AdminClient) -> None:
             _follow(planned["deployment"], service_client, printers[name])
         except CommandError as error:
             errors.append(error)
+
+    for restored in result["restored"]:
+        if "failure" in restored:
+            message = f"{restored['service']} could not be restored: {restored['failure']}"
+            errors.append(CommandError(message, code=ErrorCode.DEPLOYMENT_FAILED))
+        else:
+            print_result(f"{restored['service']} is back.")
+
+    if not errors:
+        for name in result["removed"]:
+            print_result(f"{name} is removed.")
 
     if len(errors) == 1:
         raise errors[0]

@@ -50,6 +50,8 @@ def describe_rollback_effects(desired: DesiredFleet, record: Deployment) -> str 
     if settings is not None and settings.left_out_routes:
         routes = ", ".join(map(format_route, settings.left_out_routes))
         sentences.append(f"version {target} does not get {routes} back, which now belongs to another service")
+        if settings.original is not None and settings.effective.hosts != settings.original.hosts:
+            sentences.append(f"it keeps {', '.join(map(format_route, settings.effective.routes))} instead")
     return "; ".join(sentences) or None
 
 

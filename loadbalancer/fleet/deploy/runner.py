@@ -78,6 +78,9 @@ class RolloutRunner:
         self.switch = SettingsSwitch(replica_set, store, lambda: self.run, build_options, on_switch)
         self.decision = GroupDecision()
         """What the other services of the latest configuration change allow."""
+        self._rollback_key = ""
+        """The idempotency key of the rollback that the service shares with others, or ""."""
+        self._rollback_decision = GroupDecision()
         self._initial_checker = self._make_checker(None)
         replica_set.gate = self.switch
         replica_set.observers.append(self)
@@ -112,21 +115,36 @@ class RolloutRunner:
         """Take the latest decision about the change that the service shares with others."""
         if decision != self.decision:
             self.decision = decision
-            self._apply_decision()
-            self._replica_set.request_reconcile()
-            self._replica_set.control_requested.set()
+            self._announce_decision()
+
+    def follow_rollback(self, key: str, decision: GroupDecision) -> None:
+        """Like `follow_group`, for the rollback with this idempotency key. An empty key means none."""
+        if (key, decision) != (self._rollback_key, self._rollback_decision):
+            self._rollback_key = key
+            self._rollback_decision = decision
+            self._announce_decision()
+
+    def _announce_decision(self) -> None:
+        self._apply_decision()
+        self._replica_set.request_reconcile()
+        self._replica_set.control_requested.set()
 
     def _apply_decision(self) -> None:
-        desired = self._store.desired
-        record = desired.running
-        if self.run is None or record is None:
-            return
+        record = self._store.desired.running
+        if self.run is not None and record is not None:
+            self.run.decision = self._select_decision(record)
 
-        # `deploy` and `rollback` are no part of the change. Nor is a version that has to stay despite its
-        # failure.
-        is_awaited = desired.change is not None and desired.change.is_waiting_for(record.id)
-        is_part = (record.is_config or is_awaited) and not record.is_manual_rollback and record.note is None
-        self.run.decision = self.decision if is_part else GroupDecision()
+    def _select_decision(self, record: Deployment) -> GroupDecision:
+        # A version that has to stay despite the failure of its change waits for nobody.
+        if record.note is not None:
+            return GroupDecision()
+        if self._rollback_key and self._rollback_key in record.keys:
+            return self._rollback_decision
+
+        # `deploy` and a rollback of this service alone are no part of the configuration change.
+        change = self._store.desired.change
+        is_part = record.is_config or (change is not None and change.is_waiting_for(record.id))
+        return self.decision if is_part and not record.is_manual_rollback else GroupDecision()
 
     @property
     def is_prepared(self) -> bool:

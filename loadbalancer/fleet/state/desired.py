@@ -679,7 +679,7 @@ class DesiredFleet(StoredState):
         desired = self.apply_worker_counts(spec)
         return desired.model_copy(update={"applied": spec, "config": config or self.config})
 
-    def roll_back(self, to: int | None, key: str, now: datetime, service: str) -> Self:
+    def roll_back(self, to: int | None, key: str, now: datetime, service: str, group: str = "") -> Self:
         """Return a copy of this state in which a rollback has started.
 
         A deployment in progress is reversed. Otherwise the service returns to version `to`, or to
@@ -688,6 +688,8 @@ class DesiredFleet(StoredState):
         Args:
             key: The command's idempotency key, or an empty string.
             service: The service name, for error messages.
+            group: The ID of the change, if other services roll back too. The earlier version then returns
+                through a deployment of its own, which can wait for them and be reversed if one fails.
 
         Raises:
             BadRequestError: There is no such version.
@@ -707,7 +709,7 @@ class DesiredFleet(StoredState):
 
         if last is not None and last.stage is DeploymentStage.DONE:
             to = self._check_rollback_target(to, service)
-            can_reverse = to == last.old and not last.is_manual_rollback
+            can_reverse = to == last.old and not last.is_manual_rollback and not group
         else:
             can_reverse = last is not None and last.stage is not DeploymentStage.ROLLED_BACK
         if last is not None and can_reverse and to in (None, last.old):
@@ -725,7 +727,9 @@ class DesiredFleet(StoredState):
         desired = self._keep_start_timeouts(number)
         target = desired.get_version(number)
         pace = {"batch": last.batch if last else DEFAULT_BATCH_SIZE, "canary": 100, "bake": 0.0}
-        return desired.begin(target, DeploymentStage.REPLACING, now, keys=(key,), **manual, **pace)
+        return desired.begin(
+            target, DeploymentStage.REPLACING, now, keys=(key,), group=group, **manual, **pace
+        )
 
     def _reverse(self, record: Deployment, now: datetime) -> Self:
         """Return a copy of this state in which a user reverses the latest deployment, `record`."""

@@ -1,15 +1,15 @@
 """Finds a service's last change, and starts the rollback that undoes it. No I/O."""
 
-from collections.abc import Collection
+from collections.abc import Container
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum, auto
 
 from loadbalancer.advice import format_keys
 from loadbalancer.api.commands import Command, Message
-from loadbalancer.config.services import RouteKey
+from loadbalancer.config.services import RouteKey, format_route
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.errors import BadRequestError
+from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import Deployment, DeploymentStage, DesiredFleet
 from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
@@ -56,12 +56,14 @@ class RollbackRequest:
         key: The command's idempotency key, or an empty string.
         restores_access: Whether the user has agreed to loosen access controls.
         taken_routes: The routes that other services keep.
+        group: The ID of the change, if the service rolls back together with others.
     """
 
     to: int | None = None
     key: str = ""
     restores_access: bool = False
-    taken_routes: Collection[RouteKey] = ()
+    taken_routes: Container[RouteKey] = ()
+    group: str = ""
 
 
 def find_last_change(desired: DesiredFleet) -> LastChange:
@@ -124,7 +126,8 @@ def start_rollback(
 
     Raises:
         BadRequestError: There is no version to return to, or the last change has edited no version.
-        ConflictError: A deployment is running, and `to` is not the version that it replaces.
+        ConflictError: A deployment is running, and `to` is not the version that it replaces; or other
+            services have all the routes that the version could serve.
     """
     if request.to is None:
         last = find_last_change(desired)
@@ -140,7 +143,7 @@ def start_rollback(
     if request.to is not None and request.to == desired.active and is_amended and desired.in_progress is None:
         return _restore_settings(desired, request.to, request, live)
 
-    changed = desired.roll_back(request.to, request.key, now, service)
+    changed = desired.roll_back(request.to, request.key, now, service, request.group)
     target = changed.in_progress.target if changed.in_progress else None
     if target is None:
         return changed
@@ -157,6 +160,13 @@ def _restore_settings(
     stored = desired.settings.get(number) or VersionSettings(is_partial=True)
     stored = stored.complete(present, has_own_headers=has_upstream)
     restored = stored.restore(present, request.taken_routes, restores_access=request.restores_access)
+    if present.routes and restored.left_out_routes and not restored.effective.routes:
+        routes = ", ".join(map(format_route, restored.left_out_routes))
+        raise ConflictError(
+            f"cannot roll back to version {number}: it serves only {routes}, which now belongs to another "
+            "service; free that route first, or deploy the earlier code with the present one",
+            code=ErrorCode.ROUTE_IN_USE,
+        )
     return desired.with_settings(number, restored)
 
 

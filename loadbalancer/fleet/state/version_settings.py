@@ -1,6 +1,6 @@
 """The request settings that a fleet stores for each version, and what a rollback does to them. No I/O."""
 
-from collections.abc import Collection
+from collections.abc import Container
 from typing import Annotated, Any
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, SerializerFunctionWrapHandler, WrapSerializer
@@ -43,7 +43,7 @@ class VersionSettings(BaseModel):
         """The version's routes that a rollback could not restore, because another service has them."""
         if self.original is None:
             return []
-        return [route for route in self.original.routes if route in self.effective.without]
+        return [route for route in self.original.routes if route not in self.effective.routes]
 
     def complete(self, present: RequestSettings, *, has_own_headers: bool) -> "VersionSettings":
         """Return these settings. If they are partial, return the `present` ones with what they do hold.
@@ -64,7 +64,7 @@ class VersionSettings(BaseModel):
         return VersionSettings(effective=settings)
 
     def restore(
-        self, present: RequestSettings, taken_routes: Collection[RouteKey], *, restores_access: bool
+        self, present: RequestSettings, taken_routes: Container[RouteKey], *, restores_access: bool
     ) -> "VersionSettings":
         """Return the settings with which a rollback brings the version back.
 
@@ -75,6 +75,10 @@ class VersionSettings(BaseModel):
         """
         original = self.original or self.effective
         settings = original.without_routes(taken_routes)
+
+        # A version whose hosts have all gone to others stays on the present ones, so that the site stays up.
+        if original.routes and not settings.routes:
+            settings = original.with_hosts_of(present).without_routes(taken_routes)
 
         if not restores_access:
             # The version returns as it last served. If an earlier rollback has kept a control for it, and the

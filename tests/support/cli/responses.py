@@ -53,4 +53,11 @@ def make_rollback(deployment: Any = None, **fields: Any) -> Any:
     service |= {"stricter_controls": [], "left_out_routes": [], "dropped_routes": [], **fields}
     if deployment is not None:
         service["deployment"] = deployment
-    return {"has_failed": False, "changed_at": None, "services": [service], "removed": [], "kept": []}
+    return {
+        "has_failed": False,
+        "changed_at": None,
+        "services": [service],
+        "removed": [],
+        "restored": [],
+        "kept": [],
+    }

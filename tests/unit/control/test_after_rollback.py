@@ -170,13 +170,3 @@ async def test_failed_deployment_does_not_hide_failed_rollback(world: ControlPla
 
     assert await deploy("bad:3") == ["warn"]
     assert await deploy("shop:4") == []
-
-
-@scenario
-async def test_rollback_names_the_host_of_a_service_that_stays_removed(world: ControlPlaneRig) -> None:
-    await world.start(service_table("shop") + service_table("blog"))
-    await world.apply(service_table("shop", host=["shop", "blog"], image="shop:2"))
-    await world.settle()
-
-    (planned,) = (await world.call("POST", "/shop/rollback", {"check": True}))["services"]
-    assert planned["dropped_routes"] == ["blog"]

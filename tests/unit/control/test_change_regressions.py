@@ -2,6 +2,7 @@
 
 import pytest
 
+from loadbalancer.control.group_members import observe_member
 from tests.support.control.change_keys import WORKER
 from tests.support.control.change_machine import make_table, run_machine
 from tests.support.control.change_model import WORKER_COUNT
@@ -124,7 +125,7 @@ async def test_rollback_right_after_a_failure_leaves_the_database(world: Control
         machine.build("web")
         machine.stages.follow("web", Stage.BAKE)
         machine.send_without_waiting("up")
-        await wait_until(lambda: world.controllers["web"].describe_member().stage.name == "FAILED", within=30)
+        await wait_until(lambda: observe_member(world.controllers["web"]).stage.name == "FAILED", within=30)
 
         result = await world.call("POST", "/web/rollback", {"scope": "project"})
         await world.settle()
