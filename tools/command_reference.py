@@ -71,19 +71,40 @@ def _list_options(context: click.Context) -> list[HelpRecord]:
 def _format_command(context: click.Context, common: list[HelpRecord]) -> Iterator[str]:
     command = context.command
     yield f"### `{context.command_path}`"
-    yield f"```\n{context.command_path} {' '.join(command.collect_usage_pieces(context))}\n```"
+
+    # The heading already shows how to call a command that takes no arguments.
+    usage = " ".join(command.collect_usage_pieces(context)).strip()
+    if usage != command.options_metavar:
+        yield f"```\n{context.command_path} {usage}\n```"
+
     for text in filter(None, (command.help, command.epilog)):
         yield from map(_format_paragraph, inspect.cleandoc(text).partition("\f")[0].split("\n\n"))
     if isinstance(command, ServeOptionsCommand):
         yield "Its options are the [configuration keys](configuration.md), written as flags."
+
     options = _list_options(context)
     if own := [option for option in options if option not in common]:
         yield _format_options(own)
-    if shared := [f"`{flags}`" for flags, meaning in common if (flags, meaning) in options]:
-        yield f"[Common options](#common-options): {', '.join(shared)}."
+    if any(option in common for option in options):
+        yield _describe_common_options(options, common)
+
     name = context.command_path.partition(" ")[2]
     if aliases := [f"`{alias}`" for alias, target in COMMAND_ALIASES.items() if target == name]:
         yield f"You can also type {' or '.join(aliases)}."
+
+
+def _describe_common_options(options: list[HelpRecord], common: list[HelpRecord]) -> str:
+    # The long flags are compared, because `run` takes `--destination` but gives `-d` another meaning.
+    taken = {_get_long_flag(option) for option in options}
+    missing = [flag for flag in map(_get_long_flag, common) if flag not in taken]
+    if missing:
+        return f"It takes the [common options](#common-options) except {' and '.join(missing)}."
+    return "It takes the [common options](#common-options)."
+
+
+def _get_long_flag(option: HelpRecord) -> str:
+    flags, _ = option
+    return next(f"`{word}`" for word in flags.split() if word.startswith("--"))
 
 
 def _format_paragraph(paragraph: str) -> str:
@@ -94,11 +115,8 @@ def _format_paragraph(paragraph: str) -> str:
 
 
 def _format_options(options: list[HelpRecord]) -> str:
-    rows = ["| option | meaning |", "|---|---|"]
-    for flags, meaning in options:
-        escaped_flags = flags.replace("|", r"\|")
-        rows.append(f"| `{escaped_flags}` | {escape_prose(' '.join(meaning.split()))} |")
-    return "\n".join(rows)
+    # A list wraps on a narrow screen, where a table with long flags would be clipped.
+    return "\n".join(f"- `{flags}`: {escape_prose(' '.join(meaning.split()))}" for flags, meaning in options)
 
 
 if __name__ == "__main__":

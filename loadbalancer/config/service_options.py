@@ -220,8 +220,8 @@ class ServiceOptions(
     load_factor: Annotated[LoadFactor, RequestSetting()] = Field(
         1.25,
         allow_inf_nan=False,
-        description="for consistent-hash: maximum load of a replica, as a multiple of the mean; "
-        "0 means unlimited",
+        description="for consistent-hash: load at which a replica is skipped, as a multiple of the mean; "
+        "a key that the client sends stays until 8 requests are in flight; 0 means unlimited",
     )
     hash_on: Annotated[HashOn, RequestSetting()] = Field(
         "request-id",

@@ -48,19 +48,26 @@ def test_key_reference_is_current() -> None:
 
 
 def test_key_reference_has_every_key() -> None:
-    documented = re.findall(r"^\| `([a-z0-9-]+)` \|", key_reference.PAGE.read_text(), re.MULTILINE)
+    documented = re.findall(r"^#### `(?:\w+\.)*([a-z0-9-]+)`$", key_reference.PAGE.read_text(), re.MULTILINE)
     keys = {*GLOBAL_OPTIONS, *SERVICE_FIELDS, *ROUTE_FIELDS}
     keys |= {*ProcessOptions.model_fields, *CronOptions.model_fields}
     assert keys <= {resolve_field(key) for key in documented}
 
 
-def test_key_reference_repairs_a_stale_row_and_needs_every_table() -> None:
+def test_key_reference_repairs_a_stale_entry_and_needs_every_section() -> None:
     current = key_reference.update_page(key_reference.PAGE.read_text(encoding="utf-8"))
-    stale = current.replace("| `port` | `5000` |", "| `port` | `80` |")
+    stale = current.replace("Default: `5000`.", "Default: `80`.")
     assert stale != current
     assert key_reference.update_page(stale) == current
     with pytest.raises(ValueError, match="cron"):
         key_reference.update_page(current.replace("<!-- keys: cron -->", ""))
+
+
+def test_key_reference_refuses_a_key_without_a_section(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(key_reference.GLOBAL_SECTIONS, "admin", "admin-token admin-listen admin-public")
+
+    with pytest.raises(ValueError, match="admin-paths"):
+        key_reference.group_keys()
 
 
 def test_compose_file_passes_every_option() -> None:
