@@ -147,7 +147,7 @@ def format_row(
     return f"| {fault} | {counts} | {recoveries} | {commit} |"
 
 
-REPORT_TEMPLATE = """# Fault tolerance: chaos test results
+REPORT_TEMPLATE = """# Fault tolerance
 
 The chaos tests inject faults under load and count the failed requests. [Health](health.md) has the rules that they exercise.
 
@@ -157,8 +157,8 @@ the number of runs for each backend.
 {runs}
 
 The tests ran on {cores} cores ({system}, Python {python}) with three replicas, the default options, and {rate:g} idempotent requests per
-second in an open loop. Each run has its own load balancer. By default, three faults run at the same time, so the recovery times are those of
-a busy machine. On an idle one, a container starts several times faster. `--parallel 1` runs one fault at a time.
+second in an open loop. Each run has its own load balancer. Three faults run at the same time, unless `--parallel` sets
+another number.
 
 - *Runs* is the number of runs that a row sums, over both backends. *Commit* is the commit at which the row was recorded.
 - *Failed* counts the unsuccessful requests that the load balancer should have served, for example by retrying them.
