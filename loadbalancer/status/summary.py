@@ -324,7 +324,7 @@ def list_problems(
         problems.append(StatusProblem(Severity.BAD, "the configuration is not fully applied", error, hint))
 
     if unmatched:
-        problems.append(_describe_unmatched(unmatched, all_services))
+        problems.append(_describe_unmatched(unmatched, all_services, project_services))
     return sorted([*problems, *warnings], key=lambda problem: _severity_rank(problem.level))
 
 
@@ -569,7 +569,9 @@ def _find_certificate_problems(
 
 
 def _describe_unmatched(
-    unmatched: Sequence[UnmatchedRequest], services: Sequence[ServiceSettings]
+    unmatched: Sequence[UnmatchedRequest],
+    services: Sequence[ServiceSettings],
+    project_services: Collection[str],
 ) -> StatusProblem:
     """Return a status problem for the requests that matched no service.
 
@@ -585,7 +587,7 @@ def _describe_unmatched(
             message = f"no service matches '{host}{path}'; {name} has the similar route '{''.join(similar)}'"
             hint = Message(
                 f"if these requests are for {name}, fix its `host` or `path`, then run `",
-                Command("apply", ["FILE"]),
+                Command("up") if name in project_services else Command("apply", ["FILE"]),
                 "`",
             )
             return StatusProblem(Severity.WARN, "requests get 404", message, hint, services=(name,))

@@ -69,7 +69,7 @@ def restore(file: Path, dry_run: bool, yes: bool, client: AdminClient) -> None:
         plan = send_backup(client, reader, check=True)
         _print_lines("note", (*manifest.notes, *plan["notes"]))
         missing = [*plan["missing_data"], *manifest.problems]
-        _print_lines("needs confirmation", missing)
+        _print_lines("warning" if yes else "needs confirmation", missing)
         if dry_run:
             print(f"Nothing was changed on {server}.")
             return

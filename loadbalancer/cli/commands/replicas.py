@@ -74,7 +74,7 @@ def scale(wanted: tuple[str, ...], client: AdminClient) -> None:
     for target, _ in changes if len(changes) > 1 else ():
         target.list_hostnames(client)  # A mistyped name must not leave the change half done.
     announce_change(client, *(target.service for target, _ in changes))
-    for target, count in changes:
+    for argument, (target, count) in zip(wanted, changes, strict=True):
         service = client.for_service(target.service)
         if target.process:
             service.scale(target.process, count)
@@ -82,7 +82,7 @@ def scale(wanted: tuple[str, ...], client: AdminClient) -> None:
             members: MemberList = {"N": len(hostnames), "replicas": hostnames}
         else:
             members = _scale_web(service, count)
-        _print_members(members)
+        _print_members(members, argument.rpartition("=")[0] if len(changes) > 1 else "")
 
 
 def _scale_web(client: AdminClient, count: int) -> MemberList:
@@ -122,8 +122,9 @@ def restart(names: tuple[str, ...], client: AdminClient) -> None:
         print(f"{hostname} was restarted", flush=True)
 
 
-def _print_members(message: MemberList) -> None:
+def _print_members(message: MemberList, process: str = "") -> None:
     from loadbalancer.cli.output import terminal
 
     names = message["replicas"]
-    terminal.print_table(f"{message['N']} replicas", ("Hostname",), [(name,) for name in names])
+    title = f"{message['N']} replicas" + (f" of {process}" if process else "")
+    terminal.print_table(title, ("Hostname",), [(name,) for name in names])
