@@ -449,7 +449,11 @@ def describe_reverted_rollback(service: str, fleet_name: str, deployment: Deploy
     """Return a warning that a service still runs the version that a user wanted to leave."""
     title = f"the rollback of {fleet_name or 'the service'} has failed"
     message = f"version {deployment.new} did not replace version {deployment.old}: {deployment.reason}"
-    command = Command("rollback", [str(deployment.new)], fleet_name)
+
+    # A rollback of several services must be repeated in all of them.
+    command = (
+        Command("rollback") if deployment.group else Command("rollback", [str(deployment.new)], fleet_name)
+    )
     hint = Message("fix the cause and run `", command, "` again, or deploy another version")
     return StatusProblem(Severity.WARN, title, message, hint, services=(service,), deployment=deployment.id)
 
