@@ -40,7 +40,17 @@ def format_page() -> str:
         option for contexts in groups.values() for context in contexts for option in _list_options(context)
     )
     common = [option for option, count in uses.items() if count >= _MIN_USES_OF_COMMON_OPTION]
-    blocks = [_INTRODUCTION, "## Common options", _format_options(common)]
+
+    # A group such as `jobs` has no options itself, but its subcommands do.
+    exceptions = [
+        f"`{context.info_name}`"
+        for contexts in groups.values()
+        for context in contexts
+        if not isinstance(context.command, click.Group) and set(common).isdisjoint(_list_options(context))
+    ]
+    scope = f"These options belong to every command except {', '.join(exceptions[:-1])} and {exceptions[-1]}."
+
+    blocks = [_INTRODUCTION, "## Common options", scope, _format_options(common)]
     for title, contexts in groups.items():
         blocks.append(f"## {title}")
         for context in contexts:
@@ -85,21 +95,16 @@ def _format_command(context: click.Context, common: list[HelpRecord]) -> Iterato
     options = _list_options(context)
     if own := [option for option in options if option not in common]:
         yield _format_options(own)
-    if any(option in common for option in options):
-        yield _describe_common_options(options, common)
+
+    # The long flags are compared, because `run` takes `--destination` but gives `-d` another meaning.
+    taken = {_get_long_flag(option) for option in options}
+    missing = [flag for flag in map(_get_long_flag, common) if flag not in taken]
+    if missing and not set(common).isdisjoint(options):
+        yield f"It does not take {' or '.join(missing)}."
 
     name = context.command_path.partition(" ")[2]
     if aliases := [f"`{alias}`" for alias, target in COMMAND_ALIASES.items() if target == name]:
         yield f"You can also type {' or '.join(aliases)}."
-
-
-def _describe_common_options(options: list[HelpRecord], common: list[HelpRecord]) -> str:
-    # The long flags are compared, because `run` takes `--destination` but gives `-d` another meaning.
-    taken = {_get_long_flag(option) for option in options}
-    missing = [flag for flag in map(_get_long_flag, common) if flag not in taken]
-    if missing:
-        return f"It takes the [common options](#common-options) except {' and '.join(missing)}."
-    return "It takes the [common options](#common-options)."
 
 
 def _get_long_flag(option: HelpRecord) -> str:

@@ -183,10 +183,10 @@ def _describe_key(key: Key) -> str:
 def _describe_default(field: FieldInfo) -> str:
     if field.is_required():
         return "This key is required."
-    if field.default in (None, "", (), {}):
+    if field.default is True:
+        return "Default: `true`."
+    if field.default is False or field.default in (None, "", (), {}):
         return ""
-    if isinstance(field.default, bool):
-        return f"Default: `{str(field.default).lower()}`."
     if isinstance(field.default, float):
         return f"Default: `{field.default:g}`."
     return f"Default: `{field.default}`."
