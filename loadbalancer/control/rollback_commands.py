@@ -99,11 +99,9 @@ class RollbackCommands:
         return result
 
     async def _keep_needed_services(self, plan: RollbackPlan) -> None:
-        """Take those additions and removals out of `plan` that would leave a service without one that it
-        needs.
+        """Make sure that `plan` leaves no service without one that it needs.
 
-        A rollback does not edit the configuration, which may name a service in `depends-on` or
-        `forward-auth`.
+        A rollback edits no configuration, so `depends-on` or `forward-auth` may still name an added service.
         """
         # Another owner may have taken the name of a removed service.
         owners = self._manager.store.desired.projects
@@ -232,20 +230,21 @@ class RollbackCommands:
         await self._manager.start_group(project)
 
         # A restored service that fails is removed again, so no client could ask for its state afterwards.
+        controllers = dict(self._manager.controllers)
         if result["restored"]:
-            controllers = [
-                self._manager.controllers.get(service["service"]) for service in result["restored"]
-            ]
             await self._shutdown.run_with_grace(self._wait_for_end(project, key), 0)
             if self._shutdown.requested.is_set():
                 raise ShuttingDownError(SHUTDOWN_MESSAGE)
 
-            for restored, controller in zip(result["restored"], controllers, strict=True):
-                if failure := _describe_failure(controller):
-                    restored["failure"] = failure
+        for restored in result["restored"]:
+            if failure := _describe_failure(controllers.get(restored["service"])):
+                restored["failure"] = failure
 
+        # A service that only gets the settings of its current version back has no deployment.
         for service in result["services"]:
-            await self._add_deployment(service, key)
+            if service["from_version"] != service["to_version"]:
+                await _add_deployment(service, controllers[service["service"]], key)
+
         await self._manager.follow_services()
 
     async def _wait_for_end(self, project: str, key: str) -> None:
@@ -256,22 +255,18 @@ class RollbackCommands:
             await asyncio.sleep(FAST_POLL_SECONDS)
         await self._manager.wait_until_applied((), project)
 
-    async def _add_deployment(self, service: ServiceRollback, key: str) -> None:
-        # Only the settings of the current version have changed, which needs no deployment.
-        if service["from_version"] == service["to_version"]:
-            return
 
-        controller = self._manager.controllers[service["service"]]
-        desired = controller.fleet.desired
-        if (record := desired.follow(key)) is None:
-            raise controller.failure or ShuttingDownError(SHUTDOWN_MESSAGE)
-        deployment = service["deployment"] = controller.fleet.describe_deployment(record).as_dict()
+async def _add_deployment(service: ServiceRollback, controller: ServiceController, key: str) -> None:
+    desired = controller.fleet.desired
+    if (record := desired.follow(key)) is None:
+        raise controller.failure or ShuttingDownError(SHUTDOWN_MESSAGE)
+    deployment = service["deployment"] = controller.fleet.describe_deployment(record).as_dict()
 
-        specs = {version.number: version.spec for version in desired.versions}
-        running = specs.get(service["from_version"] or 0)
-        target = specs.get(service["to_version"] or 0)
-        if running and target and (notes := await controller.check_data(running, target)):
-            deployment["data_notes"] = notes
+    specs = {version.number: version.spec for version in desired.versions}
+    running = specs.get(service["from_version"] or 0)
+    target = specs.get(service["to_version"] or 0)
+    if running and target and (notes := await controller.check_data(running, target)):
+        deployment["data_notes"] = notes
 
 
 def _leave_out_routes(entry: ServiceEntry, taken: Container[RouteKey]) -> ServiceEntry:
