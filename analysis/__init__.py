@@ -8,6 +8,7 @@ The modules, in reading order:
 - `experiment_system`: starts and stops a load balancer with its replicas.
 - `slow_replica`: a replica with a configurable response delay.
 - `request_distribution`: measures how requests with random IDs are distributed over replicas.
+- `repeats`: repeats a measurement, and reports its median and its range.
 - `plots`: the shared plot style, and SVG and PNG output.
 - `report`: generates the report page from experiment results.
 - `bounded_loads`: the section of the report that compares hashing with and without bounded loads.

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from analysis import repeats
 from loadbalancer.config.settings import Settings
 from loadbalancer.routing.policies import MIN_CLIENT_KEY_BOUND
 
@@ -101,8 +102,7 @@ def format_section(saved: Sequence[dict[str, Any]]) -> list[str]:
 def _find_figure(entry: dict[str, Any], comparison: Comparison, fields: Mapping[str, object]) -> float | None:
     for case in entry["result"]["cases"] if entry else ():
         if fields.items() <= case.items():
-            figure: float = case[comparison.key]
-            return figure * comparison.scale
+            return repeats.compute_median(case, comparison.key) * comparison.scale
     return None
 
 

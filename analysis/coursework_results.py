@@ -64,3 +64,16 @@ def exact_share(name: str, ring: Ring) -> dict[int, float]:
     for slot, count in _ids_by_slot(name).items():
         ids[ring.slot_owner(slot)] += count
     return {number: ids[number] / len(IDS) for number in ring.numbers}
+
+
+def list_occupied_slots(ring: Ring) -> list[int]:
+    """Return the slots that hold a virtual server, ascending."""
+    return [slot for slot in range(ring.slots) if ring.is_held(slot)]
+
+
+def measure_longest_arc(ring: Ring) -> int:
+    """Return the largest number of slots whose keys go to one virtual server."""
+    occupied = list_occupied_slots(ring)
+    # The first virtual server also gets the slots after the last one.
+    previous = [occupied[-1] - ring.slots, *occupied[:-1]]
+    return max(end - start for start, end in zip(previous, occupied, strict=True))

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -30,11 +31,11 @@ if IS_CLONE:
     _CLONE_EXPERIMENTS["peers"] = peers
 
 EXPERIMENTS: dict[str, Any] = {
-    "load": load,
     "a1": a1,
     "a2": a2,
     "a3": a3,
     "a4": a4,
+    "load": load,
     "hang": hang,
     "disruption": disruption,
     "bounded": bounded,
@@ -52,6 +53,11 @@ report.
 
 
 COURSEWORK_EXPERIMENTS = ("a1", "a2", "a3", "a4")
+
+_BUSY_LOAD_PER_CORE = 5
+"""Above this load average for each core, the report says that the machine was overloaded."""
+
+_SUMMARY_EXPERIMENTS = (*COURSEWORK_EXPERIMENTS, "load")
 
 _BACKEND_EXPERIMENTS = ("load", *COURSEWORK_EXPERIMENTS, "bounded")
 """The experiments whose replicas all run on the selected backend."""
@@ -95,18 +101,15 @@ def write_report(
     lines = [
         "# Analysis",
         "",
-        "These experiments run the load balancer and measure how evenly it spreads requests, how it scales, how fast it "
-        "recovers, and how its hash functions differ. `make analysis` runs them and writes this page with all its figures "
-        "and plots, and `make analysis ARGS=a3` repeats one of them. The data of each plot is in a JSON file beside it. "
-        f"The comparison with nginx and HAProxy is in [Performance benchmarks]({link('docs/reference/performance.md')}).",
+        "These experiments run the load balancer, and measure how evenly it spreads requests, how it scales and how fast it "
+        "recovers. A-1 to A-4 are the experiments of *the coursework*, a well-known distributed systems assignment: build a "
+        "load balancer with `/rep`, `/add`, `/rm` and a hash ring of 512 slots. The ring `classic` has the coursework's hash "
+        "functions, and the ring `default` is the one for real use.",
         "",
-        "*The coursework* is a well-known distributed systems assignment: build a load balancer with `/rep`, `/add`, `/rm` and a "
-        "hash ring of 512 slots. A-1 to A-4 are its four experiments, and the `classic` rings have its hash functions.",
-        "",
-        "The load generator, the load balancer and the replicas share the cores. Absolute figures hold only for the "
-        "[measured setup](#setup), so compare the rows of a table with each other. Unless a section gives a range, each row is "
-        "a single run, and a small difference between two rows may be chance."
-        + ("" if minutes is None else f" The experiments took {minutes:.0f} minutes."),
+        *_format_summary(saved),
+        "The load generator, the load balancer and the replicas share the cores, so absolute figures hold only for the "
+        "[measured setup](#setup). The comparison with nginx and HAProxy is in "
+        f"[Performance benchmarks]({link('docs/reference/performance.md')}).",
         "",
     ]
     for entry in saved:
@@ -115,14 +118,44 @@ def write_report(
         for name in module.plot(entry["result"]):
             lines += [f"![{module.TITLE}]({link(folder / name)}.svg)", ""]
         lines += [format_saved_result(entry), "", _format_command(entry), ""]
-    page.write_text("\n".join([*lines, *bounded_loads.format_section(saved), *_format_setups(saved)]))
+
+    lines += bounded_loads.format_section(saved)
+    lines += [
+        "## Setup",
+        "",
+        "`make analysis` runs the experiments and writes this page, and `make analysis ARGS=a3` repeats one of them. The data "
+        "of each plot is in a JSON file beside it. Unless a section says otherwise, each row is a single run."
+        + ("" if minutes is None else f" The experiments took {minutes:.0f} minutes."),
+        "",
+        *_format_setups(saved),
+    ]
+    page.write_text("\n".join(lines))
+
+
+def _format_summary(saved: Sequence[dict[str, Any]]) -> list[str]:
+    """Return the section that answers the main questions, or nothing if none of their experiments has run."""
+    items = []
+    for entry in saved:
+        if entry["experiment"] not in _SUMMARY_EXPERIMENTS:
+            continue
+        module = EXPERIMENTS[entry["experiment"]]
+        name = module.TITLE.partition(":")[0]
+        anchor = re.sub(r"[^\w\- ]", "", module.TITLE.lower()).replace(" ", "-")
+        items.append(
+            f"- **[{name}](#{anchor}): {module.QUESTION}** {module.format_conclusion(entry['result'])}"
+        )
+
+    if not items:
+        return []
+    return ["## Summary", "", *items, ""]
 
 
 def _format_command(saved: dict[str, Any]) -> str:
     name = saved["experiment"]
     commit = f"Commit: {saved.get('commit') or 'not recorded'}."
-    if "load_average" in saved:
-        commit += f" Load average at the end, including other programs: {saved['load_average']:.1f}."
+    if saved.get("load_average", 0) > _BUSY_LOAD_PER_CORE * saved["machine"]["cores"]:
+        commit += f" The machine was overloaded, with a load average of {saved['load_average']:.0f}."
+
     if name not in _BACKEND_EXPERIMENTS:
         return f"Command: `python -m analysis {name}`. {commit}"
     backend = " --backend docker" if saved["backend"] == "docker" else ""
@@ -150,7 +183,7 @@ def _format_setups(saved: Sequence[dict[str, Any]]) -> list[str]:
         names_by_setup.setdefault(" | ".join(cells), []).append(entry["experiment"])
     rows = [f"| {', '.join(names)} | {setup} |" for setup, names in names_by_setup.items()]
     header = "| experiments | commit | build | seed | hardware | software |"
-    return ["## Setup", "", header, "|---" * 6 + "|", *rows, ""]
+    return [header, "|---" * 6 + "|", *rows, ""]
 
 
 def _replica_noun(backend: str) -> str:

@@ -2,7 +2,8 @@
 
 Every module provides three functions. `run` takes the measurements and returns a JSON-serializable result.
 `plot` turns that result into figures, and `format_result` into Markdown. Both depend only on the result.
-The experiments of the report also provide `format_conclusion`, which derives one sentence from the result.
+The experiments of the report also provide `format_conclusion`, which derives a conclusion from the result.
+Those of its summary name the `QUESTION` that the conclusion answers.
 """
 
 POLICIES = (

@@ -7,11 +7,14 @@ from matplotlib.figure import Figure
 
 from analysis import plots, request_distribution
 from analysis.context import ExperimentContext
+from analysis.coursework_results import list_occupied_slots, measure_longest_arc
 from analysis.experiments import POLICIES
 from analysis.request_distribution import DistributionCase
-from loadbalancer.routing.ring import PRESETS
+from loadbalancer.routing.ring import PRESETS, Ring
 
 TITLE = "A-1: requests by replica, for every ring and policy"
+
+QUESTION = "How evenly do three replicas share the requests?"
 
 REPLICAS = 3
 
@@ -98,8 +101,7 @@ def format_result(result: dict[str, Any]) -> str:
         f"Load: {result['requests']:,} requests with random 6-digit ids, {request_distribution.CLIENTS} at a time, on {REPLICAS} replicas. "
         "Chi-square compares the counts with an even spread. If each request goes to a random replica, chi-square exceeds "
         f"{result['cases'][0]['chi_square_bound']:.1f} in one run of a hundred. The counts of bounded loads and of the policies "
-        "that react to load depend on timing, so this single run does not rank them. The row N = 3 of A-2 repeats *ring default, bounded*, "
-        "and shows how much two runs can differ.",
+        "that react to load depend on timing, so this single run does not rank them.",
         "",
         "| | Server-1 | Server-2 | Server-3 | peak to mean | chi-square |",
         "|---|---|---|---|---|---|",
@@ -109,13 +111,42 @@ def format_result(result: dict[str, Any]) -> str:
         lines.append(
             f"| {case['label']} | {counts} | {case['peak_to_mean']:.3f} | {case['chi_square']:,.1f} |"
         )
-    return "\n".join(lines)
+    return "\n".join([*lines, "", _explain_classic_ring(), "", _explain_default_ring()])
+
+
+def _explain_classic_ring() -> str:
+    """Derive the busiest replica's share from the coursework's hash functions."""
+    ring = Ring.build("classic", range(1, REPLICAS + 1))
+    occupied = list_occupied_slots(ring)
+    busiest = ring.slot_owner(occupied[0])
+
+    # H is a polynomial, so the slots of consecutive IDs repeat after one round of the ring.
+    key_slots = [ring.slot_of(str(request)) for request in range(ring.slots)]
+    key_share = sum(ring.slot_owner(slot) == busiest for slot in key_slots) / len(key_slots)
+
+    return (
+        f"**Why `classic` is uneven.** Φ(i, j) = i² + j² + 2j + 25 yields only small numbers, so all {len(occupied)} virtual "
+        f"servers lie between the slots {occupied[0]} and {occupied[-1]} of {ring.slots}. A request that hashes past the last one wraps "
+        f"around to the first, which belongs to Server-{busiest}. That arc alone has {measure_longest_arc(ring)} slots, and "
+        f"Server-{busiest} owns {float(ring.slot_share()[busiest]):.1%} of the ring in all. H(r) = r² + 2r + 17 reaches only "
+        f"{len(set(key_slots))} of the slots, and not equally often, which turns that share into {key_share:.1%} of the ids. "
+        "More requests would not even this out."
+    )
+
+
+def _explain_default_ring() -> str:
+    return (
+        f"The ring `default` gives each replica {PRESETS['default'].virtual_servers:,} virtual servers, spread over the whole ring, "
+        "so the shares are nearly equal. The other policies ignore the id. They spread the requests evenly, or by weight, but "
+        "do not send a key to the same replica again."
+    )
 
 
 def format_conclusion(result: dict[str, Any]) -> str:
-    peaks = {case["label"]: case["peak_to_mean"] for case in result["cases"]}
+    cases = {case["label"]: case for case in result["cases"]}
+    classic, default = (max(cases[f"ring {name}"]["counts"]) for name in ("classic", "default"))
     return (
-        f"Without a bound on the load, the busiest replica gets {peaks['ring default'] - 1:.1%} more requests than the mean "
-        f"on the ring `default`, and {peaks['ring classic']:.2f} times the mean on the ring `classic`, which has the "
-        "coursework's hash functions."
+        f"With the coursework's hash functions, the busiest of {REPLICAS} replicas gets {classic / result['requests']:.0%} of the "
+        f"requests, because the virtual servers crowd into one part of the ring. On the ring `default`, it gets "
+        f"{default / result['requests']:.1%}."
     )

@@ -16,6 +16,15 @@ from analysis.load.generator import LoadProfile, LoadTarget, run_load
 
 TITLE = "A-3: a replica is killed under load"
 
+QUESTION = "Do the endpoints work, and how soon is a failed replica replaced?"
+
+EXPLANATION = (
+    "The load balancer does not have to wait for missed heartbeats, because the backend reports the exit. It takes "
+    "the replica off the ring, and retries the GET requests that were in flight on the other replicas. The rest of "
+    "the recovery is the start of a new replica, up to its first heartbeat. The replacement has the same hostname "
+    "and position on the ring, so it gets the same keys."
+)
+
 REPLICAS = 3
 RATE = 200.0
 SECONDS, KILL_AFTER_SECONDS = 10.0, 3.0
@@ -154,6 +163,10 @@ def format_result(result: dict[str, Any]) -> str:
         f"**{durations['down']}**, the start of its replacement begins after {durations['starting']}, and all {REPLICAS} replicas are in "
         f"rotation again after **{durations['up']}**. The slowest response took "
         f"{summary['max'] * 1000:,.0f} ms, the median response {summary['percentiles']['50'] * 1000:.1f} ms.",
+        "",
+        EXPLANATION,
+        "",
+        "Before the load began, the experiment called each endpoint:",
         "",
         "| call | status | response | ms |",
         "|---|---|---|---|",

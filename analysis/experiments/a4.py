@@ -1,4 +1,7 @@
-"""A-4: compare measured request counts with the coursework's counts and with each ring's exact shares."""
+"""A-4: whether other hash functions spread the requests more evenly than the coursework's.
+
+The measured counts are checked against the published ones, and against each ring's exact shares.
+"""
 
 import math
 from typing import Any
@@ -7,12 +10,17 @@ from matplotlib.figure import Figure
 
 from analysis import plots, request_distribution
 from analysis.context import ExperimentContext
-from analysis.coursework_results import PUBLISHED_COUNTS, REQUESTS, SOURCE, exact_share
+from analysis.coursework_results import PUBLISHED_COUNTS, REQUESTS, SOURCE, exact_share, measure_longest_arc
 from analysis.request_distribution import DistributionCase
 from loadbalancer.config.loader.custom_ring import parse_ring_option
-from loadbalancer.routing.ring import Ring
+from loadbalancer.routing.ring import PRESETS, Ring
 
-TITLE = "A-4: the classic rings, measured, published and computed"
+TITLE = "A-4: other hash functions"
+
+QUESTION = "Do other hash functions help?"
+
+ARC_REPLICAS = 3
+"""The number of replicas for which the longest arc of each ring is shown, as in A-1."""
 
 MAX_STANDARD_DEVIATIONS = 4.0
 """How many binomial standard deviations a request count may be from its expected value and still match it."""
@@ -98,8 +106,51 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
 
 
 def format_result(result: dict[str, Any]) -> str:
+    return "\n".join([*_format_peaks(result), "", _explain_peaks(), "", *_format_cases(result)])
+
+
+def _compute_peaks(result: dict[str, Any]) -> dict[str, dict[int, float]]:
+    """Return the exact ratio of the busiest replica's share to the mean, by ring and number of replicas."""
+    peaks: dict[str, dict[int, float]] = {}
+    for case in result["cases"]:
+        peaks.setdefault(case["ring"], {})[case["replicas"]] = max(case["id_share"]) * case["replicas"]
+    return peaks
+
+
+def _format_peaks(result: dict[str, Any]) -> list[str]:
+    peaks = _compute_peaks(result)
+    sizes = list(peaks["classic"])
     lines = [
-        SOURCE,
+        "`classic-modified` has larger coefficients in both polynomials, and `classic-sha256` applies SHA-256 to the "
+        "original ones. The table divides the busiest replica's share of all 6-digit ids by the mean, so the ideal is 1. "
+        f"The *longest arc* is the largest number of slots that one virtual server owns, with {ARC_REPLICAS} replicas.",
+        "",
+        "| ring | longest arc | " + " | ".join(f"N = {size}" for size in sizes) + " |",
+        "|---" * (2 + len(sizes)) + "|",
+    ]
+    for name, by_size in peaks.items():
+        # The file of a custom ring may be gone when a stored result is formatted.
+        arc = "—"
+        if name in PRESETS:
+            arc = str(measure_longest_arc(Ring.build(name, range(1, ARC_REPLICAS + 1))))
+        lines.append(f"| {name} | {arc} | " + " | ".join(f"{by_size[size]:.2f}" for size in sizes) + " |")
+    return lines
+
+
+def _explain_peaks() -> str:
+    points = PRESETS["classic"].virtual_servers
+    return (
+        "**Why they help, and why only partly.** Both variants scatter the virtual servers over the whole ring, which "
+        f"removes the long arc of `classic`. But a replica still owns only {points} arcs of random length. Its share then "
+        f"has a standard deviation of nearly 1/√{points} of the mean, or {1 / math.sqrt(points):.0%}, however good the hash function is. Chance "
+        "therefore decides which of the two variants does better. An even spread needs more virtual servers, as on the "
+        "ring `default` in A-1 and A-2."
+    )
+
+
+def _format_cases(result: dict[str, Any]) -> list[str]:
+    lines = [
+        "The next table checks the computed shares against real requests. " + SOURCE,
         "",
         f"Each case has {result['requests']:,} requests and `--load-factor 0`. *ids* is the exact share of all 6-digit ids "
         "that hash to each server. *slots* is the exact share of the ring's slots that belong to each server. The two differ "
@@ -114,16 +165,27 @@ def format_result(result: dict[str, Any]) -> str:
             f"| {case['ring']} | {case['replicas']} | {_format_counts(case['counts'])} | {_format_counts(case['published'])} "
             f"| {_format_shares(case['id_share'])} | {_format_shares(case['slot_share'])} |"
         )
-    return "\n".join(lines)
+    return [*lines, "", _format_agreement(result)]
 
 
-def format_conclusion(result: dict[str, Any]) -> str:
+def _format_agreement(result: dict[str, Any]) -> str:
     measured, published = (max(case[key] for case in result["cases"]) for key in ("noise", "published_noise"))
     verdict = "agree" if max(measured, published) <= MAX_STANDARD_DEVIATIONS else "do **not** agree"
     return (
         f"The counts {verdict} with the computed shares: measured counts are within {measured:.1f} standard deviations "
         f"of them, and published counts within {published:.1f}."
     )
+
+
+def format_conclusion(result: dict[str, Any]) -> str:
+    peaks = _compute_peaks(result)
+    classic = peaks.pop("classic")
+    sentences = [f"On `classic`, the busiest replica gets up to {max(classic.values()):.2f} times the mean."]
+    for name, by_size in peaks.items():
+        is_better = all(by_size[size] < classic[size] for size in classic)
+        verdict = "is more even" if is_better else "is **not** more even"
+        sentences.append(f"`{name}` {verdict} at every N, with up to {max(by_size.values()):.2f}.")
+    return " ".join(sentences)
 
 
 def _format_counts(counts: list[int]) -> str:

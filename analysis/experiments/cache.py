@@ -14,9 +14,10 @@ from typing import Any
 import aiohttp
 from matplotlib.figure import Figure
 
-from analysis import plots
+from analysis import plots, repeats
 from analysis.context import ExperimentContext
 from analysis.experiment_system import ExperimentError, ExperimentSystem, run_system
+from loadbalancer.routing.policies import MIN_CLIENT_KEY_BOUND
 
 TITLE = "Caches: hits by policy and number of nodes"
 
@@ -31,9 +32,11 @@ CACHE_ENTRIES = 20
 MAX_THINK_SECONDS = 0.15
 """The longest time that a client waits between two reads."""
 
+HASHED, UNBOUNDED = "hash on path", "hash on path, without bounds"
+
 POLICIES = {
-    "hash on path": ("--hash-on", "path"),
-    "hash on path, without bounds": ("--hash-on", "path", "--load-factor", "0"),
+    HASHED: ("--hash-on", "path"),
+    UNBOUNDED: ("--hash-on", "path", "--load-factor", "0"),
     "round robin": ("--policy", "round-robin"),
     "least connections": ("--policy", "least-connections"),
 }
@@ -56,19 +59,24 @@ def predict_hit_ratio(bookings: float, reads: float, entries: int) -> float:
 async def run(context: ExperimentContext) -> dict[str, Any]:
     """Measure the cache hit ratio for each combination of policy and node count."""
     nodes = (2,) if context.quick else (1, 2, 5)
-    policies = ("hash on path",) if context.quick else tuple(POLICIES)
-    cases = []
-    with context.progress_bar("cache", len(nodes) * len(policies)) as bar:
-        for policy in policies:
-            for count in nodes:
-                cases.append(await _measure_case(policy, count, context.seed))
-                bar.set_progress(len(cases))
+    policies = (HASHED,) if context.quick else tuple(POLICIES)
+
+    runs = []
+    for seed in repeats.list_seeds(context):
+        cases = []
+        with context.progress_bar("cache", len(nodes) * len(policies)) as bar:
+            for policy in policies:
+                for count in nodes:
+                    cases.append(await _measure_case(policy, count, seed))
+                    bar.set_progress(len(cases))
+        runs.append(cases)
+
     return {
         "bookings": BOOKINGS,
         "clients": CLIENTS,
         "reads": READS,
         "entries": CACHE_ENTRIES,
-        "cases": cases,
+        "cases": repeats.merge_runs(runs),
     }
 
 
@@ -86,7 +94,7 @@ async def _measure_case(policy: str, nodes: int, seed: int) -> dict[str, Any]:
                 *(_run_client(system, paths, random.Random(rng.random())) for _ in range(CLIENTS))
             )
     hits = sum(seen)
-    share = nodes if policy.startswith("hash on path") else 1
+    share = nodes if policy in (HASHED, UNBOUNDED) else 1
     expected = predict_hit_ratio(BOOKINGS / share, CLIENTS * READS / nodes, CACHE_ENTRIES)
     return {
         "policy": policy,
@@ -137,7 +145,8 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
     for number, policy in enumerate(policies):
         rows = [case for case in result["cases"] if case["policy"] == policy]
         positions = [sizes.index(row["nodes"]) - 0.4 + width * (number + 0.5) for row in rows]
-        bars = axes.bar(positions, [row["ratio"] for row in rows], width=0.9 * width, label=policy)
+        ratios = [repeats.compute_median(row, "ratio") for row in rows]
+        bars = axes.bar(positions, ratios, width=0.9 * width, label=policy)
         axes.bar_label(bars, fmt="{:.2f}", label_type="center", color="white", fontsize=9)
         (marks,) = axes.plot(
             positions, [row["predicted"] for row in rows], "kD", markersize=4, label="predicted"
@@ -155,31 +164,54 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
 def format_result(result: dict[str, Any]) -> str:
     lines = [
         f"{result['clients']} clients of `bookings` read {result['reads']} times each, one of {result['bookings']} bookings at random. "
-        f"Every node starts with an empty cache of {result['entries']} entries. The prediction assumes LRU caches and "
-        "equally likely reads; with hashing on the path, each node has its share of the bookings. "
-        "Bounded loads send some reads to another node, which costs some hits. The prediction also ignores that a node stops "
-        "using an entry that it has not revalidated for 0.8 s, which can happen on a busy machine.",
+        f"Every node starts with an empty cache of {result['entries']} entries. {repeats.describe_runs(result['cases'][0])}",
         "",
         "| policy | nodes | hits | predicted |",
         "|---|---|---|---|",
     ]
     for case in result["cases"]:
-        lines.append(
-            f"| {case['policy']} | {case['nodes']} | {case['ratio']:.2f} | {case['predicted']:.2f} |"
-        )
-    return "\n".join(lines)
+        hits = repeats.format_range(repeats.list_values(case, "ratio"), ".2f")
+        lines.append(f"| {case['policy']} | {case['nodes']} | {hits} | {case['predicted']:.2f} |")
+
+    explanation = (
+        "With hashing on the path, each node caches only its share of the bookings, so the caches add up. With the other "
+        "policies, every node caches the same bookings, and each has to warm up. Bounded loads send a read to another node "
+        f"only if its own has {MIN_CLIENT_KEY_BOUND} in flight, which is rare with these clients. The prediction assumes LRU caches, "
+        "equally likely reads and equal shares. It ignores that a node stops using an entry that it has not revalidated for "
+        "0.8 s, which can happen on a busy machine."
+    )
+    return "\n".join([*lines, "", explanation])
 
 
 def format_conclusion(result: dict[str, Any]) -> str:
     nodes = max(case["nodes"] for case in result["cases"])
-    ranked = sorted(
-        (case for case in result["cases"] if case["nodes"] == nodes), key=lambda case: -case["ratio"]
-    )
-    extremes = dict.fromkeys(
-        f"{case['ratio']:.0%} for *{case['policy']}*" for case in (ranked[0], ranked[-1])
-    )
-    error = max(abs(case["ratio"] - case["predicted"]) for case in result["cases"])
-    return (
-        f"With {nodes} nodes, the hit ratio is {' against '.join(extremes)}, and every measurement is within "
+    ratios = [
+        f"{repeats.compute_median(case, 'ratio'):.0%} for *{case['policy']}*"
+        for case in result["cases"]
+        if case["nodes"] == nodes and case["policy"] in (HASHED, "round robin")
+    ]
+    error = max(abs(repeats.compute_median(case, "ratio") - case["predicted"]) for case in result["cases"])
+    conclusion = (
+        f"With {nodes} nodes, the hit ratio is {' against '.join(ratios)}. Every figure is within "
         f"{error * 100:.1f} percentage points of its prediction."
     )
+    return " ".join([conclusion, *_compare_bounds(result["cases"], nodes)])
+
+
+def _compare_bounds(cases: list[dict[str, Any]], nodes: int) -> list[str]:
+    """Return a sentence on the effect of bounded loads, or none if the result lacks one of the two cases."""
+    by_policy = {case["policy"]: case for case in cases if case["nodes"] == nodes}
+    if UNBOUNDED not in by_policy:
+        return []
+
+    bounded, unbounded = by_policy[HASHED], by_policy[UNBOUNDED]
+    if len(repeats.list_runs(bounded)) == 1:
+        return ["A single run does not show whether bounded loads cost hits."]
+    if repeats.ranges_overlap(bounded, unbounded, "ratio"):
+        return [f"With {nodes} nodes, the runs with and without bounded loads overlap."]
+
+    difference = repeats.compute_median(bounded, "ratio") - repeats.compute_median(unbounded, "ratio")
+    direction = "higher" if difference > 0 else "lower"
+    return [
+        f"With {nodes} nodes, the ratio is {abs(difference) * 100:.1f} points {direction} with bounded loads than without."
+    ]

@@ -22,6 +22,11 @@ SERVICE_SECONDS = 0.010
 RATE = 400.0
 """Requests per second."""
 
+SIMILAR_LATENCY = 1.5
+"""The conclusion does not rank policies whose p99 is within this factor of the lowest, because it has only one
+run of each.
+"""
+
 CASES = {
     "hash, unbounded": ("--load-factor", "0"),
     "hash, bounded": (),
@@ -104,10 +109,13 @@ def format_result(result: dict[str, Any]) -> str:
 
 
 def format_conclusion(result: dict[str, Any]) -> str:
-    best = min(result["cases"], key=lambda case: case["p99"])
+    lowest = min(case["p99"] for case in result["cases"])
+    best = [case for case in result["cases"] if case["p99"] <= SIMILAR_LATENCY * lowest]
     baseline = next(case for case in result["cases"] if case["policy"] == "round-robin")
+
+    names = " or ".join(f"`{case['policy']}`" for case in best)
+    p99, slow_share = (max(case[key] for case in best) for key in ("p99", "slow_share"))
     return (
-        f"`{best['policy']}` has the lowest p99, {best['p99'] * 1000:.0f} ms against {baseline['p99'] * 1000:.0f} ms for "
-        f"`round-robin`, and sends {best['slow_share']:.1%} of the requests to the slow replica against "
-        f"{baseline['slow_share']:.1%}."
+        f"With {names}, the p99 is at most {p99 * 1000:.0f} ms, and the slow replica gets {slow_share:.1%} of the requests. "
+        f"With `round-robin`, the figures are {baseline['p99'] * 1000:.0f} ms and {baseline['slow_share']:.1%}."
     )

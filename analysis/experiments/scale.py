@@ -10,7 +10,7 @@ from typing import Any
 from matplotlib.figure import Figure
 from matplotlib.ticker import MaxNLocator
 
-from analysis import plots
+from analysis import plots, repeats
 from analysis.context import Backend, ExperimentContext
 from analysis.experiment_system import run_system
 from analysis.experiments import POLICIES
@@ -21,8 +21,8 @@ from loadbalancer.routing.upstream import Upstream
 
 TITLE = "Scale: duration of changes, and cost of a pick"
 
-STEPS: dict[Backend, tuple[int, ...]] = {"process": tuple(range(1, 21)), "docker": (1, 2, 4, 8, 12, 16, 20)}
-"""The numbers of replicas to add and remove at once, by backend. Docker has fewer because it is slower."""
+STEPS = (1, 2, 4, 8, 12, 16, 20)
+"""The numbers of replicas to add and remove at once."""
 
 SIZES: tuple[int, ...] = (1, 3, 10, 30, 56, 100, 128, 300, 1_000, 3_000, 10_000)
 
@@ -46,19 +46,33 @@ async def run(context: ExperimentContext) -> dict[str, Any]:
     backends: list[Backend] = ["process"]
     if context.backend == "docker" or (is_engine_available() and not context.quick):
         backends.append("docker")
-    changes = [row for backend in backends for row in await _measure_changes(context, backend)]
+
+    change_runs, pick_runs = [], []
+    for _ in repeats.list_seeds(context):
+        change_runs.append([row for backend in backends for row in await _measure_changes(context, backend)])
+        pick_runs.append(_measure_picks(context))
+
+    return {
+        "changes": repeats.merge_runs(change_runs),
+        "picks": repeats.merge_runs(pick_runs),
+        "docker": "docker" in backends,
+    }
+
+
+def _measure_picks(context: ExperimentContext) -> list[dict[str, Any]]:
+    """Time the rings and the policies for increasing numbers of replicas."""
     sizes = SIZES[:3] if context.quick else SIZES
+    rows = []
     with context.progress_bar("rings and policies", len(sizes)) as bar:
-        picks = []
         for done, size in enumerate(sizes, 1):
-            picks += _measure_rings(size) + _measure_policies(size)
+            rows += _measure_rings(size) + _measure_policies(size)
             bar.set_progress(done)
-    return {"changes": changes, "picks": picks, "docker": "docker" in backends}
+    return rows
 
 
 async def _measure_changes(context: ExperimentContext, backend: Backend) -> list[dict[str, Any]]:
     """Time `/add` and `/rm` for increasing numbers of replicas."""
-    steps = (1, 2) if context.quick else STEPS[backend]
+    steps = (1, 2) if context.quick else STEPS
     rows = []
     async with run_system(backend, 1) as system:
         with context.progress_bar(f"/add and /rm ({backend})", len(steps)) as bar:
@@ -142,21 +156,27 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
     figure, axes = plots.create_panels(
         2, 2, "Scale: changes to the fleet, and the cost of a pick", height=3.2
     )
+    longest = max(
+        repeats.compute_median(row, change) for row in result["changes"] for change in ("add", "rm")
+    )
     for axis, change in zip(axes, ("add", "rm"), strict=False):
         for backend in dict.fromkeys(row["backend"] for row in result["changes"]):
             rows = [row for row in result["changes"] if row["backend"] == backend]
-            axis.plot([row["n"] for row in rows], [row[change] for row in rows], marker=".", label=backend)
+            seconds = [repeats.compute_median(row, change) for row in rows]
+            axis.plot([row["n"] for row in rows], seconds, marker=".", label=backend)
         axis.set_title(f"Duration of /{change}, s")
         axis.set_xlabel("replicas in the request")
         axis.xaxis.set_major_locator(MaxNLocator(integer=True, steps=[1, 2, 5, 10]))
-        axis.set_ylim(0, 1.05 * max(max(row["add"], row["rm"]) for row in result["changes"]))
+        axis.set_ylim(0, 1.05 * longest)
         axis.legend(fontsize=8, loc="upper left")
+
     hashing, others = axes[2:]
     others.sharey(hashing)
     for name in dict.fromkeys(row["name"] for row in result["picks"]):
         rows = [row for row in result["picks"] if row["name"] == name]
         axis = others if name in POLICIES else hashing
-        axis.plot([row["size"] for row in rows], [row["pick"] * 1e6 for row in rows], marker=".", label=name)
+        microseconds = [repeats.compute_median(row, "pick") * 1e6 for row in rows]
+        axis.plot([row["size"] for row in rows], microseconds, marker=".", label=name)
     for axis, title in ((hashing, "hash rings"), (others, "other policies")):
         axis.set_xscale("log")
         axis.xaxis.set_major_formatter("{x:,g}")
@@ -174,14 +194,19 @@ def format_result(result: dict[str, Any]) -> str:
 def format_conclusion(result: dict[str, Any]) -> str:
     largest = {row["backend"]: row for row in result["changes"]}
     durations = [
-        f"{row['add']:.1f} s for {row['n']} {'containers' if backend == 'docker' else 'processes'}"
+        f"{repeats.compute_median(row, 'add'):.1f} s for {row['n']} {'containers' if backend == 'docker' else 'processes'}"
         for backend, row in largest.items()
     ]
-    default = [row for row in result["picks"] if row["name"] == "consistent-hash, bounded"]
-    return (
-        f"`/add` takes {' and '.join(durations)}, and the default policy picks one of up to {default[-1]['size']:,} "
-        f"replicas in at most {max(row['pick'] for row in default) * 1e6:.2f} µs."
-    )
+
+    # A single replica leaves nothing to choose.
+    default = [
+        row for row in result["picks"] if row["name"] == "consistent-hash, bounded" and row["size"] > 1
+    ]
+    picks = [
+        f"{repeats.format_range([value * 1e6 for value in repeats.list_values(row, 'pick')], '.2f')} µs among {row['size']:,}"
+        for row in (default[0], default[-1])
+    ]
+    return f"`/add` takes {' and '.join(durations)}. The default policy picks a replica in {', and in '.join(picks)}."
 
 
 def _format_changes(result: dict[str, Any]) -> list[str]:
@@ -191,7 +216,7 @@ def _format_changes(result: dict[str, Any]) -> list[str]:
         by_size.setdefault(row["n"], {})[row["backend"]] = row
     lines = [
         "Seconds that `/add` and `/rm` take for n replicas. The cores of the machine limit `/add`, because each replica "
-        "is a new interpreter. A dash means not measured."
+        f"is a new interpreter. {repeats.describe_runs(result['changes'][0])}"
         + (
             ""
             if result["docker"]
@@ -202,19 +227,28 @@ def _format_changes(result: dict[str, Any]) -> list[str]:
         "|---" * (1 + 2 * len(backends)) + "|",
     ]
     for n, rows in by_size.items():
-        cells = [f"{rows[b]['add']:.2f} | {rows[b]['rm']:.2f}" if b in rows else "— | —" for b in backends]
+        if len(rows) < len(backends):
+            continue
+        cells = [
+            repeats.format_range(repeats.list_values(rows[backend], change), ".2f")
+            for backend in backends
+            for change in ("add", "rm")
+        ]
         lines.append(f"| {n} | {' | '.join(cells)} |")
     return lines
 
 
 def _format_picks(result: dict[str, Any]) -> list[str]:
     lines = [
-        "µs that one pick takes on one core with N replicas. A dash means that the ring cannot hold that many.",
+        "µs that one pick takes on one core with N replicas. No policy scans the replicas, so a row should be about "
+        "flat. A dash means that the ring cannot hold that many.",
         "",
         *_format_table_header(_sizes(result["picks"])),
     ]
     for name in dict.fromkeys(row["name"] for row in result["picks"]):
-        picks = {row["size"]: row["pick"] for row in result["picks"] if row["name"] == name}
+        picks = {
+            row["size"]: repeats.compute_median(row, "pick") for row in result["picks"] if row["name"] == name
+        }
         cells = [f"{picks[size] * 1e6:,.2f}" if size in picks else "—" for size in _sizes(result["picks"])]
         lines.append(f"| {name} | {' | '.join(cells)} |")
     return lines
@@ -238,8 +272,8 @@ def _format_rings(result: dict[str, Any]) -> list[str]:
 def _format_ring_cell(row: dict[str, Any] | None) -> str:
     if row is None:
         return "—"
-    change = "—" if row["change"] is None else f"{row['change'] * 1e3:.1f}"
-    return f"{row['build'] * 1e3:.1f}, {change}"
+    change = "—" if row["change"] is None else f"{repeats.compute_median(row, 'change') * 1e3:.1f}"
+    return f"{repeats.compute_median(row, 'build') * 1e3:.1f}, {change}"
 
 
 def _sizes(rows: list[dict[str, Any]]) -> list[int]:

@@ -12,8 +12,9 @@ import gc
 import random
 import ssl
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import cycle
 from time import perf_counter as now  # uvloop's `loop.time` has a resolution of 1 ms
 from urllib.parse import urlsplit
 
@@ -86,15 +87,19 @@ async def run_load(
     load: LoadProfile,
     make: RequestFactory | None = None,
     progress: Callable[[int], None] | None = None,
+    servers: Sequence[LoadTarget] = (),
 ) -> LoadRecord:
     """Send all requests, wait for the last response, and return the record of the run.
 
     Args:
         make: Builds each request. The default is a GET of the target's path, without a request ID.
         progress: Called periodically with the number of finished requests.
+        servers: Where to connect in place of the target. Each new connection goes to the next of them.
     """
     plain = target.build_get()
-    generator = _Generator(target, load, make or (lambda number: plain), progress or (lambda ended: None))
+    generator = _Generator(
+        servers or [target], load, make or (lambda number: plain), progress or (lambda ended: None)
+    )
     gc.freeze()  # Otherwise, collecting unrelated objects would count as latency.
     try:
         return await generator.run()
@@ -106,9 +111,13 @@ class _Generator:
     """Sends the requests of one load profile over a pool of connections and records their results."""
 
     def __init__(
-        self, target: LoadTarget, load: LoadProfile, make: RequestFactory, progress: Callable[[int], None]
+        self,
+        servers: Sequence[LoadTarget],
+        load: LoadProfile,
+        make: RequestFactory,
+        progress: Callable[[int], None],
     ) -> None:
-        self._target = target
+        self._servers = cycle(servers)
         self._load = load
         self._make = make
         self._progress = progress
@@ -126,7 +135,7 @@ class _Generator:
         self._finished_count = -load.warm_up
         self._finished = asyncio.Event()
         self._started_at = 0.0
-        self._tls = ssl._create_unverified_context() if target.tls else None  # noqa: S323 - the load is a measurement
+        self._tls = ssl._create_unverified_context() if servers[0].tls else None  # noqa: S323 - the load is a measurement
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self) -> LoadRecord:
@@ -191,12 +200,13 @@ class _Generator:
             task.add_done_callback(self._tasks.discard)
 
     async def _open(self) -> None:
+        server = next(self._servers)
         try:
             async with self._opening, asyncio.timeout(self._load.timeout):
                 _, connection = await self._loop.create_connection(
                     lambda: LoadConnection(self._on_response, self._on_connection_closed),
-                    self._target.host,
-                    self._target.port,
+                    server.host,
+                    server.port,
                     ssl=self._tls,
                 )
         except (OSError, TimeoutError) as error:

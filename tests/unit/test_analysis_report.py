@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from analysis import CHECKOUT, bounded_loads, report
+from analysis import CHECKOUT, bounded_loads, repeats, report
 from analysis.__main__ import COMMAND_PATHS, EXPERIMENTS, commands
 from analysis.commands import choose_report_backend, whole_report
 from analysis.context import ExperimentContext
-from analysis.experiments import a2, a3, a4, cache, load, policies
+from analysis.experiments import a1, a2, a3, a4, cache, load, policies, scale
 
 STORED = {saved["experiment"]: saved for saved in report.load_results(CHECKOUT / "analysis/results/report")}
 
@@ -39,15 +39,74 @@ def test_every_result_has_a_conclusion(name: str) -> None:
 
 
 def test_conclusions_follow_the_data() -> None:
-    assert "**not**" in a4.format_conclusion({"cases": [{"noise": 4.1, "published_noise": 0}]})
-    assert "**not**" not in a4.format_conclusion({"cases": [{"noise": 3.9, "published_noise": 0}]})
     summary = {"failed": 7, "requests": 9}
     assert "7 of 9" in a3.format_conclusion({"moments": {"up": None}, "summary": summary})
     assert "9" in load.format_conclusion({"runs": [{**summary, "failed": 9}]})
     cases = [
         {"policy": name, "p99": p99, "slow_share": 0} for name, p99 in (("round-robin", 2), ("random", 1))
     ]
-    assert policies.format_conclusion({"cases": cases}).startswith("`random`")
+    assert policies.format_conclusion({"cases": cases}).startswith("With `random`,")
+    cases.append({"policy": "prequal", "p99": 1.1, "slow_share": 0})
+    assert policies.format_conclusion({"cases": cases}).startswith("With `random` or `prequal`,")
+
+
+def test_stored_report_matches_its_results(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for experiment in report.EXPERIMENTS.values():
+        monkeypatch.setattr(experiment, "plot", lambda _: {})
+    report.write_report(tmp_path / "README.md", tmp_path, list(STORED.values()))
+
+    written = (tmp_path / "README.md").read_text()
+    stored = (CHECKOUT / "analysis/results/report/README.md").read_text().splitlines()
+    outdated = [line for line in written.splitlines() if line not in stored and "performance.md" not in line]
+    assert not outdated, "run python -m analysis report --redraw"
+    assert re.findall(r"^## ([\w-]+)", written, re.MULTILINE)[:5] == ["Summary", "A-1", "A-2", "A-3", "A-4"]
+
+
+def test_a1_derives_the_share_that_a4_computes() -> None:
+    (case,) = (case for case in STORED["a4"]["result"]["cases"] if case["label"] == "classic, N = 3")
+    assert f"{max(case['id_share']):.1%} of the ids" in a1.format_result(STORED["a1"]["result"])
+
+
+def test_a4_follows_the_data() -> None:
+    result = copy.deepcopy(STORED["a4"]["result"])
+    assert "**not**" not in a4.format_result(result) + a4.format_conclusion(result)
+
+    result["cases"][-1] |= {"noise": 4.1, "id_share": [1, 0, 0, 0, 0, 0]}
+    assert "do **not** agree" in a4.format_result(result)
+    assert "`classic-sha256` is **not** more even" in a4.format_conclusion(result)
+
+
+@pytest.mark.parametrize(
+    ("unbounded", "verdict"), [((0.5, 0.91, 0.93), "overlap"), ((0.95, 0.96, 0.97), "5.0 points lower")]
+)
+def test_cache_claims_only_a_difference_that_every_run_shows(
+    unbounded: tuple[float, ...], verdict: str
+) -> None:
+    runs = [
+        [
+            {"policy": policy, "nodes": 5, "ratio": ratio, "predicted": 0.9}
+            for policy, ratio in zip((cache.HASHED, cache.UNBOUNDED), ratios, strict=True)
+        ]
+        for ratios in zip((0.9, 0.91, 0.92), unbounded, strict=True)
+    ]
+    assert verdict in cache.format_conclusion({"cases": repeats.merge_runs(runs)})
+
+
+def test_scale_ignores_one_slow_run() -> None:
+    def make_run(seconds: float) -> list[dict[str, Any]]:
+        return [{"backend": "process", "n": 2, "add": seconds}]
+
+    result = {**STORED["scale"]["result"], "changes": repeats.merge_runs([make_run(s) for s in (9, 1, 2)])}
+    assert "2.0 s for 2 processes" in scale.format_conclusion(result)
+
+
+def test_load_compares_with_the_replicas_alone() -> None:
+    proxied = {**STORED["load"]["result"]["runs"][0], "label": "closed loop", "rate": 900, "repeats": []}
+    direct = {**proxied, "label": "closed loop" + load.DIRECT, "rate": 1_000}
+    assert (
+        "900 requests per second through the load balancer, and 1,000 without it."
+        in load.format_conclusion({"runs": [direct, proxied]})
+    )
 
 
 def test_repeating_one_experiment_keeps_the_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
