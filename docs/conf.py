@@ -4,9 +4,14 @@ The pages must also read well in the repository, so they contain no Sphinx direc
 comes from the headings and links of `docs/README.md`.
 """
 
+import html
 import re
+from collections.abc import Iterator
+from os.path import relpath
 from pathlib import Path
 from typing import Any
+
+from sphinx.search.en import SearchEnglish  # type: ignore[import-not-found]  # deptry: ignore[DEP001]
 
 project = "loadbalancer"
 extensions = ["myst_parser"]
@@ -22,10 +27,22 @@ smartquotes = False
 html_theme = "furo"
 html_title = "loadbalancer"
 html_extra_path = ["index.html"]
+html_static_path = ["static"]
+html_css_files = ["manual.css"]
+html_js_files = ["manual.js"]
 html_copy_source = False
 html_show_copyright = False
 
 _LINK = re.compile(r"\[([^]]+)\]\(([^)\s]+)\)")
+
+_SOURCE_LANGUAGES = {".py": "python", ".toml": "toml", ".yml": "yaml"}
+"""A link to such a file leads to a page that shows it. Sphinx offers any other file as a download."""
+
+_linked_sources: set[Path] = set()
+"""The source files that need a page, relative to the repository."""
+
+_SKIP_NUMBERS = r" || queryTerm.match(/^\d+$/)"
+"""The condition with which Sphinx's search script drops a number from a query."""
 
 
 def _format_navigation(index: str) -> str:
@@ -42,10 +59,30 @@ def _format_navigation(index: str) -> str:
     return "\n".join(lines)
 
 
+def _adapt_link(link: re.Match[str], root: Path, folder: Path) -> str:
+    """Return a link of a page in `folder` as the site needs it."""
+    title, target = link.groups()
+    path, _, lines = target.partition("#")
+    file = (folder / path).resolve()
+
+    # The site has nothing to show for a folder.
+    if path and file.is_dir():
+        return title
+    if file.suffix not in _SOURCE_LANGUAGES or not file.is_file():
+        return link[0]
+
+    source = file.relative_to(root)
+    _linked_sources.add(source)
+
+    # GitHub names a range as `L10-L20`, and the page has an anchor for each line, such as `L-10`.
+    first_line = re.match(r"L(\d+)", lines)
+    anchor = f"#L-{first_line[1]}" if first_line else ""
+    return f'<a href="{relpath(root / "source" / source, folder)}.html{anchor}">{title}</a>'
+
+
 def _adapt_page(app: Any, name: str, source: list[str]) -> None:
-    folder = Path(app.srcdir, name).parent
-    # Sphinx offers a linked source file as a download, but it has nothing to show for a folder.
-    text = _LINK.sub(lambda link: link[1] if (folder / link[2]).is_dir() else link[0], source[0])
+    root = Path(app.srcdir).resolve()
+    text = _LINK.sub(lambda link: _adapt_link(link, root, (root / name).parent), source[0])
     if name == root_doc:
         text = f"{text}\n{_format_navigation(text)}"
     elif not name.startswith("docs/"):
@@ -53,5 +90,35 @@ def _adapt_page(app: Any, name: str, source: list[str]) -> None:
     source[0] = text
 
 
+def _make_source_pages(app: Any) -> Iterator[tuple[str, dict[str, str], str]]:
+    for source in sorted(_linked_sources):
+        text = Path(app.srcdir, source).read_text(encoding="utf-8")
+        code = app.builder.highlighter.highlight_block(text, _SOURCE_LANGUAGES[source.suffix], linespans="L")
+        title = html.escape(str(source))
+        yield f"source/{source}", {"title": title, "body": f"<h1>{title}</h1>{code}"}, "page.html"
+
+
+class _SearchWithNumbers(SearchEnglish):  # type: ignore[misc]
+    """Indexes numbers too, because readers search for status codes such as 502."""
+
+    def word_filter(self, word: str) -> bool:
+        return word not in self.stopwords
+
+
+def _let_queries_have_numbers(app: Any, error: Exception | None) -> None:
+    """Edit Sphinx's search script, which has no setting for this."""
+    if error is not None:
+        return
+
+    script = Path(app.outdir, "_static/searchtools.js")
+    original = script.read_text(encoding="utf-8")
+    if _SKIP_NUMBERS not in original:
+        raise RuntimeError("Sphinx's search script has changed; update _SKIP_NUMBERS in docs/conf.py")
+    script.write_text(original.replace(_SKIP_NUMBERS, ""), encoding="utf-8")
+
+
 def setup(app: Any) -> None:
+    app.add_search_language(_SearchWithNumbers)
     app.connect("source-read", _adapt_page)
+    app.connect("html-collect-pages", _make_source_pages)
+    app.connect("build-finished", _let_queries_have_numbers)
