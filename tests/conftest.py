@@ -132,6 +132,9 @@ def pytest_runtest_teardown() -> Iterator[None]:
 SLOW_FOLDERS = ("swarm", "docker", "e2e", "browser", "bookings")
 """Directories with slow tests. They run first, so that short tests keep all processes busy until the end."""
 
+GC_THRESHOLD = 20_000
+"""The number of new objects that starts a garbage collection. Python would scan them far more often."""
+
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Iterator[None]:
@@ -141,11 +144,16 @@ def pytest_collection() -> Iterator[None]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(GC_THRESHOLD)
         gc.enable()
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Iterator[None]:
+    if hasattr(config, "workerinput"):
+        # Each process has collected the files in another order, but xdist needs the same list from all.
+        items.sort(key=lambda item: item.path.parts)
+
     assign_tiers(items)
     if (seed := config.getoption("shuffle")) is not None:
         # This comes first, so that pytest can still group the tests that share a parametrized fixture.
@@ -192,7 +200,14 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 def pytest_make_collect_report(
     collector: pytest.Collector,
 ) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
-    return _fail_if_skipped(collector.config, (yield))
+    report = yield
+
+    # A fresh checkout has no bytecode. If all processes imported the files in the same order, each of them
+    # would compile every file. In different orders, they find what the others have compiled.
+    if isinstance(collector, pytest.Directory) and hasattr(collector.config, "workerinput"):
+        random.Random(collector.config.workerinput["workerid"]).shuffle(report.result)
+
+    return _fail_if_skipped(collector.config, report)
 
 
 _worker_cpu_seconds: list[float] = []
