@@ -13,6 +13,9 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 
+BYTECODE_FOLDER = ROOT / "build" / "release-bytecode"
+PACKAGES = ("loadbalancer", "server", "analysis")
+
 BEFORE_1_0 = "4f5ee20"
 """0.2.0, the last release that stored its deployments in containers that are never started."""
 
@@ -69,7 +72,26 @@ def extract_release(commit: str, folder: Path, paths: tuple[str, ...] = ("loadba
     """Write files of a release into a folder, and return the folder."""
     with _open_archive(commit, paths) as archive:
         archive.extractall(folder, filter="data")
+
+    for package in PACKAGES:
+        if package in paths:
+            _share_bytecode(commit, folder, package)
     return folder
+
+
+def _share_bytecode(commit: str, folder: Path, package: str) -> None:
+    """Give all copies of a release the same bytecode cache, because compiling takes longer than most tests.
+
+    Python checks each entry against the size and the time of its source, and Git gives every copy the time of
+    the commit. A test may therefore still edit its own copy.
+    """
+    for directory in {source.parent for source in (folder / package).rglob("*.py")}:
+        cache = BYTECODE_FOLDER / commit / directory.relative_to(folder) / "__pycache__"
+        cache.mkdir(parents=True, exist_ok=True)
+
+        link = directory / "__pycache__"
+        if not link.exists():
+            link.symlink_to(cache)
 
 
 def read_release(commit: str, *paths: str) -> dict[str, str]:
