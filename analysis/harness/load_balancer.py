@@ -37,6 +37,9 @@ HEARTBEAT_TIMEOUT = "5"
 of the machine would get healthy replicas replaced.
 """
 
+MIN_POLL_SECONDS, MAX_POLL_SECONDS = 0.05, 0.5
+"""The limits of the pause between two checks of `eventually`."""
+
 MAX_RESERVED_PORTS = 100
 """How many ports a test process keeps reserved. Each reservation uses a file descriptor."""
 
@@ -353,6 +356,13 @@ def eventually(check: Callable[[], bool], expectation: str, timeout: float = WAI
         timeout: Seconds after which the wait fails.
     """
     deadline = time.monotonic() + timeout
-    while not check():
+    while True:
+        checked_at = time.monotonic()
+        if check():
+            return
         assert time.monotonic() < deadline, f"timed out waiting until: {expectation}"
-        threading.Event().wait(0.05)
+
+        # A check that runs a program, such as `docker ps`, would otherwise take most of a core from the work
+        # that it waits for.
+        pause = 2 * (time.monotonic() - checked_at)
+        threading.Event().wait(min(max(pause, MIN_POLL_SECONDS), MAX_POLL_SECONDS))
