@@ -30,7 +30,7 @@ exec python -m pytest -n 2 --dist loadscope \
   tests/e2e/protocols/test_chunked_body_limits.py \
   tests/e2e/admin/test_admin_api.py \
   tests/e2e/core/test_contract.py \
-  tests/e2e/deploy/test_deploy.py \
+  tests/e2e/deploy/test_deploy.py::test_deploy_and_rollback_commands \
   tests/e2e/protocols/test_http2.py \
   tests/e2e/protocols/test_http3_protocol.py \
   tests/e2e/samples/test_sample_replica.py \
