@@ -7,7 +7,8 @@ import pytest
 from analysis.harness.docker_cli import remove_fleet_state
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.user_project import BASE_IMAGE, UserProject
-from tests.support.whole_changes import ComposeSite, ProjectSite, check_whole_changes
+from tests.support.sites import ComposeSite, ProjectSite
+from tests.support.whole_changes import check_whole_changes
 
 
 def test_containers_switch_together_with_their_settings(fleet: str, tmp_path: Path) -> None:

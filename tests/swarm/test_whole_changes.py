@@ -4,8 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.sites import ProjectSite
 from tests.support.swarm.engines import IMAGE, OverlayNetwork, SwarmLoadBalancer
-from tests.support.whole_changes import ProjectSite, check_whole_changes
+from tests.support.whole_changes import check_whole_changes
 
 
 @pytest.mark.long

@@ -6,9 +6,10 @@ from pathlib import Path
 import pytest
 
 from tests.support.deployments import assert_succeeds, run_cli
-from tests.support.faulty_versions import ProjectSite, check_all_faults, check_failing_home_page
+from tests.support.faulty_versions import check_all_faults, check_failing_home_page, make_version
 from tests.support.harness import PYTHON, LoadBalancer, replica_command
 from tests.support.shop_project import describe
+from tests.support.sites import ProjectSite
 
 
 @pytest.fixture
@@ -18,18 +19,18 @@ def lb() -> Iterator[LoadBalancer]:
 
 
 def test_old_version_outlasts_faulty_versions(lb: LoadBalancer, tmp_path: Path) -> None:
-    check_all_faults(ProjectSite(lb, tmp_path, PYTHON, 'folder = "."'))
+    check_all_faults(ProjectSite(lb, tmp_path, PYTHON, folder="."))
 
 
 def test_stop_first_compares_with_the_stopped_version(lb: LoadBalancer, tmp_path: Path) -> None:
-    site = ProjectSite(lb, tmp_path, PYTHON, 'update-order = "stop-first"')
-    site.up("none", status=0)
+    site = ProjectSite(lb, tmp_path, PYTHON, update_order="stop-first")
+    site.up(make_version("none"))
     check_failing_home_page(site)
 
 
-@pytest.mark.parametrize("code", ['folder = "."', ""])
-def test_first_version_only_gets_a_warning(lb: LoadBalancer, tmp_path: Path, code: str) -> None:
-    ProjectSite(lb, tmp_path, PYTHON, code).up("/", status=0)
+@pytest.mark.parametrize("keys", [{"folder": "."}, {}], ids=["folder", "command"])
+def test_first_version_only_gets_a_warning(lb: LoadBalancer, tmp_path: Path, keys: dict[str, str]) -> None:
+    ProjectSite(lb, tmp_path, PYTHON, **keys).up(make_version("/"))
     (check,) = describe(lb, "deploy")["checks"]
     assert (check["outcome"], check["status"], check["output"]) == ("warning", 500, "KeyError: 'STRIPE_KEY'")
 

@@ -14,7 +14,8 @@ from tests.support.hot_restart import hot_restart
 from tests.support.middleware_rig import ANN_CREDENTIALS
 from tests.support.releases import WITH_BACKUPS, Installation
 from tests.support.shop_project import describe
-from tests.support.whole_changes import PAGES, PRIVATE, PUBLIC, ProjectSite, assert_public
+from tests.support.sites import ProjectSite
+from tests.support.whole_changes import PAGE, PRIVATE, PUBLIC, assert_public, make_version
 
 WITHOUT_PASSWORD = {key: value for key, value in PRIVATE.items() if key != "basic-auth"}
 
@@ -46,7 +47,7 @@ class EarlierServer:
 def server(tmp_path: Path) -> Iterator[EarlierServer]:
     server = EarlierServer(tmp_path)
     with server.lb:
-        server.site.up("private", PRIVATE)
+        server.site.up(make_version("private", PRIVATE))
         yield server
 
 
@@ -55,26 +56,25 @@ def server(tmp_path: Path) -> Iterator[EarlierServer]:
 def test_controls_of_a_failed_change_stay_until_the_next_change(server: EarlierServer, how: str) -> None:
     def get_statuses() -> tuple[int, int]:
         headers = {"Host": "shop.test", **ANN_CREDENTIALS}
-        return site.get().status, request(site.port, "GET", "/api/admin", None, headers).status
+        return site.get(PAGE).status, request(site.port, "GET", "/api/admin", None, headers).status
 
     # That release enforces the old password together with the new private path.
     site = server.site
-    site.up("broken", {**WITHOUT_PASSWORD, "private": ["/api/admin"]}, status=1)
+    site.up(make_version("broken", {**WITHOUT_PASSWORD, "private": ["/api/admin"]}), status=1)
     statuses = get_statuses()
     assert 200 not in statuses
 
     server.upgrade(how)
     assert get_statuses() == statuses
-    assert site.get(ANN_CREDENTIALS).body == b"private"
+    assert site.get(PAGE, ANN_CREDENTIALS).body == b"private"
 
-    site.up("public", PUBLIC)
+    site.up(make_version("public", PUBLIC))
     assert_public(site)
 
 
 def test_old_code_keeps_its_password_if_the_deployment_is_aborted(server: EarlierServer) -> None:
     site = server.site
-    keys = {**WITHOUT_PASSWORD, "replicas": 2, "bake": 600}
-    site.write({"VERSION": "private", "PAGE": PAGES["private"], "OTHER": "1"}, keys)
+    site.write(make_version("private", {**WITHOUT_PASSWORD, "bake": 600}, OTHER="1"))
     command = [sys.executable, "-m", "loadbalancer", "up", *server.target]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as client:
         try:
@@ -86,4 +86,4 @@ def test_old_code_keeps_its_password_if_the_deployment_is_aborted(server: Earlie
     server.upgrade("restart")
     site.run("rollback")
     assert {replica["version"] for replica in describe(server.lb, "replicas")["replicas"]} == {1}
-    assert (site.get().status, site.get(ANN_CREDENTIALS).body) == (401, b"private")
+    assert (site.get(PAGE).status, site.get(PAGE, ANN_CREDENTIALS).body) == (401, b"private")
