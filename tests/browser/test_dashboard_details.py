@@ -46,6 +46,7 @@ def lb(chromium: str) -> Iterator[LoadBalancer]:
         yield running
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("action", "typed"), [("add", "2"), ("remove", "2"), ("pause", "7")])
 async def test_confirm_button_shows_typed_number(
     page: Page, lb: LoadBalancer, action: str, typed: str

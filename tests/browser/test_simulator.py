@@ -159,6 +159,7 @@ async def test_run_pause_and_step(simulator: Page) -> None:
     await expect(simulator.locator("#world .signal")).to_have_count(0)
 
 
+@pytest.mark.long
 async def test_every_builtin_algorithm_runs(simulator: Page) -> None:
     await simulator.locator("#speed").fill("100")
     for name in algorithm.list_builtin_algorithms():
@@ -212,6 +213,7 @@ async def check_solution(page: Page, exercise: str, source: str) -> None:
     await expect(page.locator("#run")).to_be_enabled(timeout=3 * LOAD_TIMEOUT_MS)
 
 
+@pytest.mark.long
 async def test_solved_exercise_carries_over_to_next(simulator: Page) -> None:
     await check_solution(simulator, "copies", mutated_solution("copies", "await self", "self"))
     await expect(simulator.locator("#note")).to_contain_text(in_order("line 20", "await"))

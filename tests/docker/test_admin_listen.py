@@ -43,6 +43,7 @@ def test_standby_forwards_admin_requests_only_on_admin_port(fleet: str) -> None:
         assert request(port, "PUT", "/lb/services?check=true", long_file).status == 200
 
 
+@pytest.mark.long
 def test_takeover_keeps_sessions_and_logouts(fleet: str, tmp_path: Path) -> None:
     with run_leader_and_standby(fleet, env={"LB_ADMIN_TOKEN": TOKEN, "XDG_STATE_HOME": str(tmp_path)}) as (
         active,

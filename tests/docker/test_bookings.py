@@ -17,6 +17,7 @@ def project(images: None) -> Iterator[ComposeProject]:
         yield running
 
 
+@pytest.mark.long  # `tests/bookings` has these faults without containers.
 def test_bookings_survive_database_and_replica_crash(project: ComposeProject) -> None:
     wanted = {"offer": "f1", "seats": 2, "customer": {"name": "Ada", "email": "ada@x.org"}}
 

@@ -34,6 +34,7 @@ def test_containers_and_jobs_continue(fleet: str, tmp_path: Path) -> None:
     assert list_containers(fleet) == []
 
 
+@pytest.mark.long
 def test_leader_and_standby_restart_in_turn(fleet: str) -> None:
     with DockerBalancer(fleet) as first, DockerBalancer(fleet, "--standby", replicas=0) as second:
         ids = first.container_ids()

@@ -109,6 +109,7 @@ def test_a_pause_is_not_a_failed_health_check(fleet: str, ailing: str) -> None:
         assert lb.container_ids()[paused] == before[paused]
 
 
+@pytest.mark.long
 def test_restart_restores_names_and_replaces_unhealthy_replica(fleet: str, ailing: str) -> None:
     options = ("--image", ailing, "--on-exit", "keep")
     with DockerBalancer(fleet, *options) as lb:

@@ -53,6 +53,7 @@ def test_pre_deploy_runs_once_with_replica_options(fleet: str, tmp_path: Path) -
         assert len(notes.read_text().splitlines()) == 2, "replicas that serve need no command before"
 
 
+@pytest.mark.long
 def test_restart_serves_while_pre_deploy_terminates(fleet: str, tmp_path: Path) -> None:
     tmp_path.chmod(0o777)
     undo = "touch told; until test -e go; do sleep 0.1; done; touch undone; exit"

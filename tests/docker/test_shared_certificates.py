@@ -36,6 +36,7 @@ def get_certificate(lb: LoadBalancer, trust: ssl.SSLContext) -> bytes | None:
         return None
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("by_http", [True, False], ids=["http-01", "tls-alpn-01, workers"])
 def test_orders_once_for_all_load_balancers(fleet: str, tmp_path: Path, by_http: bool) -> None:
     http_port = free_port()

@@ -251,6 +251,7 @@ def test_large_push_uses_little_memory(fleet: str, site: Path, monkeypatch: pyte
         assert grown < 20
 
 
+@pytest.mark.long
 def test_up_builds_again_only_if_the_context_has_changed(fleet: str, site: Path) -> None:
     table = f"""
         [service.{fleet}]

@@ -209,6 +209,7 @@ def test_disconnected_standby_discovers_replicas(
         assert set(statuses) == {200}
 
 
+@pytest.mark.long
 def test_standby_options_are_deployed_and_survive_takeover(fleet: str) -> None:
     first = extend_election_timeouts(DockerBalancer(fleet, "--standby", replicas=1))
     first.change("loadbalancer.fleet.deploy.deployer", DEFAULT_BAKE_SECONDS=0)
@@ -223,6 +224,7 @@ def test_standby_options_are_deployed_and_survive_takeover(fleet: str) -> None:
         assert second.call("GET", "/lb/deploy").json["message"]["id"] == 1
 
 
+@pytest.mark.long
 def test_middleware_and_maintenance_survive_takeover(fleet: str) -> None:
     def outcomes(lb: LoadBalancer) -> list[int]:
         return [lb.call("GET", "/home", None, headers).status for headers in ({}, ANN_CREDENTIALS)]

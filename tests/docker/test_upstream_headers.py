@@ -30,6 +30,7 @@ def test_standby_keeps_the_key_of_a_restored_version(fleet: str, tmp_path: Path)
         assert site.received == {"a secret-a", "b secret-b"}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "releases", [("", WITH_PROCESS_TYPES), (WITH_PROCESS_TYPES, "")], ids=["old standby", "old leader"]
 )

@@ -51,6 +51,7 @@ def test_evacuation_and_rebalancing_fail_no_request(anchor: OverlayNetwork) -> N
     lb.assert_not_logged(LogCode.REPLICA_DOWN)
 
 
+@pytest.mark.long
 def test_last_replica_serves_during_node_drain(anchor: OverlayNetwork) -> None:
     engines = anchor.engines
     *others, last = engines.nodes

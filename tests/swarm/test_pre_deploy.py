@@ -27,6 +27,7 @@ def deploy_and_wait(lb: SwarmLoadBalancer, command: str) -> dict[str, Any]:
     return state()
 
 
+@pytest.mark.long  # `test_lost_node.py` also runs a migration in the Swarm.
 def test_pre_deploy_runs_once_and_leaves_no_service(
     anchor: OverlayNetwork, capfd: pytest.CaptureFixture[str]
 ) -> None:

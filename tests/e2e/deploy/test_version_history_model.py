@@ -1,4 +1,4 @@
-"""Many more random sequences than `make test` runs agree with the reference model of the version history."""
+"""Many more random sequences than CI runs agree with the reference model of the version history."""
 
 import pytest
 from hypothesis import seed, settings
@@ -8,7 +8,7 @@ from tests.support.control.history_machine import VersionHistoryMachine
 from tests.support.fuzzing import FUZZ_FACTOR
 
 
-@pytest.mark.sampled
+@pytest.mark.long
 @pytest.mark.timeout(900)  # A shard takes up to a minute of CPU time, on cores that other tests share.
 @pytest.mark.parametrize("shard", range(4))
 def test_random_sequences_agree_with_the_model(shard: int) -> None:

@@ -534,6 +534,7 @@ async def test_responds_from_destination_address(listens: str, asked: str) -> No
             assert (await client.request("/")).upstream_headers["x-forwarded-for"] == source
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("workers", ["1", "3"])
 async def test_transfers_survive_connection_migration(workers: str) -> None:
     size = 8_000_000

@@ -47,6 +47,7 @@ def gated(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Load
         held.unlink()
 
 
+@pytest.mark.sampled
 @pytest.mark.skipif(sys.platform != "linux", reason="processes are stopped by signals")
 def test_requests_avoid_frozen_replica(lb: LoadBalancer, gate: TimeoutGate) -> None:
     stopped = lb.pid("Server-2")

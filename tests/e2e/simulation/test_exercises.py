@@ -58,6 +58,7 @@ class Mine(Counter):
 """
 
 
+@pytest.mark.sampled(3)
 @pytest.mark.parametrize(
     ("exercise", "old", "new"),
     [

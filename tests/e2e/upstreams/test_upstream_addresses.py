@@ -121,6 +121,7 @@ def test_old_address_serves_after_the_name_has_moved_to_the_load_balancer(tmp_pa
             server.shutdown()
 
 
+@pytest.mark.sampled
 @pytest.mark.wording
 @pytest.mark.parametrize("protocol", ["http1", "h2c"])
 def test_loop_is_named_at_startup(tmp_path: Path, protocol: str) -> None:
@@ -128,6 +129,7 @@ def test_loop_is_named_at_startup(tmp_path: Path, protocol: str) -> None:
         assert "leads back" in lb.wait_for(LogCode.REPLICA_NOT_READY)["reason"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("protocol", ["http1", "h2c"])
 def test_loop_that_heartbeats_miss_ends_with_508(tmp_path: Path, protocol: str) -> None:
     options = ("--upstream-protocol", protocol, "--heartbeat-path", "/rep")

@@ -50,6 +50,7 @@ def list_versions(lb: LoadBalancer) -> list[int]:
     return [entry["version"] for entry in lb.call("GET", "/lb/versions").json["message"]["versions"]]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("protocol", "options"), [("http1", ("--workers", "2")), ("h2c", ())], ids=["workers", "h2c"]
 )

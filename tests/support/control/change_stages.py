@@ -34,7 +34,6 @@ from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.page_check import PageResponse
 from loadbalancer.fleet.model.timing import FleetTiming
 from loadbalancer.proxy.static.site_loader import SiteLoader
-from loadbalancer.status import traffic_sampler
 from tests.support.control import rig
 from tests.support.control.change_keys import name_upload
 from tests.support.fleet.fakes import advance_time
@@ -248,8 +247,6 @@ def simulate_stages(world: rig.ControlPlaneRig) -> Iterator[Stages]:
             (SiteLoader, "follow", lambda *_: None),
             (deployer, "DEFAULT_BAKE_SECONDS", BAKE_SECONDS),
             (service_settings, "FleetTiming", partial(FleetTiming, min_uptime=UPTIME_SECONDS)),
-            # The event loop never lags in virtual time, and measuring that ten times a second is costly.
-            (traffic_sampler, "LAG_PROBE_SECONDS", 1.0),
         ):
             stack.enter_context(mock.patch.object(target, name, value))
         yield stages

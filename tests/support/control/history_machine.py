@@ -33,7 +33,6 @@ from loadbalancer.fleet.deploy import deployer
 from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.timing import FleetTiming
-from loadbalancer.status import traffic_sampler
 from tests.support.control import history_model as model
 from tests.support.control import rig
 from tests.support.control.history_model import (
@@ -234,8 +233,6 @@ class VersionHistoryMachine(RuleBasedStateMachine):
             mock.patch.object(rig, "ServiceBackend", lambda *args: HostBackend(self.host, *args))
         )
         self._stack.enter_context(mock.patch.object(deployer, "DEFAULT_BAKE_SECONDS", BAKE_SECONDS))
-        # The event loop never lags in virtual time, and measuring that ten times a second is costly.
-        self._stack.enter_context(mock.patch.object(traffic_sampler, "LAG_PROBE_SECONDS", 1.0))
         timing = partial(FleetTiming, min_uptime=UPTIME_SECONDS)
         self._stack.enter_context(mock.patch.object(service_settings, "FleetTiming", timing))
         self.world, runner = self._stack.enter_context(rig.open_rig(seed))

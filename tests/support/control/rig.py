@@ -49,6 +49,7 @@ from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.services.accounting import RequestAccounting
 from loadbalancer.proxy.services.registry import ServiceRegistry
 from loadbalancer.routing.server_kind import ServerKind
+from loadbalancer.status import traffic_sampler
 from loadbalancer.util.shutdown import ShutdownController
 from loadbalancer.util.tasks import TaskCancelledError
 from tests.support.fleet.fakes import FakeBackend, advance_time, now
@@ -356,6 +357,8 @@ def open_rig(seed: int = 1) -> Iterator[tuple[ControlPlaneRig, asyncio.Runner]]:
         stack.enter_context(mock.patch.object(service_manager, "wall_time", wall))
         stack.enter_context(mock.patch.object(service_controller, "Fleet", partial(Fleet, wall_clock=wall)))
         stack.enter_context(mock.patch.object(service_controller, "MemberListClient", make_client))
+        # The event loop never lags in virtual time, and measuring that ten times a second is costly.
+        stack.enter_context(mock.patch.object(traffic_sampler, "LAG_PROBE_SECONDS", 1.0))
         stack.enter_context(mock.patch.object(Rule, "_compile_builder", _get_url_builder))
         runner = stack.enter_context(asyncio.Runner(loop_factory=VirtualTimeLoop))
         runner.get_loop().set_task_factory(make_task)  # type: ignore[arg-type]

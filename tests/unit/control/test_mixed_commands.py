@@ -220,7 +220,7 @@ class Operator:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 100))]
+    "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 100))]
 )
 @pytest.mark.parametrize("kind", ["folder", "image"])
 @scenario

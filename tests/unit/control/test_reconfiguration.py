@@ -111,6 +111,7 @@ def state_after_start(text: str) -> dict[str, Any]:
     return state
 
 
+@pytest.mark.sampled(20)
 @pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_change_and_its_reversal_leave_no_stale_state(variant: str) -> None:

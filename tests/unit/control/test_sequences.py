@@ -175,7 +175,7 @@ class CommandSequence:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "seed", [seed if seed < 10 else pytest.param(seed, marks=pytest.mark.long) for seed in range(200)]
+    "seed", [seed if seed < 3 else pytest.param(seed, marks=pytest.mark.long) for seed in range(200)]
 )
 def test_converges_deterministically_on_last_accepted_state(seed: int) -> None:
     first, second = ([*map(str, run_scenario(CommandSequence(seed).run, seed))] for _ in range(2))

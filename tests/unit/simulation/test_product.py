@@ -163,6 +163,7 @@ DEEP_BUGS = (
 )
 
 
+@pytest.mark.sampled
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "defect", [*SHALLOW_BUGS, *(pytest.param(defect, marks=pytest.mark.long) for defect in DEEP_BUGS)]
