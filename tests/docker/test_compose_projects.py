@@ -127,6 +127,7 @@ def test_the_old_version_outlasts_every_failure(project: UserProject) -> None:
     assert (project.list_replicas("web"), project.list_services()) == ([], [])
 
 
+@pytest.mark.long  # `test_compose_healthcheck.py` also deploys a service with a volume.
 def test_one_container_at_a_time_has_the_volume_and_down_keeps_it(project: UserProject) -> None:
     project.write("production.yaml", WITH_SQLITE)
     assert "stop-first" in project.loadbalancer("up", "--file", "production.yaml", "--dry-run")

@@ -86,10 +86,9 @@ def count_versions(project: UserProject) -> int:
     return len(json.loads(project.loadbalancer("versions", "--json"))["versions"])
 
 
+@pytest.mark.long  # `test_compose_projects.py` also restores the site after a failed first `up`.
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize(
-    "steps", [(), pytest.param(STEPS, marks=pytest.mark.long)], ids=["deployment", "all"]
-)
+@pytest.mark.parametrize("steps", [(), STEPS], ids=["deployment", "all"])
 def test_the_old_site_outlasts_a_fault_in_the_first_up(project: UserProject, steps: tuple[str, ...]) -> None:
     project.write("compose.yaml", NOTES)
     project.compose("up", "--detach")
