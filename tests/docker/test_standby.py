@@ -163,6 +163,7 @@ def test_deployment_and_shutdown_fail_no_request(
         assert docker("volume", "ls", "--quiet", "--filter", f"label=loadbalancer.fleet={fleet}") == ""
 
 
+@pytest.mark.long
 def test_applied_service_survives_failover(fleet: str) -> None:
     name = f"{fleet.lower()}-late"
     table = {"path": "/late", "strip-path": True, "replicas": 1, "env": {"SECRET": "kept"}}

@@ -235,8 +235,9 @@ def test_an_upgrade_keeps_a_project_and_its_history(tmp_path: Path, commit: str)
         assert_shop_serves(lb, 1)
 
 
+@pytest.mark.sampled
 @pytest.mark.skipif(sys.platform != "linux", reason="a hot restart needs Linux")
-@pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART))
+@pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART[::-1]))
 def test_a_hot_restart_from_a_release_disturbs_nothing(tmp_path: Path, commit: str) -> None:
     installation = Installation(commit, tmp_path / "release")
     with run_application(tmp_path, **installation.env) as lb:

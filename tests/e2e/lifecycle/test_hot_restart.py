@@ -51,6 +51,7 @@ def is_udp_connected(port: int) -> bool:
     return any(row[1] == row[2] == f"0100007F:{port:04X}" for row in rows)
 
 
+@pytest.mark.sampled  # The test of reread options has proxy processes.
 @pytest.mark.parametrize("options", [("--fresh",), ("--workers", "2"), ("--lane", "asgi")], ids=" ".join)
 def test_clients_replicas_and_jobs_notice_nothing(tmp_path: Path, options: tuple[str, ...]) -> None:
     with run_application(tmp_path, *options) as lb:

@@ -80,6 +80,7 @@ def test_rate_limit_state_survives_reconfiguration(tmp_path: Path) -> None:
         assert lb.get("shop").status == 429
 
 
+@pytest.mark.sampled
 @every_variant
 def test_queued_request_passes_new_middleware(tmp_path: Path, variant: str) -> None:
     with (

@@ -176,6 +176,7 @@ def test_readded_service_uses_configured_count(tmp_path: Path) -> None:
         assert lb.call("GET", "/lb/services/api/rep").json["message"]["N"] == 1
 
 
+@pytest.mark.sampled
 @both_worker_modes
 def test_sighup_applies_valid_file_only(lb: LoadBalancer) -> None:
     file, mark = Path(lb.options[lb.options.index("--config") + 1]), lb.mark()
@@ -191,6 +192,7 @@ def test_sighup_applies_valid_file_only(lb: LoadBalancer) -> None:
     assert responding_service(lb.call("GET", "/home", None, {"Host": "shop.example"})) == "Server"
 
 
+@pytest.mark.sampled
 @both_worker_modes
 def test_stop_does_not_wait_for_starting_service(lb: LoadBalancer) -> None:
     file, mark = Path(lb.options[lb.options.index("--config") + 1]), lb.mark()

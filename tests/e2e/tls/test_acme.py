@@ -220,6 +220,7 @@ def test_sighup_and_retry_command_skip_backoff(tmp_path: Path) -> None:
         lb.wait_for(LogCode.CERTIFICATE_ISSUANCE_FAILED, count=4)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("by_http", [True, False], ids=["http-01", "tls-alpn-01, workers"])
 def test_issues_ip_address_certificate(tmp_path: Path, by_http: bool) -> None:
     options = ("--acme-host", "127.0.0.1", "--workers", "1" if by_http else "2")
