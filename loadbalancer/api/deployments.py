@@ -241,13 +241,16 @@ class RollbackResult(TypedDict):
 
     Args:
         has_failed: Whether the last change has failed, so that there is nothing to undo.
-        changed_at: When that change began, as a Unix timestamp, or None if it is still being deployed.
+        changed_at: When that change began, as a Unix timestamp, or None if it is a rollback that this one
+            joins.
+        is_deploying: Whether that change is still being deployed.
         removed: The services that the change has added. They are removed, as by `down`.
         kept: The other services of the change that stay as they are.
     """
 
     has_failed: bool
     changed_at: float | None
+    is_deploying: bool
     services: list[ServiceRollback]
     removed: list[str]
     restored: list[RestoredService]

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey
-from loadbalancer.control.desired_state import ChangeGroup, DesiredServices, ServiceRemoval, index_by_name
+from loadbalancer.control.desired_state import ChangeGroup, DesiredServices, ServiceListChange, index_by_name
 from loadbalancer.control.routes import overlap
 from loadbalancer.fleet.model.group_decision import GroupDecision
 
@@ -68,31 +68,35 @@ def form_group(
     return ChangeGroup(id=id, services=services)
 
 
-def record_removal(
+def record_list_change(
     state: DesiredServices, project: str, changed: Collection[str], id: str, now: float
 ) -> DesiredServices:
-    """Return `state` with the services that a change removes, so that `rollback` can bring them back.
+    """Return `state` with a record of the services that a change adds and removes.
 
     Args:
         state: The state with the change's wanted services.
+        changed: The names of all services that take part in the change.
         id: The ID of the change.
     """
     if not changed:
         return state
 
-    wanted = index_by_name(state.wanted)
+    wanted = {entry.name for entry in state.wanted if entry.project == project}
+    serving = {entry.name: entry for entry in state.services if not entry.is_new}
+    added = [name for name in changed if name in wanted and name not in serving]
+
     removed = []
-    for entry in state.services:
-        is_removed = entry.project == project and entry.name in changed and entry.name not in wanted
-        is_sample = entry.name == DEFAULT_SERVICE and entry.is_sample
-        if is_removed and not entry.is_new and not is_sample:
+    for name, entry in serving.items():
+        is_removed = entry.project == project and name in changed and name not in index_by_name(state.wanted)
+        if is_removed and not (name == DEFAULT_SERVICE and entry.is_sample):
             removed.append(entry)
 
     # `rollback` addresses a service, so it cannot reach a project that has none left.
-    if not removed or all(entry.project != project for entry in state.wanted):
-        return state.with_removal(project, None)
+    if not wanted or not (added or removed):
+        return state.with_list_change(project, None)
 
-    return state.with_removal(project, ServiceRemoval(group=id, started_at=now, services=tuple(removed)))
+    change = ServiceListChange(group=id, started_at=now, added=tuple(added), removed=tuple(removed))
+    return state.with_list_change(project, change)
 
 
 def end_group(
@@ -104,8 +108,8 @@ def end_group(
 
     if has_succeeded(members):
         if rollback is not None and (rollback.removed or rollback.restored):
-            removal = ServiceRemoval(group=group.id, started_at=now, rollback_key=rollback.key)
-            state = state.with_removal(project, removal)
+            change = ServiceListChange(group=group.id, started_at=now, rollback_key=rollback.key)
+            state = state.with_list_change(project, change)
         return state.with_group(project, None)
 
     # The group of a failed change stays, because it keeps the services running that the file no longer has.

@@ -27,7 +27,7 @@ from loadbalancer.api.plan import (
 from loadbalancer.config.loader.project_tables import ProjectRequest
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, is_sample
 from loadbalancer.control.backup import BackupExporter
-from loadbalancer.control.change_groups import form_group, record_removal
+from loadbalancer.control.change_groups import form_group, record_list_change
 from loadbalancer.control.change_plan import list_edits
 from loadbalancer.control.config_commands import ConfigCommands
 from loadbalancer.control.dependencies import observe_dependencies
@@ -457,7 +457,9 @@ def _group_edits(stored: DesiredServices, merged: DesiredServices) -> DesiredSer
 
     id = new_token(4)
     merged = merged.with_group("", form_group(id, changed, unfinished, is_first=is_first))
-    return record_removal(merged, "", changed, id, merged.given.read_at)
+    if is_first:
+        return merged
+    return record_list_change(merged, "", changed, id, merged.given.read_at)
 
 
 def _log_replaced_sample(desired: DesiredServices) -> None:

@@ -12,6 +12,7 @@ from typing import Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
+from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.status import ProjectOrigin, ServiceOwner
 from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.key_kinds import REQUEST_OPTIONS, UNVERSIONED_OPTIONS
@@ -286,15 +287,14 @@ class ChangeGroup(BaseModel):
     rollback: GroupRollback | None = None
 
 
-class ServiceRemoval(BaseModel):
-    """The services that a project's last change has removed. No fleet is left to remember that for
-    `rollback`.
+class ServiceListChange(BaseModel):
+    """The services that a project's last change has added and removed, which `rollback` has to know.
 
     Args:
         group: The ID of the change.
         started_at: When it began, as a Unix timestamp.
-        services: The entries with which the services last served.
-        rollback_key: Empty, unless the change is a rollback. It then has no `services`, because a second
+        removed: The entries with which those services last served.
+        rollback_key: Empty, unless the change is a rollback. It then lists no services, because a second
             rollback must not undo the first.
     """
 
@@ -302,7 +302,8 @@ class ServiceRemoval(BaseModel):
 
     group: str
     started_at: float
-    services: tuple[ServiceEntry, ...] = ()
+    added: tuple[str, ...] = ()
+    removed: tuple[ServiceEntry, ...] = ()
     rollback_key: str = ""
 
 
@@ -316,7 +317,7 @@ class DesiredServices(StoredState):
         services: The services that exist now, with the routes that they have. The options are only a copy of
             what each fleet has in effect, for the time until that fleet has started.
         groups: The unfinished or failed change of each project that has changed several services at once.
-        removals: The last change of each project, if it has removed services.
+        list_changes: The last change of each project, if it has added or removed services.
         retired: The names of removed services whose versions are still stored.
         retired_projects: The project of each retired service that had one. Its versions hold that project's
             secrets.
@@ -328,7 +329,7 @@ class DesiredServices(StoredState):
     wanted: tuple[ServiceEntry, ...] = ()
     services: tuple[ServiceEntry, ...] = ()
     groups: dict[str, ChangeGroup] = {}  # noqa: RUF012 (pydantic copies it)
-    removals: dict[str, ServiceRemoval] = {}  # noqa: RUF012
+    list_changes: dict[str, ServiceListChange] = {}  # noqa: RUF012
     retired: tuple[str, ...] = ()
     retired_projects: dict[str, str] = {}  # noqa: RUF012 (pydantic copies it)
     retired_origins: dict[str, ProjectOrigin] = {}  # noqa: RUF012
@@ -404,11 +405,11 @@ class DesiredServices(StoredState):
             groups[project] = group
         return self.model_copy(update={"groups": groups})
 
-    def with_removal(self, project: str, removal: ServiceRemoval | None) -> Self:
-        removals = {other: stored for other, stored in self.removals.items() if other != project}
-        if removal is not None:
-            removals[project] = removal
-        return self.model_copy(update={"removals": removals})
+    def with_list_change(self, project: str, change: ServiceListChange | None) -> Self:
+        changes = {other: stored for other, stored in self.list_changes.items() if other != project}
+        if change is not None:
+            changes[project] = change
+        return self.model_copy(update={"list_changes": changes})
 
     def merge_config(self, loaded: LoadedConfig) -> Self:
         """Return a copy of this state that includes the differences between the previously merged
@@ -471,9 +472,9 @@ class DesiredServices(StoredState):
     def forget_service(self, name: str) -> Self:
         """Return a copy of this state without any trace of a retired service, whose entry holds secrets."""
         state = self.without_services({name: False})
-        for project, removal in self.removals.items():
-            services = tuple(entry for entry in removal.services if entry.name != name)
-            state = state.with_removal(project, removal.model_copy(update={"services": services}))
+        for project, change in self.list_changes.items():
+            removed = tuple(entry for entry in change.removed if entry.name != name)
+            state = state.with_list_change(project, change.model_copy(update={"removed": removed}))
         return state
 
     def check_retired(self, name: str) -> None:
@@ -502,11 +503,15 @@ def check_routes(services: Iterable[ServiceEntry], others: Iterable[ServiceEntry
     for entry in services:
         for host, path in entry.routes:
             if (other := owners.get((host, path))) is not None:
-                owner = describe_owner(other.project)
-                raise ConflictError(
+                problem = (
                     f"host of the service {entry.name}: {host or 'every host'}, path {path or '/'}, belongs "
-                    f"to the service {other.name} of {owner}; choose another, or remove it there first",
-                    code=ErrorCode.ROUTE_IN_USE,
+                    f"to the service {other.name} of {describe_owner(other.project)}"
+                )
+                remedy = "remove it there first"
+                if entry.project and other.project == entry.project:
+                    remedy = Message("first run: ", Command("down", [other.name]))
+                raise ConflictError(
+                    Message(f"{problem}; choose another, or ", remedy), code=ErrorCode.ROUTE_IN_USE
                 )
 
 

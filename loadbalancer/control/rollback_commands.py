@@ -72,7 +72,7 @@ class RollbackCommands:
             if other == name or (controller.project == project and controller.is_open and controller.wanted)
         }
         plan = plan_rollback(
-            name, options, last_changes, state.removals.get(project), is_project=bool(project)
+            name, options, last_changes, state.list_changes.get(project), is_project=bool(project)
         )
         await self._keep_needed_services(plan)
 
@@ -135,6 +135,7 @@ class RollbackCommands:
         result = RollbackResult(
             has_failed=plan.has_failed,
             changed_at=plan.changed_at,
+            is_deploying=plan.is_deploying,
             services=[],
             removed=plan.removed,
             restored=[],
@@ -194,8 +195,8 @@ class RollbackCommands:
         if group is not None and group.rollback is not None and undoes_whole_change:
             return group.rollback
 
-        removal = state.removals.get(project)
-        if removal is not None and removal.rollback_key == key:
+        list_change = state.list_changes.get(project)
+        if list_change is not None and list_change.rollback_key == key:
             return GroupRollback(key=key)
 
         for controller in self._manager.controllers.values():
@@ -219,6 +220,7 @@ class RollbackCommands:
         return RollbackResult(
             has_failed=False,
             changed_at=None,
+            is_deploying=True,
             services=services,
             removed=[entry.name for entry in rollback.removed],
             restored=[RestoredService(service=name, left_out_routes=[]) for name in rollback.restored],

@@ -4,7 +4,8 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
 from loadbalancer.admin.routes.rollback import RollbackOptions
-from loadbalancer.control.desired_state import ServiceEntry, ServiceRemoval
+from loadbalancer.api.commands import Command, Message
+from loadbalancer.control.desired_state import ServiceEntry, ServiceListChange
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.state.desired import DeploymentStage
@@ -17,7 +18,8 @@ class RollbackPlan:
 
     Args:
         group: The ID of the change that it undoes, or empty if that has changed only one service.
-        changed_at: When that change began, as a Unix timestamp, or None if it is still being deployed.
+        changed_at: When that change began, as a Unix timestamp.
+        is_deploying: Whether it is still being deployed.
         has_failed: Whether the change has failed, so that there is nothing to undo.
         returning: The services that go back to an earlier version, each with its part of the change.
         removed: The services that the change has added.
@@ -26,7 +28,8 @@ class RollbackPlan:
     """
 
     group: str = ""
-    changed_at: float | None = None
+    changed_at: float = 0.0
+    is_deploying: bool = False
     has_failed: bool = False
     returning: dict[str, LastChange] = field(default_factory=dict)
     removed: list[str] = field(default_factory=list)
@@ -60,7 +63,7 @@ def plan_rollback(
     name: str,
     options: RollbackOptions,
     last_changes: Mapping[str, LastChange],
-    removal: ServiceRemoval | None,
+    list_change: ServiceListChange | None,
     *,
     is_project: bool,
 ) -> RollbackPlan:
@@ -68,33 +71,25 @@ def plan_rollback(
 
     Args:
         last_changes: The last change of each service that has the same owner.
-        removal: The owner's last change, if it has removed services.
+        list_change: The owner's last change, if it has added or removed services.
         is_project: Whether that owner is a project, and not the server's own configuration.
 
     Raises:
-        BadRequestError: The last change is a rollback that has added or removed services.
+        BadRequestError: The last change has added or removed services, and leaves nothing to undo.
     """
     if options.version is not None or options.scope == "service":
         return _plan_single_service(name, options, last_changes)
 
     if options.scope == "project" and is_project:
         name = max(last_changes, key=lambda other: _rank_by_recency(last_changes[other]))
-    group = last_changes[name].group
 
-    # A removal may have left no trace in the service that the command addresses.
-    if removal is not None and removal.group != group:
-        if _rank_by_recency(last_changes[name]) > (False, removal.started_at):
-            removal = None
-        else:
-            group = removal.group
-    if removal is not None and removal.rollback_key:
-        raise BadRequestError(
-            "nothing to roll back: a user has already rolled back the last change",
-            code=ErrorCode.NO_PREVIOUS_VERSION,
-        )
-
-    changes = {other: change for other, change in last_changes.items() if group and change.group == group}
-    plan = _plan_change(group, changes if group else {name: last_changes[name]}, removal)
+    # A change to the list of services may have left no trace in the service that the command addresses.
+    if list_change is not None and not _has_changed_since(name, last_changes[name], list_change):
+        plan = _plan_list_change(list_change, last_changes, is_project=is_project)
+    elif group := last_changes[name].group:
+        plan = _plan_versions(group, _select_parts(last_changes, group))
+    else:
+        plan = _plan_versions("", {name: last_changes[name]})
 
     # The error of one of the services says why there is nothing to do.
     if not (plan.has_failed or plan.returning or plan.removed or plan.restored):
@@ -106,56 +101,105 @@ def _plan_single_service(
     name: str, options: RollbackOptions, last_changes: Mapping[str, LastChange]
 ) -> RollbackPlan:
     change = last_changes[name]
-    plan = RollbackPlan(changed_at=_find_start([change], None), returning={name: change})
-    if options.version is not None:
-        return plan
+    is_deploying, changed_at = _rank_by_recency(change)
+    plan = RollbackPlan(changed_at=changed_at, is_deploying=is_deploying)
 
-    if change.result is ChangeResult.FAILED:
-        return RollbackPlan(changed_at=plan.changed_at, has_failed=True)
-
-    for other, part in last_changes.items():
-        is_same_change = other != name and change.group and part.group == change.group
-        if is_same_change and part.result is ChangeResult.DEPLOYED:
-            plan.kept.append(other)
-    return plan
-
-
-def _plan_change(
-    group: str, changes: Mapping[str, LastChange], removal: ServiceRemoval | None
-) -> RollbackPlan:
-    """Return the plan that undoes the change whose parts are `changes` and `removal`."""
-    plan = RollbackPlan(group, _find_start(changes.values(), removal))
-
-    # A change that has failed has undone itself. Only `rollback N` goes further back.
-    if _has_failed(changes.values()):
+    if options.version is None and change.result is ChangeResult.FAILED:
         plan.has_failed = True
         return plan
 
-    added = []
-    for name, change in changes.items():
-        if _has_added_service(change):
-            added.append(name)
-        elif change.result in (ChangeResult.DEPLOYED, ChangeResult.DEPLOYING):
-            plan.returning[name] = change
-
-    # A change in progress is aborted, and has removed nothing yet. After a failed return, the replicas have
-    # several versions, so there is no one state to which a transaction could fall back.
-    if not all(map(_is_at_rest, plan.returning.values())):
-        plan.kept = added
-        return plan
-
-    plan.removed = added
-    plan.restored = [entry for entry in removal.services if entry.name not in changes] if removal else []
+    plan.returning = {name: change}
+    if options.version is None and change.group:
+        parts = _select_parts(last_changes, change.group)
+        plan.kept = [
+            other for other in parts if other != name and parts[other].result is ChangeResult.DEPLOYED
+        ]
     return plan
 
 
-def _find_start(changes: Collection[LastChange], removal: ServiceRemoval | None) -> float | None:
-    ranks = [_rank_by_recency(change) for change in changes]
-    if removal is not None:
-        ranks.append((False, removal.started_at))
+def _plan_versions(group: str, parts: Mapping[str, LastChange]) -> RollbackPlan:
+    """Return the plan that takes each service of a change back to the version that it had before."""
+    is_deploying, changed_at = max(map(_rank_by_recency, parts.values()), default=(False, 0.0))
+    plan = RollbackPlan(group, changed_at, is_deploying)
 
-    is_deploying, started_at = max(ranks)
-    return None if is_deploying else started_at
+    # A change that has failed has undone itself, except in a database. Only `rollback N` goes further back.
+    if _has_failed(parts.values()):
+        plan.has_failed = True
+        plan.kept = [name for name, part in parts.items() if part.deployment and part.deployment.note]
+        return plan
+
+    for name, part in parts.items():
+        has_old_version = part.deployment is not None and part.deployment.old is not None
+        if part.result is ChangeResult.DEPLOYING or (
+            part.result is ChangeResult.DEPLOYED and has_old_version
+        ):
+            plan.returning[name] = part
+        elif part.result is ChangeResult.DEPLOYED and group:
+            plan.kept.append(name)
+    return plan
+
+
+def _plan_list_change(
+    change: ServiceListChange, last_changes: Mapping[str, LastChange], *, is_project: bool
+) -> RollbackPlan:
+    """Like `_plan_versions`, for a change that has also added or removed services."""
+    if change.rollback_key:
+        raise BadRequestError(
+            "nothing to roll back: a user has already rolled back the last change",
+            code=ErrorCode.NO_PREVIOUS_VERSION,
+        )
+
+    added = {name: last_changes[name] for name in change.added if name in last_changes}
+    plan = _plan_versions(change.group, _select_parts(last_changes, change.group) | added)
+    plan.changed_at = max(plan.changed_at, change.started_at)
+
+    # A change in progress is aborted, and has removed nothing yet. After a failed return, the replicas have
+    # several versions, so there is no one state to which a transaction could fall back.
+    if plan.has_failed or not all(map(_is_at_rest, plan.returning.values())):
+        return plan
+
+    plan.restored = [entry for entry in change.removed if entry.name not in last_changes]
+    plan.kept = []
+
+    # `down` and `up` only interrupt a service. Nobody who then rolls back wants its database to stop again.
+    # That is different if the service has taken the place of another one.
+    for name, part in added.items():
+        is_old = [since is None or since.timestamp() < change.started_at for since in part.served]
+        plan.returning.pop(name, None)
+        if plan.restored or not any(is_old):
+            plan.removed.append(name)
+        elif all(is_old):
+            plan.kept.append(name)
+        else:
+            plan.returning[name] = part
+
+    # The first change of a project has nothing before it.
+    if not plan.restored and len(plan.removed) == len(last_changes):
+        plan.removed = []
+
+    if plan.kept and not (plan.returning or plan.removed):
+        problem = f"nothing to roll back: the last change has only started {', '.join(plan.kept)} again"
+        remedy = Message("run `", Command("down", plan.kept), "`") if is_project else "revert that edit"
+        raise BadRequestError(
+            Message(f"{problem}; to undo that, ", remedy), code=ErrorCode.NO_PREVIOUS_VERSION
+        )
+    return plan
+
+
+def _select_parts(last_changes: Mapping[str, LastChange], group: str) -> dict[str, LastChange]:
+    return {name: change for name, change in last_changes.items() if change.group == group}
+
+
+def _has_changed_since(name: str, last: LastChange, change: ServiceListChange) -> bool:
+    """Return whether `deploy` or `rollback` has changed a service after a change to the list of services."""
+    if last.group == change.group:
+        return False
+
+    # A service that was added alone has no group, and its first deployment is a part of that change.
+    if name in change.added and (last.deployment is None or last.deployment.old is None):
+        return False
+
+    return _rank_by_recency(last) > (False, change.started_at)
 
 
 def _has_failed(changes: Collection[LastChange]) -> bool:
@@ -173,16 +217,6 @@ def _has_failed(changes: Collection[LastChange]) -> bool:
         if is_returning and len(changes) > 1:
             return True
     return False
-
-
-def _has_added_service(change: LastChange) -> bool:
-    record = change.deployment
-    return (
-        change.result is ChangeResult.DEPLOYED
-        and record is not None
-        and record.old is None
-        and bool(record.group)
-    )
 
 
 def _is_at_rest(change: LastChange) -> bool:

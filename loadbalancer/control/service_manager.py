@@ -222,9 +222,12 @@ class ServiceManager:
             if changed is not None:
                 state = state.with_group(project, self._form_group(state, project, changed))
             state = state.with_services(services, given).model_copy(update={"recovery": ""})
-            group = state.groups.get(project)
-            id = group.id if group else new_token(4)
-            state = change_groups.record_removal(state, project, changed or (), id, wall_time())
+
+            if changed:
+                group = state.groups.get(project) or ChangeGroup(id=new_token(4), services=tuple(changed))
+                state = change_groups.record_list_change(
+                    state, project, group.services, group.id, wall_time()
+                )
             return self._copy_active(state)
 
         await self.store.update(change)
@@ -247,7 +250,7 @@ class ServiceManager:
 
             removed = index_by_name(state.wanted).keys() - index_by_name(services)
             state = state.with_services(services, state.given).model_copy(update={"recovery": ""})
-            return change_groups.record_removal(state, project, removed, new_token(4), wall_time())
+            return change_groups.record_list_change(state, project, removed, new_token(4), wall_time())
 
         await self.store.update(change)
 

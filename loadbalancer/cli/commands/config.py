@@ -18,6 +18,7 @@ from loadbalancer.cli.commands.connection_options import (
     get_project,
 )
 from loadbalancer.cli.commands.deploy import print_drift
+from loadbalancer.cli.commands.failed_commands import remember_failure
 from loadbalancer.cli.errors import CommandError, NotRunningError
 from loadbalancer.cli.output import job_output
 from loadbalancer.cli.output.change_progress import (
@@ -53,6 +54,9 @@ def apply(file: Path, check: bool, force: bool, client: AdminClient) -> None:
     standard error.
     """
     from loadbalancer.config.text_file import read_toml
+
+    if not check:
+        click.get_current_context().with_resource(remember_failure(client))
 
     try:
         table = read_toml(file)

@@ -1,4 +1,4 @@
-"""Remembers on this machine that the last `up` or `deploy` has failed, so that `up || rollback` is safe.
+"""Remembers on this machine that the last `up`, `apply` or `deploy` has failed, for `up || rollback`.
 
 The server knows every change that has reached it. But a command can fail earlier, as when the image does not
 build. `rollback` would then undo the deployment before, which has done nothing wrong.
@@ -14,6 +14,7 @@ from pathlib import Path
 from loadbalancer.cli.client.address import CONTAINER_SCHEME
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import get_project
+from loadbalancer.cli.errors import AdminUnavailableError, DetachedError
 from loadbalancer.cli.project.lookup import find_project_directory
 from loadbalancer.config.defaults import get_state_folder
 from loadbalancer.util import clock_and_random
@@ -33,29 +34,38 @@ def remember_failure(
     started_at = clock_and_random.wall_time()
     try:
         yield
-    except (Exception, KeyboardInterrupt):
+    except (Exception, KeyboardInterrupt) as error:
+        # A command that has lost sight of its change may have left it running. Any other has seen it end.
+        is_detached = isinstance(error, DetachedError | AdminUnavailableError | KeyboardInterrupt)
+        ended_at = None if is_detached else clock_and_random.wall_time()
+        failure = {"started_at": started_at, "ended_at": ended_at, "services": list(services)}
+
         # The command's own error matters more than this record.
         with suppress(OSError):
-            write_atomically(
-                record, json.dumps({"started_at": started_at, "services": list(services)}).encode()
-            )
+            write_atomically(record, json.dumps(failure).encode())
         raise
 
     with suppress(OSError):
         record.unlink(missing_ok=True)
 
 
-def has_failed_since(client: AdminClient, changed_at: float, service: str = "") -> bool:
-    """Return whether a command has failed here that began after the server's last change.
+def has_failed_since(
+    client: AdminClient, changed_at: float, service: str = "", *, is_deploying: bool = False
+) -> bool:
+    """Return whether a command has failed here after the server's last change, which is thus not its own.
 
     Args:
         changed_at: When that change began, as a Unix timestamp.
         service: The service that the user has named, if any.
+        is_deploying: Whether that change is still being deployed.
     """
     try:
         failure = json.loads(_locate_record(client).read_bytes())
         is_affected = not (service and failure["services"]) or service in failure["services"]
-        return is_affected and bool(failure["started_at"] > changed_at)
+
+        # A change that has outlasted the command is a teammate's, even if it began while the command ran.
+        failed_at = (is_deploying and failure.get("ended_at")) or failure["started_at"]
+        return is_affected and bool(failed_at > changed_at)
     except (OSError, ValueError, LookupError, TypeError):
         return False
 

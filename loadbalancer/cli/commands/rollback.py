@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
@@ -71,8 +72,13 @@ def rollback(
         _roll_back_on_earlier_server(select_service(selected, is_change=True), version, yes=yes)
         return 0
 
-    if plan["has_failed"] or (version is None and _has_failed_locally(plan, selected)):
+    if plan["has_failed"]:
+        _report_failed_change(client, plan["kept"])
+        return 0
+    if version is None and _has_failed_locally(plan, selected):
         _report_failed_change(client)
+        if plan["is_deploying"]:
+            _report_other_deployment(plan["services"][0])
         return 0
 
     # Every question comes before the first change.
@@ -89,16 +95,33 @@ def rollback(
 
 
 def _has_failed_locally(plan: RollbackResult, client: AdminClient) -> bool:
-    """Return whether the user's last command has failed before the server heard of it."""
+    """Return whether the user's last command has failed, although the server's last change has not."""
     changed_at = plan["changed_at"]
-    return changed_at is not None and has_failed_since(client, changed_at, client.service)
+    if changed_at is None:
+        return False
+    return has_failed_since(client, changed_at, client.service, is_deploying=plan["is_deploying"])
 
 
-def _report_failed_change(client: AdminClient) -> None:
-    print_result("Nothing to undo: the last change has failed, so it has changed nothing.")
+def _report_failed_change(client: AdminClient, kept: Sequence[str] = ()) -> None:
+    """Say that there is nothing to undo. The `kept` services have stayed at the failed change's version."""
+    if kept:
+        print_result(f"Nothing to undo: the last change has failed, and has changed only {', '.join(kept)}.")
+        print("A version that has run on its own data stays, because the old one may not read that data.")
+    else:
+        print_result("Nothing to undo: the last change has failed, so it has changed nothing.")
+
     command = format_command("rollback", "N", service=client.service)
     versions = format_command("versions", service=client.service)
     print(f"To go further back, run `{command}` with a number from `{versions}`.", flush=True)
+
+
+def _report_other_deployment(planned: ServiceRollback) -> None:
+    subject = name_version(planned["from_version"] or 0, planned["service"])
+    sentence = f"{subject} comes from another command, and is still being deployed."
+    if planned["to_version"]:
+        command = format_command("rollback", str(planned["to_version"]), service=planned["service"])
+        sentence += f" To abort it, run: {command}"
+    print(sentence, flush=True)
 
 
 def _print_plan(plan: RollbackResult) -> None:
@@ -154,7 +177,7 @@ def _ask_about_access(plan: RollbackResult) -> bool:
 def _follow_services(result: RollbackResult, client: AdminClient) -> None:
     """Follow each service's rollback, and raise `CommandError` with the failures of all."""
     if result["has_failed"]:  # The deployment has failed while the user was being asked.
-        _report_failed_change(client)
+        _report_failed_change(client, result["kept"])
 
     printers = make_printers([planned["service"] for planned in result["services"]])
     is_named = len(printers) > 1 or result["restored"] or result["removed"] or get_scope()

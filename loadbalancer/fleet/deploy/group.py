@@ -92,8 +92,9 @@ class GroupFollower:
             return
 
         note = (
-            f"version {run.new.number} stays although {run.decision.failure}, because it has already run on "
-            "its own data, which the old version may no longer be able to read"
+            f"{self._replica_set.name or 'the service'} stays at version {run.new.number} although "
+            f"{run.decision.failure}, because that version has already run on its own data, which the "
+            "old one may no longer be able to read"
         )
 
         def keep(desired: DesiredFleet) -> DesiredFleet:

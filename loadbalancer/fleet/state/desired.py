@@ -771,7 +771,10 @@ class DesiredFleet(StoredState):
             detail = f"a user already rolled back to version {self.current}"
 
         message = f"nothing to roll back: {detail}"
-        if others:
+        if self.is_rolled_back and self.list_kept_controls():
+            command = Command("rollback", [str(self.current), "--restore-access"], service)
+            message = Message(f"{message}; to restore its access controls too, run `", command, "`")
+        elif others:
             command = Command("versions", service=service)
             message = Message(f"{message}; to choose a version, pass one from `", command, "`")
         raise BadRequestError(message, code=ErrorCode.NO_PREVIOUS_VERSION)

@@ -1,6 +1,6 @@
 """Finds a service's last change, and starts the rollback that undoes it. No I/O."""
 
-from collections.abc import Container
+from collections.abc import Collection, Container
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum, auto
@@ -38,6 +38,7 @@ class LastChange:
         group: The ID that the change has in all its services, or empty if it has changed only this one.
         deployment: Its deployment, if it has one.
         keys: With `OPERATION_ONLY`, the edited keys.
+        served: When each version that the service can return to first served, if that is known.
     """
 
     result: ChangeResult
@@ -45,6 +46,7 @@ class LastChange:
     group: str = ""
     deployment: Deployment | None = None
     keys: tuple[str, ...] = ()
+    served: Collection[datetime | None] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,17 +69,18 @@ class RollbackRequest:
 
 
 def find_last_change(desired: DesiredFleet) -> LastChange:
+    served = tuple(desired.served.values())
     if (edit := desired.unversioned_change) is not None and desired.in_progress is None:
         result = ChangeResult.FAILED if edit.has_failed else ChangeResult.OPERATION_ONLY
-        return LastChange(result, edit.started_at, edit.group, keys=edit.keys)
+        return LastChange(result, edit.started_at, edit.group, keys=edit.keys, served=served)
 
     record = desired.latest
     if record is None:
-        return LastChange(ChangeResult.NONE)
+        return LastChange(ChangeResult.NONE, served=served)
 
     result = _classify_deployment(desired, record)
     keys = ("start-timeout",) if result is ChangeResult.OPERATION_ONLY else ()
-    return LastChange(result, record.started_at or record.since, record.group, record, keys)
+    return LastChange(result, record.started_at or record.since, record.group, record, keys, served)
 
 
 def _classify_deployment(desired: DesiredFleet, record: Deployment) -> ChangeResult:

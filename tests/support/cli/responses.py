@@ -56,6 +56,7 @@ def make_rollback(deployment: Any = None, **fields: Any) -> Any:
     return {
         "has_failed": False,
         "changed_at": None,
+        "is_deploying": False,
         "services": [service],
         "removed": [],
         "restored": [],

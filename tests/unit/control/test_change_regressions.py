@@ -132,6 +132,7 @@ async def test_rollback_right_after_a_failure_leaves_the_database(world: Control
 
         assert result["has_failed"]
         assert world.running_images() == {"db": ["db:2"], "web": ["web:1"]}
+        assert (await world.call("POST", "/web/rollback", {"scope": "project"}))["kept"] == ["db"]
 
 
 @pytest.mark.parametrize("stage", [Stage.RELEASE, Stage.START, Stage.WORKER])

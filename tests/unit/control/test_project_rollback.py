@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from loadbalancer.error_codes import ErrorCode
-from tests.support.control.change_machine import RESTARTS, run_machine
+from tests.support.control.change_machine import RESTARTS, make_table, run_machine
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.fleet.fakes import advance_time
 
@@ -210,6 +210,49 @@ async def test_rollback_undoes_down(world: ControlPlaneRig) -> None:
         await world.call("POST", "/web/rollback", {"scope": "project"})
         assert world.running_images() == {"api": ["api:1"], "web": ["web:2"]}
         assert await world.request("api") == "api"
+
+
+@pytest.mark.parametrize("is_edited", [True, False])
+@scenario
+async def test_rollback_after_down_and_up_stops_no_service(world: ControlPlaneRig, is_edited: bool) -> None:
+    async with run_machine(world, "image", ["db", "web"], is_project=True) as machine:
+        await world.admin_request("DELETE", "/lb/projects/shop?services=db,web")
+        if is_edited:
+            machine.build("web")
+        await world.admin_request("PUT", "/lb/projects/shop", machine.writer.make_request(machine.file))
+        await world.settle()
+
+        status, _ = await world.admin_request("POST", "/lb/services/web/rollback", {"scope": "project"})
+        await world.settle()
+
+    assert status == (200 if is_edited else 400)
+    assert world.running_images() == {"db": ["db:1"], "web": ["web:1"]}
+
+
+@pytest.mark.parametrize("source", ["image", "code"])
+@scenario
+async def test_addition_alone_is_the_last_change(world: ControlPlaneRig, source: str) -> None:
+    async with run_machine(world, source, ["web"], is_project=True) as machine:
+        machine.build("web")
+        await machine.change()
+        machine.set_table("api", make_table("api", source))
+        await world.admin_request("PUT", "/lb/projects/shop", machine.writer.make_request(machine.file))
+        await world.settle()
+
+        result = await world.call("POST", "/web/rollback", {"scope": "project"})
+        await world.settle()
+
+    assert (result["removed"], result["services"], list(world.controllers)) == (["api"], [], ["web"])
+
+
+@scenario
+async def test_first_change_is_not_undone(world: ControlPlaneRig) -> None:
+    async with run_machine(world, "image", ["api", "web"], is_project=True):
+        status, _ = await world.admin_request("POST", "/lb/services/web/rollback", {"scope": "project"})
+        await world.settle()
+
+    assert (status, world.last_error_code) == (400, ErrorCode.NO_PREVIOUS_VERSION)
+    assert world.running_images() == {"api": ["api:1"], "web": ["web:1"]}
 
 
 @scenario
