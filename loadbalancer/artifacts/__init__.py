@@ -13,6 +13,7 @@ The modules, in reading order:
 - `file_selection`: selects the files of a folder to upload.
 - `withheld_files`: finds the configuration and secret files that are never published.
 - `dockerignore`: tells whether a file is part of a build context.
+- `folder_index`: tells without reading them which files of a version folder are unchanged.
 - `folder_store`: the on-disk layout of version folders.
 - `file_kinds`: tells databases and uploads from generated files.
 - `persistent_paths`: links the paths of `persist` in each version folder to the data.

@@ -5,6 +5,8 @@ import errno
 import os
 import shutil
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, TypeVar
 
@@ -20,8 +22,8 @@ MIN_FREE_BYTES = 64_000_000
 LOW_SPACE_BYTES = 200_000_000
 """With less free disk space, `status` warns."""
 
-MAX_FSYNC_FILES = 1000
-"""Up to this many files are fsynced one by one. For more, a system-wide sync is faster."""
+FLUSH_THREADS = 32
+"""The most files that are flushed at once. The disk completes concurrent flushes together."""
 
 T = TypeVar("T")
 
@@ -81,13 +83,51 @@ def check_free_space(folder: Path, size: int) -> None:
 
 
 def flush_files(paths: Sequence[str]) -> None:
-    """Flush files to disk, so that a power failure cannot leave a version with empty files."""
-    if len(paths) > MAX_FSYNC_FILES:
-        os.sync()
+    """Flush files and directories to disk, so that a power failure cannot leave a version with empty files.
+
+    A flush of the whole file system would be one call, but it would also wait for whatever other programs
+    have written, such as a database or a backup.
+    """
+    threads = min(FLUSH_THREADS, len(paths))
+    if threads <= 1:
+        _flush_each(paths)
         return
+
+    with ThreadPoolExecutor(threads) as pool:
+        batches = [pool.submit(_flush_each, paths[start::threads]) for start in range(threads)]
+    for batch in batches:
+        batch.result()
+
+
+def _flush_each(paths: Sequence[str]) -> None:
     for path in paths:
-        with open(path, "rb") as file:
-            os.fsync(file)
+        descriptor = os.open(path, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        except OSError as error:
+            # Some network file systems cannot flush a directory.
+            if error.errno != errno.EINVAL or not os.path.isdir(path):
+                raise
+        finally:
+            os.close(descriptor)
+
+
+def list_open_files(folder: Path) -> set[str] | None:
+    """Return the paths of the files below a folder that any of this user's processes has open, or None if the
+    system cannot tell. `folder` must be a real path.
+    """
+    if not os.path.isdir("/proc/self/fd"):
+        return None
+
+    paths = set()
+    for pid in filter(str.isdigit, os.listdir("/proc")):
+        # A process may exit, or close a file, at any moment. Those of other users are not readable.
+        with suppress(OSError):
+            for descriptor in os.listdir(f"/proc/{pid}/fd"):
+                with suppress(OSError):
+                    paths.add(os.readlink(f"/proc/{pid}/fd/{descriptor}"))
+    prefix = f"{folder}/"
+    return {path for path in paths if path.startswith(prefix)}
 
 
 def read_blocks(file: IO[bytes], size: int) -> Iterator[bytes]:

@@ -8,7 +8,7 @@ is never moved, because the scripts of a virtual environment contain its absolut
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -112,23 +112,24 @@ class FolderManager:
         indices of the missing files. `is_idle` is as in `copy`. May raise `LoadBalancerError`.
         """
 
-        def build() -> FolderUploadResult:
+        def receive() -> tuple[list[ManifestEntry], list[int]]:
             with uploads.open(upload.listing) as file:
                 entries = validate_manifest(read_manifest(file))
             if upload.pack is not None:
                 with uploads.open(upload.pack) as file:
                     uploads.remove([upload.pack])  # A retry sends a different archive anyway.
                     self._store.add(read_content_archive(file, entries))
-            if missing := self._store.find_missing(entries):
-                return FolderUploadResult(missing)
-            uploads.remove([upload.listing])
-            return FolderUploadResult([], self._create_folder(entries, is_idle))
+
+            missing = self._store.find_missing(entries)
+            if not missing:
+                uploads.remove([upload.listing])
+            return entries, missing
 
         async with self._change_lock:
-            result = await run_disk_io(self.root, build)
-            if result.folder is not None:
-                self._mark_pending(result.folder)
-        return result
+            entries, missing = await run_disk_io(self.root, receive)
+            if missing:
+                return FolderUploadResult(missing)
+            return FolderUploadResult([], await self._create_folder(entries, is_idle=is_idle))
 
     async def copy(self, folder: Path, *, is_idle: bool = False) -> str:
         """Copy a local folder into a new version folder, and return the new folder's name. May raise
@@ -138,24 +139,23 @@ class FolderManager:
             is_idle: The version should have no replicas, so its files are copied only if `use` is called.
         """
 
-        def build() -> str:
+        def store_contents() -> list[ManifestEntry]:
             selection = file_selection.select_files(folder, withheld=self._withheld)
             for warning in selection.warnings:
                 log.warning("check the files of --folder", code=LogCode.FOLDER_COPY_WARNING, reason=warning)
             entries = selection.entries
             missing = (entries[index] for index in self._store.find_missing(entries))
             self._store.add((entry, file_selection.read_contents(folder, entry)) for entry in missing)
-            return self._create_folder(entries, is_idle)
+            return entries
 
         if self._retained is None:  # Each retry of a failed first `--before` makes a new copy.
             await self._drop_pending()
         async with self._change_lock:
             try:
-                name = await run_disk_io(self.root, build)
+                entries = await run_disk_io(self.root, store_contents)
+                return await self._create_folder(entries, is_idle=is_idle)
             except LoadBalancerError as error:
                 raise BackendError(f"--folder: {error}", code=error.code) from None
-            self._mark_pending(name)
-        return name
 
     async def matches(self, name: str, folder: Path) -> bool:
         """Return whether `copy` would give the files of the version folder `name` again. May raise
@@ -175,11 +175,8 @@ class FolderManager:
         """
         self.check_exists(name)
         async with self._change_lock:
-            renewed = await run_disk_io(
-                self.root, lambda: self._create_folder(self._store.restore_contents(name), is_idle=False)
-            )
-            self._mark_pending(renewed)
-        return renewed
+            entries = await run_disk_io(self.root, partial(self._store.restore_contents, name))
+            return await self._create_folder(entries, is_idle=False)
 
     async def persist(self, entries: Sequence[str], current: str) -> None:
         """Make the files that the service has written at the paths of `persist` its data. May raise
@@ -364,14 +361,31 @@ class FolderManager:
             if unused:
                 await self._try_cleanup(self._store.collect_garbage)
 
-    def _create_folder(self, entries: Sequence[ManifestEntry], is_idle: bool) -> str:
+    async def _create_folder(self, entries: Sequence[ManifestEntry], *, is_idle: bool) -> str:
+        """Create a folder that waits for its deployment. The caller must hold `_change_lock`."""
         name = f"{to_datetime(wall_time()):%Y%m%d-%H%M%S}-{new_token(4)}"
-        self._store.create(name, entries, is_idle=is_idle)
-        return name
+        async with nullcontext("") if is_idle else self._reserve_donor() as donor:
+            await run_disk_io(
+                self.root, partial(self._store.create, name, entries, is_idle=is_idle, donor=donor)
+            )
 
-    def _mark_pending(self, name: str) -> None:
         self._pending.append(name)
         log.info("folder created", code=LogCode.FOLDER_CREATED, folder=str(self.root / name))
+        return name
+
+    @asynccontextmanager
+    async def _reserve_donor(self) -> AsyncIterator[str]:
+        """Yield an idle folder whose private copies a new folder may take, or an empty string if there is
+        none. No process starts in that folder meanwhile.
+        """
+        # Until the state is first saved, the running processes may not have been adopted, so that their
+        # folders would look idle. The oldest folder is the least likely to run again.
+        for name in sorted(set(self._store.list_names()).intersection(self._retained or ())):
+            async with self._locks[name]:
+                if name not in self._in_use() and name not in self._builds and self._store.can_donate(name):
+                    yield name
+                    return
+        yield ""
 
     async def _clean_up(self, idle: Collection[str], keep: Collection[str] | None = None) -> bool:
         """Remove the version folders that are no longer needed, and return whether any was removed.

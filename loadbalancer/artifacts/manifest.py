@@ -5,6 +5,7 @@ describe devices, hard links, owners or special modes. A content archive (`pack`
 file, a line with the file's zero-based manifest index, followed by the file's bytes.
 """
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import IO, Annotated, Literal
@@ -50,8 +51,16 @@ class ManifestEntry:
         """Whether the entry is a regular file, executable or not."""
         return self.kind in ("file", "program")
 
+    def with_time(self, mtime_ns: int) -> "ManifestEntry":
+        """Return a copy with another `mtime_ns`, in a fraction of the time of `dataclasses.replace`."""
+        return ManifestEntry(
+            self.path, self.kind, self.digest, self.size, self.target, self.private, mtime_ns
+        )
+
 
 _ENTRY_ADAPTER = TypeAdapter(ManifestEntry)
+
+_find_digests = re.compile(r'"digest":"(sha256:\w+)"').findall
 
 
 def encode_manifest(entries: Iterable[ManifestEntry]) -> Iterator[bytes]:
@@ -70,6 +79,15 @@ def read_manifest(file: IO[bytes]) -> Iterator[ManifestEntry]:
                 f"line {number} of the manifest is not a file, link or folder",
                 code=ErrorCode.INVALID_MANIFEST,
             ) from None
+
+
+def list_digests(manifest: bytes) -> set[str]:
+    """Return every digest that the entries of a stored manifest can have, without the cost of parsing them.
+
+    A path cannot be mistaken for a digest, because JSON escapes its quotes.
+    """
+    # `encode_manifest` omits the digest of an empty file.
+    return {_EMPTY_DIGEST, *_find_digests(manifest.decode(errors="replace"))}
 
 
 def read_content_archive(
@@ -125,10 +143,13 @@ def _find_entry_error(entry: ManifestEntry) -> str:
         return "has a name that is not valid UTF-8 text; rename it"
     if {"", ".", ".."} & {*parts}:
         return "is not a normalized relative path inside the folder"
+
+    encoded = entry.path.encode()
     if (
         len(parts) > MAX_PATH_DEPTH
-        or any(len(part.encode()) > MAX_NAME_BYTES for part in parts)
-        or any(len(path.encode()) > MAX_PATH_BYTES for path in (entry.path, entry.target))
+        or max(map(len, encoded.split(b"/"))) > MAX_NAME_BYTES
+        or len(encoded) > MAX_PATH_BYTES
+        or len(entry.target.encode()) > MAX_PATH_BYTES
     ):
         return "has a name that is too long"
     if entry.kind == "link" and not _is_safe_link(entry.target, len(parts) - 1):

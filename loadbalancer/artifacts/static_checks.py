@@ -14,7 +14,7 @@ from typing import IO
 import brotli
 
 from loadbalancer.artifacts.disk import READ_BLOCK_BYTES
-from loadbalancer.artifacts.static_store import StaticManifest, StaticStore
+from loadbalancer.artifacts.static_store import OWN_CHARSET_MARK, STALE_MARK, StaticManifest, StaticStore
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -32,9 +32,20 @@ _match_css_charset = re.compile(rb'@charset "([\w-]+)";').match
 _remove_comments = re.compile(rb"<!--.*?(?:-->|\Z)", re.DOTALL).sub
 
 
-def find_own_charsets(store: StaticStore, manifest: StaticManifest) -> Iterator[bytes]:
-    """Yield the paths of the pages and style sheets that declare a charset other than UTF-8."""
+def find_own_charsets(
+    store: StaticStore, manifest: StaticManifest, checked: StaticManifest
+) -> Iterator[bytes]:
+    """Yield the paths of the pages and style sheets that declare a charset other than UTF-8.
+
+    Args:
+        checked: The manifest of an earlier version with its marks, which still hold for unchanged files.
+    """
     for path, value in manifest.items():
+        if checked.get(path) == value:
+            if OWN_CHARSET_MARK + path in checked:
+                yield path
+            continue
+
         extension = path.rpartition(b".")[2].lower()
         if extension not in (b"html", b"htm", b"css"):
             continue
@@ -48,15 +59,23 @@ def find_own_charsets(store: StaticStore, manifest: StaticManifest) -> Iterator[
             yield path
 
 
-def find_stale_copies(store: StaticStore, manifest: StaticManifest) -> Iterator[bytes]:
+def find_stale_copies(
+    store: StaticStore, manifest: StaticManifest, checked: StaticManifest
+) -> Iterator[bytes]:
     """Yield the paths of the precompressed files that do not decompress to the file beside them.
 
-    Dates cannot tell, because images, uploads and Git do not keep them.
+    Dates cannot tell, because images, uploads and Git do not keep them. `checked` is as in
+    `find_own_charsets`.
     """
     for path, value in manifest.items():
         for coding, extension in PRECOMPRESSED:
             if (packed_value := manifest.get(path + extension)) is None:
                 continue
+            if (checked.get(path), checked.get(path + extension)) == (value, packed_value):
+                if STALE_MARK + path + extension in checked:
+                    yield path + extension
+                continue
+
             with store.open(value) as original, store.open(packed_value) as packed:
                 if not _is_copy(original, packed, coding):
                     yield path + extension

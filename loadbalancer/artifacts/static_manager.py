@@ -10,7 +10,7 @@ import os
 import tarfile
 import tempfile
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import ExitStack, suppress
 from functools import cached_property, partial
 from itertools import count
@@ -29,6 +29,7 @@ from loadbalancer.artifacts.static_store import (
     StaticStore,
     add_composed_names,
     compute_value,
+    format_value,
 )
 from loadbalancer.artifacts.static_tree import (
     StaticTree,
@@ -114,6 +115,8 @@ class StaticFileManager:
         self._plan: StaticPlan | None = None
         self._prepared = ""
         """The key of the version that `prepare` stored last, until a plan lists it."""
+        self._latest = ""
+        """The key of the version that was stored last. The next one is made from its difference to that."""
         self._changed = asyncio.Event()
         self._task: SupervisedTask | None = None
 
@@ -139,7 +142,7 @@ class StaticFileManager:
             if not await run_disk_io(store.root, partial(store.has, version.key)):
                 return False
             stored = await run_disk_io(store.root, partial(store.read_manifest, version.key, {}))
-            present = await self._read_files(version, compute_value)
+            present = await self._read_files(version, compute_value, {})
         return present != {path: value for path, value in stored.items() if path.startswith(b"/")}
 
     async def read_manifest(self, version: StaticVersion) -> StaticManifest:
@@ -219,19 +222,26 @@ class StaticFileManager:
                 return False
             await run_disk_io(store.root, store.create)
             try:
-                files = await self._read_files(version, partial(store.add, find_copy=find_copy))
-                marks = await run_disk_io(store.root, partial(self._check_files, files))
+                latest = await run_disk_io(store.root, self._read_latest)
+                stored = await run_disk_io(store.root, partial(_find_stored_files, version, latest))
+                files = await self._read_files(version, partial(store.add, find_copy=find_copy), stored)
+                marks = await run_disk_io(store.root, partial(self._check_files, files, latest))
                 await run_disk_io(store.root, partial(store.write_manifest, version.key, files | marks))
             except LoadBalancerError:
                 with suppress(LoadBalancerError):  # The partial copy may be what fills the disk.
                     await run_disk_io(store.root, store.remove_unused_files)
                 raise
+            self._latest = version.key
         log.info("static files stored", code=LogCode.STATIC_FILES_STORED, files=len(files))
         return True
 
-    def _check_files(self, files: StaticManifest) -> StaticManifest:
+    def _read_latest(self) -> StaticManifest:
+        # A version from before the start does not count, because another release may have checked less.
+        return self.store.read_manifest(self._latest, {}) if self.store.has(self._latest) else {}
+
+    def _check_files(self, files: StaticManifest, latest: StaticManifest) -> StaticManifest:
         """Warn about files that are not served as their author expects, and return the manifest's marks."""
-        stale = list(find_stale_copies(self.store, files))
+        stale = list(find_stale_copies(self.store, files, latest))
         if stale:
             log.warning(
                 "precompressed files are not used",
@@ -249,21 +259,25 @@ class StaticFileManager:
                 reason="--admin-paths lb leaves /add, /rm and /rep to the site; /lb is always reserved",
             )
         marks = {STALE_MARK + path: files[path] for path in stale}
-        return marks | {OWN_CHARSET_MARK + path: files[path] for path in find_own_charsets(self.store, files)}
+        own_charsets = find_own_charsets(self.store, files, latest)
+        return marks | {OWN_CHARSET_MARK + path: files[path] for path in own_charsets}
 
-    async def _read_files(self, version: StaticVersion, store_file: StoreFile) -> StaticManifest:
+    async def _read_files(
+        self, version: StaticVersion, store_file: StoreFile, stored: Mapping[bytes, bytes]
+    ) -> StaticManifest:
         root = self.store.root
         manifest: StaticManifest = {}
         for prefix, directory in sorted(version.mounts):  # A longer prefix overrides a shorter one.
             if version.image:
                 tree = await self._read_image(version, directory, store_file)
             else:
-                tree = await run_disk_io(root, partial(self._read_folder, version, directory, store_file))
+                read = partial(self._read_folder, version, directory, store_file, stored)
+                tree = await run_disk_io(root, read)
             await run_disk_io(root, partial(_add_tree, manifest, prefix, tree, version, directory))
         return manifest
 
     def _read_folder(
-        self, version: StaticVersion, directory: str, store_file: StoreFile
+        self, version: StaticVersion, directory: str, store_file: StoreFile, stored: Mapping[bytes, bytes]
     ) -> StaticTree | None:
         path = os.path.realpath(os.path.join(version.folder, directory))
         if version.folder and not Path(path).is_relative_to(os.path.realpath(version.folder)):
@@ -271,8 +285,11 @@ class StaticFileManager:
                 f"--static: '{directory}' is outside the version's folder; give a directory inside it",
                 code=ErrorCode.STATIC_DIRECTORY_NOT_FOUND,
             )
+        if not os.path.isdir(path):
+            return None
+
         try:
-            return read_directory(path, store_file, self._cache.withheld) if os.path.isdir(path) else None
+            return read_directory(path, store_file, self._cache.withheld, stored)
         except OSError as error:
             if not isinstance(error.filename, bytes):  # The store failed, not the source.
                 raise
@@ -302,6 +319,23 @@ class StaticFileManager:
             return None if source is None else await run_disk_io(store.root, partial(read, source))
         finally:
             await run_disk_io(store.root, archive.close)
+
+
+def _find_stored_files(version: StaticVersion, latest: StaticManifest) -> dict[bytes, bytes]:
+    """Return the manifest values of the uploaded files in a version's folder that need not be read, because
+    they are unchanged and the version `latest` has the same contents. The keys are absolute paths.
+    """
+    if not version.folder or not latest:
+        return {}
+
+    folder = Path(version.folder)
+    values = set(latest.values())
+    stored = {}
+    for path, entry in FolderStore(folder.parent).list_unchanged(folder.name).items():
+        value = format_value(entry.digest.removeprefix("sha256:"), entry.size)
+        if value in values:
+            stored[os.fsencode(path)] = value
+    return stored
 
 
 def _is_shadowed(path: bytes, lb_prefix_only: bool) -> bool:

@@ -46,7 +46,7 @@ FindCopy = Callable[[str], str | None]
 
 def compute_value(file: IO[bytes]) -> bytes:
     """Return the manifest value of a file's contents, without storing them."""
-    return _format_value(*_hash_file(file))
+    return format_value(*_hash_file(file))
 
 
 def _hash_file(file: IO[bytes]) -> tuple[str, int]:
@@ -58,7 +58,8 @@ def _hash_file(file: IO[bytes]) -> tuple[str, int]:
     return hasher.hexdigest(), size
 
 
-def _format_value(sha256: str, size: int) -> bytes:
+def format_value(sha256: str, size: int) -> bytes:
+    """Return the manifest value of a file with this hexadecimal digest."""
     return f"{sha256[:DIGEST_CHARACTERS]} {size}".encode()
 
 
@@ -100,7 +101,7 @@ class StaticStore:
         sha256, size = _hash_file(file)
         source = None if find_copy is None else find_copy(sha256)
         if (source is not None and self._link(source, sha256)) or self._has_object(sha256, size):
-            return _format_value(sha256, size)
+            return format_value(sha256, size)
         file.seek(0)
         return self._copy(file)
 
@@ -136,8 +137,9 @@ class StaticStore:
     def remove_unused_files(self) -> None:
         """Remove the files that belong to no stored version."""
         self._unflushed = []
-        keys = [file.stem for file in self.root.glob("*.manifest")]
-        used = {value[:DIGEST_CHARACTERS].decode() for key in keys for _, value in self._read_entries(key)}
+        used: set[str] = set()
+        for file in self.root.glob("*.manifest"):
+            used.update(line[:DIGEST_CHARACTERS] for line in file.read_text().splitlines())
         with os.scandir(self.objects) as entries:
             for entry in entries:
                 if entry.name not in used:
@@ -175,7 +177,7 @@ class StaticStore:
         path = self._get_object_path(hasher.hexdigest())
         os.replace(temp_path, path)
         self._unflushed.append(path)
-        return _format_value(hasher.hexdigest(), size)
+        return format_value(hasher.hexdigest(), size)
 
     def _reserve_temp_path(self) -> str:
         path = f"{self.objects}/new"

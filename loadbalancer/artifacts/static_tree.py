@@ -10,7 +10,7 @@ import posixpath
 import stat
 import tarfile
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO
@@ -96,11 +96,17 @@ class StaticTree:
         return resolved
 
 
-def read_directory(directory: str, store: StoreFile, withheld: Iterable[Path] = ()) -> StaticTree:
+def read_directory(
+    directory: str,
+    store: StoreFile,
+    withheld: Iterable[Path] = (),
+    stored: Mapping[bytes, bytes] | None = None,
+) -> StaticTree:
     """Store the files of a directory on the disk. `directory` must be a real path. May raise `OSError`.
 
     Args:
         withheld: The configuration and secret files that the caller knows of.
+        stored: The manifest values of the files that are known to be stored already, by absolute path.
     """
     tree = StaticTree(os.fsencode(directory).rstrip(b"/"))
     paths = {}
@@ -118,7 +124,11 @@ def read_directory(directory: str, store: StoreFile, withheld: Iterable[Path] = 
                     paths[os.fsdecode(entry.path[len(tree.root) + 1 :])] = entry.path
     for name in WithheldFiles(Path(directory), withheld).select(paths):
         del paths[name]
+
     for path in paths.values():
+        if stored and path in stored:
+            tree.files[path] = stored[path]
+            continue
         with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
             if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
                 tree.files[path] = store(file)

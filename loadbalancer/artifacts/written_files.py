@@ -3,12 +3,14 @@
 import os
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path, PurePath
 
 from loadbalancer.artifacts import file_kinds
 from loadbalancer.artifacts.file_kinds import FileKind
 from loadbalancer.artifacts.file_selection import EXCLUDED_FOLDER_MARKERS
 from loadbalancer.artifacts.folder_store import FolderStore
+from loadbalancer.artifacts.manifest import ManifestEntry
 from loadbalancer.artifacts.persistent_paths import REPLACED_DIRECTORY
 from loadbalancer.config.data_paths import FILE_PREFIX, PersistentPath, is_covered, is_disposable
 
@@ -33,12 +35,16 @@ class WrittenFiles:
         self._store = store
         self._name = name
         self._folder = store.root / name
-        self._uploaded = {PurePath(entry.path): entry for entry in store.read_entries(name)}
         self._built_at = store.read_build_time(name)
+
+    @cached_property
+    def _uploaded(self) -> dict[str, ManifestEntry]:
+        return {entry.path: entry for entry in self._store.read_entries(self._name)}
 
     def is_uploaded(self, path: PurePath) -> bool:
         """Return whether a file is still as it was uploaded."""
-        return path in self._uploaded and self._store.is_unchanged(self._name, self._uploaded[path])
+        entry = self._uploaded.get(str(path))
+        return entry is not None and self._store.is_unchanged(self._name, entry)
 
     def is_written(self, path: PurePath) -> bool:
         """Return whether a file was created or changed after the folder's build."""
@@ -57,16 +63,15 @@ class WrittenFiles:
             disposable: The entries of `disposable`.
             static: The directories of the version's static files.
         """
-        # A placeholder such as `.gitkeep` does not make its directory a part of the code.
-        code = [path for path in self._uploaded if not path.name.startswith(".")]
-        code_directories = {parent for path in code for parent in path.parents}
+        written = list(filter(self.is_written, self._list_recent(skipped)))
+        if not written:
+            return WrittenPaths()
+
+        code_directories = self._list_code_directories()
         code_directories.update(parent for path in static for parent in (path, *path.parents))
 
         is_data: dict[PurePath, bool] = {}
-        for file in self._walk(skipped):
-            if not self.is_written(file):
-                continue
-
+        for file in written:
             path = file_kinds.strip_journal_suffix(self._folder / file).relative_to(self._folder)
             if is_covered(path, skipped) or is_disposable(path, disposable):
                 continue
@@ -88,24 +93,43 @@ class WrittenFiles:
             unknown=tuple(entries[path] for path in outermost if not outermost[path]),
         )
 
-    def _walk(self, skipped: Collection[PurePath]) -> Iterator[PurePath]:
-        """Yield the relative paths of the regular files, except those of dependencies and caches."""
-        for parent, directories, files in os.walk(self._folder):
-            relative = PurePath(parent).relative_to(self._folder)
-            if relative.parts and not set(directories + files).isdisjoint(EXCLUDED_FOLDER_MARKERS):
-                directories.clear()
+    def _list_code_directories(self) -> set[PurePath]:
+        directories = set()
+        for path in self._uploaded:
+            directory, _, name = path.rpartition("/")
+            # A placeholder such as `.gitkeep` does not make its directory a part of the code.
+            if not name.startswith("."):
+                directories.add(directory)
+        return {parent for path in map(PurePath, directories) for parent in (path, *path.parents)}
+
+    def _list_recent(self, skipped: Collection[PurePath]) -> Iterator[PurePath]:
+        """Yield the relative paths of the regular files that are newer than the folder's build, except those
+        of dependencies and caches.
+        """
+        pending = [PurePath()]
+        while pending:
+            directory = pending.pop()
+            try:
+                with os.scandir(self._folder / directory) as scan:
+                    children = {child.name: child for child in scan}
+            except OSError:  # The application has removed the directory, or has made it unreadable.
+                continue
+            if directory.parts and not children.keys().isdisjoint(EXCLUDED_FOLDER_MARKERS):
                 continue
 
-            directories[:] = [
-                name
-                for name in directories
-                if not (file_kinds.is_cache_directory(name) or name == REPLACED_DIRECTORY)
-                and relative / name not in skipped
-            ]
-            for name in files:
-                file = Path(parent, name)
-                if file.is_file() and not file.is_symlink():
-                    yield relative / name
+            for name, child in children.items():
+                if child.is_dir(follow_symlinks=False):
+                    is_generated = file_kinds.is_cache_directory(name) or name == REPLACED_DIRECTORY
+                    if not is_generated and directory / name not in skipped:
+                        pending.append(directory / name)
+                elif child.is_file(follow_symlinks=False) and self._is_recent(child):
+                    yield directory / name
+
+    def _is_recent(self, file: os.DirEntry[str]) -> bool:
+        try:
+            return file.stat(follow_symlinks=False).st_mtime_ns > self._built_at
+        except FileNotFoundError:  # The application is running.
+            return False
 
 
 def format_entry(path: PurePath, location: Path) -> str:

@@ -39,7 +39,7 @@ def record_syncs(monkeypatch: pytest.MonkeyPatch, store: FolderStore) -> set[int
     monkeypatch.setattr(
         os, "fsync", lambda file: record(os.fstat(file if isinstance(file, int) else file.fileno()).st_ino)
     )
-    monkeypatch.setattr(os, "sync", lambda: record(*(path.stat().st_ino for path in store.root.rglob("*"))))
+    monkeypatch.delattr(os, "sync")  # It would wait for the files of every other program too.
     return synced
 
 
@@ -47,14 +47,15 @@ def inodes(store: FolderStore, *paths: str) -> set[int]:
     return {(store.root / path).stat().st_ino for path in paths}
 
 
-@pytest.mark.parametrize("limit", [1, len(NAMES)], ids=["sync", "fsync"])
+@pytest.mark.parametrize("limit", [1, len(NAMES)], ids=["in turn", "concurrently"])
 def test_files_are_synced_before_the_listing_exists(
     store: FolderStore, entries: list[ManifestEntry], monkeypatch: pytest.MonkeyPatch, limit: int
 ) -> None:
-    monkeypatch.setattr("loadbalancer.artifacts.disk.MAX_FSYNC_FILES", limit)
+    monkeypatch.setattr("loadbalancer.artifacts.disk.FLUSH_THREADS", limit)
     synced = record_syncs(monkeypatch, store)
     store.create("1", entries)
-    assert inodes(store, "1/a", "1/b", "1.listing") <= synced
+    assert inodes(store, "1/a", "1/b", "1", "1.listing") <= synced
+    assert {content.stat().st_ino for content in store.root.glob("contents/*")} <= synced
 
 
 def test_private_copies_are_synced_before_the_shared_marker_is_removed(

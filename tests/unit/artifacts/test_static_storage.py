@@ -1,6 +1,7 @@
 """Static files share the disk with version folders, and still never change."""
 
 import errno
+import gzip
 import io
 import os
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ import pytest
 from loadbalancer.artifacts.folder_manager import FolderManager
 from loadbalancer.artifacts.folder_store import FolderStore
 from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager
+from loadbalancer.artifacts.static_store import OWN_CHARSET_MARK, STALE_MARK
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.routing.static_plan import StaticVersion
@@ -40,6 +42,10 @@ async def deploy(source: Path, folders: FolderManager, manager: StaticFileManage
     return folder
 
 
+def count_read_bytes() -> int:
+    return int(Path("/proc/self/io").read_text().split("rchar:")[1].split()[0])
+
+
 def count_written_bytes() -> int:
     return int(Path("/proc/self/io").read_text().split("wchar:")[1].split()[0])
 
@@ -51,6 +57,51 @@ async def test_stored_file_is_not_written_again(tmp_path: Path, manager: StaticF
     await manager.prepare(make_version(site, key="v2"))
     assert count_written_bytes() - before < len(LARGE) / 2
     assert read_files(manager, "v2") == {b"/large": LARGE.encode()}
+
+
+async def test_unchanged_upload_is_not_read_again(
+    tmp_path: Path, folders: FolderManager, manager: StaticFileManager
+) -> None:
+    source = write_files(tmp_path / "source", {"dist/large": LARGE * 10, "dist/page": "1"})
+    first = await deploy(source, folders, manager, "v1")
+    name = await folders.copy(write_files(source, {"dist/page": "2"}), is_idle=True)
+    index = folders.root / f"{name}.index"
+    os.utime(index, ns=(0, index.stat().st_mtime_ns + 1))  # The clock may not have ticked since the upload.
+
+    before = count_read_bytes()
+    await manager.prepare(StaticVersion("v2", (("", "dist"),), folder=str(first.with_name(name))))
+
+    assert count_read_bytes() - before < len(LARGE) * 5
+    assert read_files(manager, "v2") == {b"/large": LARGE.encode() * 10, b"/page": b"2"}
+
+
+async def test_build_that_edits_an_upload_is_served(
+    tmp_path: Path, folders: FolderManager, manager: StaticFileManager
+) -> None:
+    source = write_files(tmp_path / "source", {"dist/page": "sent"})
+    await deploy(source, folders, manager, "v1")
+
+    async with folders.use(await folders.copy(source, is_idle=True)) as folder:
+        write_files(folder, {"dist/page": "edit"})
+        await manager.prepare(StaticVersion("v2", (("", "dist"),), folder=str(folder)))
+
+    assert read_files(manager, "v2") == {b"/page": b"edit"}
+
+
+async def test_marks_follow_the_files_from_version_to_version(
+    tmp_path: Path, folders: FolderManager, manager: StaticFileManager
+) -> None:
+    async def list_marks(key: str) -> set[bytes]:
+        await deploy(source, folders, manager, key)
+        return {path for path in manager.store.read_manifest(key, {}) if not path.startswith(b"/")}
+
+    source = write_files(tmp_path / "source", {"dist/a.html": "<meta charset=latin1>", "dist/b.js": "new"})
+    (source / "dist/b.js.gz").write_bytes(gzip.compress(b"old"))
+    marks = {OWN_CHARSET_MARK + b"/a.html", STALE_MARK + b"/b.js.gz"}
+    assert [await list_marks("v1"), await list_marks("v2")] == [marks, marks]
+
+    write_files(source, {"dist/a.html": "", "dist/b.js": "old"})
+    assert await list_marks("v3") == set()
 
 
 @pytest.mark.parametrize("writer", ["first", "second"])
