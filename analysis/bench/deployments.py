@@ -11,12 +11,13 @@ import sys
 import tempfile
 import time
 import uuid
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from http.client import HTTPException
 from pathlib import Path
 from statistics import median
 
+from analysis import CHECKOUT
 from analysis.bench.comparison import ComparisonError
 from analysis.harness.docker_cli import docker
 from analysis.harness.load_balancer import PYTHON, LoadBalancer, free_port, request
@@ -25,6 +26,10 @@ COMMAND_TIMEOUT_SECONDS = 900
 """The first `up` of a Compose project builds the load balancer's image."""
 
 LOADBALANCER = (sys.executable, "-m", "loadbalancer")
+
+THIS_BUILD = "this"
+
+PROCESS_KEYS = f"folder = '.'\ncommand = '{PYTHON} app.py'"
 
 PROGRAM = """\
 import os, signal
@@ -55,22 +60,32 @@ COPY app.py /
 
 
 class Project:
-    """A directory with a tiny web program, and the command that deploys it."""
+    """A directory with a tiny web program, and the command that deploys it.
 
-    def __init__(self, folder: Path, port: int, command: Sequence[str]) -> None:
-        self._folder = folder
+    Args:
+        build: The directory with the package `loadbalancer` that the command runs, or None for this checkout.
+    """
+
+    def __init__(self, folder: Path, port: int, command: Sequence[str], build: Path | None = None) -> None:
+        self.folder = folder
+        self._build = build
         self._port = port
         self._command = command
         self._page = ""
 
     def edit(self) -> None:
         self._page = uuid.uuid4().hex  # No build cache has seen it.
-        (self._folder / "app.py").write_text(PROGRAM.format(page=self._page))
+        (self.folder / "app.py").write_text(PROGRAM.format(page=self._page))
+
+    def edit_page(self, path: str) -> None:
+        """Edit the home page of a site that consists of static files."""
+        self._page = uuid.uuid4().hex
+        (self.folder / path).write_text(self._page)
 
     def deploy(self, log: Callable[[str], None]) -> float:
         """Run the command, check that the last edit is being served, and return the command's seconds."""
         start = time.perf_counter()
-        output = _run(self._folder, *self._command)
+        output = _run(self.folder, *self._command, build=self._build)
         seconds = time.perf_counter() - start
         log(output)
         if self._fetch_page() != self._page:
@@ -85,12 +100,29 @@ class Project:
         return None
 
 
-def _run(folder: Path, *argv: str) -> str:
+def list_builds(others: Mapping[str, Path]) -> dict[str, Path | None]:
+    """Return the builds to measure, by name. None stands for this checkout."""
+    return {THIS_BUILD: None, **others}
+
+
+def _select_build(build: Path | None) -> dict[str, str]:
+    """Return the environment variables with which Python imports `loadbalancer` from a build."""
+    return {
+        "PYTHONPATH": str((build or CHECKOUT).resolve()),
+        # A checkout in the working directory would come first.
+        "PYTHONSAFEPATH": "1",
+        # An installed package has bytecode. A checkout without any would be compiled by every command.
+        "PYTHONPYCACHEPREFIX": str(CHECKOUT / "build" / "bytecode"),
+        "PYTHONDONTWRITEBYTECODE": "",
+    }
+
+
+def _run(folder: Path, *argv: str, build: Path | None = None) -> str:
     environment = {name: value for name, value in os.environ.items() if name != "LB_URL"}
     result = subprocess.run(
         argv,
         cwd=folder,
-        env=environment | {"XDG_STATE_HOME": str(folder.parent / "state")},
+        env=environment | _select_build(build) | {"XDG_STATE_HOME": str(folder.parent / "state")},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -117,14 +149,25 @@ def _make_folder(*, has_image: bool) -> Iterator[Path]:
 
 
 @contextmanager
-def _serve_project(backend: str, keys: str) -> Iterator[Project]:
+def serve_project(
+    backend: str, keys: str, build: Path | None = None
+) -> Iterator[tuple[Project, LoadBalancer]]:
+    """Yield a project whose only service has `keys`, and an empty load balancer to which it deploys."""
     with _make_folder(has_image=backend == "docker") as folder, ExitStack() as stack:
-        (folder / "lb.toml").write_text(f"[service.web]\nreplicas = 3\n{keys}\n")
+        (folder / "lb.toml").write_text(f"[service.web]\n{keys}\n")
         if backend == "docker":
             stack.callback(_run, folder, *LOADBALANCER, "destroy", folder.name, "--backend=docker", "--yes")
+
         options = ("--backend", backend, "--fleet", folder.name, "--empty")
-        port = stack.enter_context(LoadBalancer(*options, replicas=None)).port
-        yield Project(folder, port, [*LOADBALANCER, "up", f"--url=http://127.0.0.1:{port}"])
+        server = stack.enter_context(LoadBalancer(*options, replicas=None, env=_select_build(build)))
+        command = [*LOADBALANCER, "up", f"--url=http://127.0.0.1:{server.port}"]
+        yield Project(folder, server.port, command, build), server
+
+
+@contextmanager
+def _three_replicas(backend: str, keys: str, build: Path | None) -> Iterator[Project]:
+    with serve_project(backend, f"replicas = 3\n{keys}", build) as (project, _):
+        yield project
 
 
 @contextmanager
@@ -146,23 +189,34 @@ def _has_compose() -> bool:
     return bool(shutil.which("docker")) and subprocess.run(argv, capture_output=True).returncode == 0
 
 
-def measure_deployments(runs: int, log: Callable[[str], None]) -> list[str]:
-    """Deploy `runs` edits to each kind of project, and return the times as lines of Markdown."""
+def measure_deployments(
+    runs: int, log: Callable[[str], None], builds: Mapping[str, Path], *, with_compose: bool = True
+) -> list[str]:
+    """Deploy `runs` edits to each kind of project, and return the times as lines of Markdown.
+
+    Args:
+        builds: Further builds to measure with processes and with containers. See `BenchmarkOptions`.
+        with_compose: Whether to measure Compose projects, whose first deployment takes minutes.
+    """
     caption = (
         f"Seconds for the command that deploys a one-line edit without visitors: the median of {runs} runs, "
         "and their range. No process is pinned to a core."
     )
-    setups = {
-        "`up`, three processes": _serve_project("process", f"folder = '.'\ncommand = '{PYTHON} app.py'")
-    }
-    if _has_compose():
-        setups |= {
-            "`up`, three containers": _serve_project("docker", "build = '.'\nreplica-port = 8000"),
-            "`up`, a Compose project": _compose_project(LOADBALANCER, "web"),
-            "`docker compose up -d --build`": _compose_project(("docker", "compose"), "-d", "--build"),
-        }
+    has_containers = _has_compose()
+    kinds = [("three processes", "process", PROCESS_KEYS)]
+    if has_containers:
+        kinds.append(("three containers", "docker", "build = '.'\nreplica-port = 8000"))
     else:
         caption += " Docker Compose or its engine is unavailable, so containers were not measured."
+
+    setups: dict[str, AbstractContextManager[Project]] = {}
+    for kind, backend, keys in kinds:
+        for name, build in list_builds(builds).items():
+            label = f"`up`, {kind}" if build is None else f"`up`, {kind}, {name}"
+            setups[label] = _three_replicas(backend, keys, build)
+    if has_containers and with_compose:
+        setups["`up`, a Compose project"] = _compose_project(LOADBALANCER, "web")
+        setups["`docker compose up -d --build`"] = _compose_project(("docker", "compose"), "-d", "--build")
 
     edited: dict[str, list[float]] = {name: [] for name in setups}
     unchanged: dict[str, list[float]] = {name: [] for name in setups}
@@ -181,4 +235,4 @@ def measure_deployments(runs: int, log: Callable[[str], None]) -> list[str]:
 
 
 def _summarize(times: Sequence[float]) -> str:
-    return f"{median(times):.1f} ({min(times):.1f} to {max(times):.1f})"
+    return f"{median(times):.2f} ({min(times):.2f} to {max(times):.2f})"

@@ -18,6 +18,7 @@ from analysis.bench import (
     connection_burst,
     deployments,
     instructions,
+    large_deployments,
     latency_memory_bodies,
     operational_costs,
     replica_kills,
@@ -534,7 +535,12 @@ ROWS: dict[str, BenchmarkWorkload] = {
     "passwords": _with_temporary_folder(operational_costs.measure_passwords),
     "unread-downloads": _with_temporary_folder(unread_downloads.measure_unread_downloads),
     "image-push": _with_temporary_folder(operational_costs.measure_image_push),
-    "deploy": lambda options: deployments.measure_deployments(options.runs, options.log),
+    "deploy": lambda options: deployments.measure_deployments(options.runs, options.log, options.builds),
+    "large-folder": lambda options: large_deployments.measure_folder(options.log, options.builds),
+    "large-site": lambda options: large_deployments.measure_site(options.log, options.builds),
+    "large-rollout": lambda options: large_deployments.measure_rollouts(
+        options.runs, options.log, options.builds
+    ),
 }
 """The workloads that `make bench` measures by default, in the order in which the report lists them."""
 
@@ -564,6 +570,9 @@ SUMMARY_ROWS = {
 
 EXTRA_ROWS: dict[str, BenchmarkWorkload] = {
     "summary": _measure_summary,
+    "edit": lambda options: deployments.measure_deployments(
+        options.runs, options.log, options.builds, with_compose=False
+    ),
     "identical": ThroughputWorkload(
         "Identical traffic: all requests are the same, and responses differ only in their date.",
         traffic.send_identical,
@@ -578,6 +587,6 @@ EXTRA_ROWS: dict[str, BenchmarkWorkload] = {
     ),
 }
 """Workloads that run only if `--only` names them. `summary` puts the `SUMMARY_ROWS` into one table.
-`identical` repeats one request, which is the best case. The others each measure one feature of the `laden`
-workload: cookie hashing, an access log or 100 replicas.
+`edit` is `deploy` without the Compose projects. `identical` repeats one request, which is the best case. The
+others each measure one feature of the `laden` workload: cookie hashing, an access log or 100 replicas.
 """
