@@ -186,8 +186,8 @@ class SettingsSwitch(VersionGate):
         return self.build(options.service, options.config.with_settings(settings))
 
     def _find_live_version(self, desired: DesiredFleet) -> ServiceVersion | None:
-        members = self._replica_set.members()
-        serving = {replica.version.number for replica in members if replica.serving_instance is not None}
+        instances = (replica.serving_instance for replica in self._replica_set.replicas if replica.is_member)
+        serving = {instance.version.number for instance in instances if instance is not None}
         run = self._get_run()
         target = desired.active if run is None else run.target_number
 
@@ -219,9 +219,11 @@ class SettingsSwitch(VersionGate):
     def is_needed(self, target: ServiceVersion) -> bool:
         """Return whether a web replica runs or starts a version that cannot serve beside `target`."""
         versions = {}
-        for replica in self._replica_set.members():
-            versions[replica.version.number] = replica.version
-            versions[replica.target.number] = replica.target
+        for replica in self._replica_set.replicas:
+            if replica.is_member:
+                version = replica.version
+                versions[version.number] = version
+                versions[replica.target.number] = replica.target
         return not all(self._are_compatible(version, target) for version in versions.values())
 
     def is_ready(self, target: ServiceVersion) -> bool:

@@ -41,7 +41,12 @@ class VersionStats:
         """Start tracking any new upstreams of `replicas`. When an upstream has been removed and has finished
         its requests, add its counts to its version's total.
         """
-        current = {replica.upstream: replica.version.number for replica in replicas if replica.upstream}
+        current = {}
+        for replica in replicas:
+            upstream = replica.upstream
+            if upstream is not None:
+                current[upstream] = replica.version.number
+
         if not self._baseline:  # Requests made before the first call do not count.
             self._versions = dict(current)
             self._initial = self._count_requests()
@@ -67,8 +72,12 @@ class VersionStats:
         return (old if old.total >= MIN_SAMPLE_SIZE else totals[self._old]), new
 
     def _count_requests(self) -> dict[int | None, RequestOutcomes]:
-        totals = dict(self._retired)
-        for upstream, version in self._versions.items():
-            if version in totals:
-                totals[version] += RequestOutcomes.from_upstream(upstream)
+        totals = {}
+        for number, retired in self._retired.items():
+            successes, failures = retired.successes, retired.failures
+            for upstream, version in self._versions.items():
+                if version == number:
+                    successes += upstream.successes
+                    failures += upstream.failures
+            totals[number] = RequestOutcomes(successes, failures)
         return totals

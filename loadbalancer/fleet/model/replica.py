@@ -57,6 +57,13 @@ class ReplicaStatus(StrEnum):
     GONE = "gone"
 
 
+# Each step of a rollout reads a few properties of every replica. In Python 3.11, looking up a member of an
+# enumeration takes longer than all the rest of such a property.
+_SERVING = InstancePhase.SERVING
+_MEMBER = MembershipState.MEMBER
+_RUNNING_STATES = (MembershipState.JOINING, MembershipState.MEMBER)
+
+
 @dataclass(eq=False)
 class Replica:
     """One replica of a fleet: a stable hostname and number, and the instances (containers or processes) that
@@ -151,7 +158,7 @@ class Replica:
     def serving_instance(self) -> Instance | None:
         """The instance in the serving phase, or None if the replica is not up."""
         for instance in self.instances:  # A plain loop, because this property is read very often.
-            if instance.phase is InstancePhase.SERVING:
+            if instance.phase is _SERVING:
                 return instance
         return None
 
@@ -176,7 +183,8 @@ class Replica:
     @property
     def version(self) -> ServiceVersion:
         """The serving version, or the target version if no instance is serving."""
-        return self.serving_instance.version if self.serving_instance is not None else self.target
+        serving = self.serving_instance
+        return self.target if serving is None else serving.version
 
     @property
     def upstream(self) -> Upstream | None:
@@ -211,11 +219,11 @@ class Replica:
         """Whether the reconciler has nothing to do for this replica: it is a member with exactly one
         instance, which is healthy, serving and up to date. This is checked on every reconcile pass.
         """
-        if len(self.instances) != 1 or self.membership is not MembershipState.MEMBER:
+        if len(self.instances) != 1 or self.membership is not _MEMBER:
             return False
         instance = self.instances[0]
         return (
-            instance.phase is InstancePhase.SERVING
+            instance.phase is _SERVING
             and not (instance.failure or instance.missed_heartbeats)
             and instance.generation == self.generation
             and instance.version.number == self.target.number
@@ -223,12 +231,12 @@ class Replica:
 
     @property
     def should_run(self) -> bool:
-        return self.membership in (MembershipState.JOINING, MembershipState.MEMBER)
+        return self.membership in _RUNNING_STATES
 
     @property
     def is_member(self) -> bool:
         """Whether the replica counts towards the desired replica count."""
-        return self.membership is MembershipState.MEMBER
+        return self.membership is _MEMBER
 
     @property
     def has_temporary_replacement(self) -> bool:

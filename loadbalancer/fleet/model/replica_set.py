@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from enum import Enum, auto
+from operator import attrgetter
 from typing import Protocol
 
 from loadbalancer.api.commands import Command, Message
@@ -111,7 +112,7 @@ class ReplicaSet:
 
     def sorted_replicas(self) -> list[Replica]:
         """Return all replicas, sorted by ring number."""
-        return sorted(self.replicas, key=lambda replica: replica.number)
+        return sorted(self.replicas, key=attrgetter("identity.number"))
 
     @property
     def all_replicas(self) -> list[Replica]:
@@ -121,11 +122,10 @@ class ReplicaSet:
     def select(self, process: str | None = None) -> list[Replica]:
         """Return the replicas of one process type or of all, sorted by type and number with `web` first."""
         workers = sorted(self.workers, key=lambda worker: (worker.identity.process, worker.number))
-        return [
-            replica
-            for replica in (*self.sorted_replicas(), *workers)
-            if process in (None, replica.identity.process)
-        ]
+        replicas = self.sorted_replicas() + workers
+        if process is None:
+            return replicas
+        return [replica for replica in replicas if replica.identity.process == process]
 
     def all_members(self) -> list[Replica]:
         """Return the members of all process types, in the order of `select`."""

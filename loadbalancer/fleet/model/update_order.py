@@ -7,6 +7,7 @@ that it also protects the versions of earlier releases.
 
 from collections import Counter
 from collections.abc import Collection, Iterable
+from functools import cached_property
 
 from loadbalancer.config.mounts import parse_mount
 from loadbalancer.config.service_spec import WEB, ServiceSpec
@@ -47,8 +48,13 @@ class UpdateOrders:
     """
 
     def __init__(self, replicas: Iterable[Replica], start_first: Collection[str] = ()) -> None:
-        self._counts = Counter(replica.identity.process for replica in replicas if replica.should_run)
+        self._replicas = list(replicas)
         self._start_first = start_first
+
+    @cached_property
+    def _counts(self) -> Counter[str]:
+        # Most reconcile passes never ask.
+        return Counter(replica.identity.process for replica in self._replicas if replica.should_run)
 
     def is_single(self, replica: Replica) -> bool:
         """Return whether the replica's process type has at most one replica."""

@@ -101,7 +101,7 @@ def plan_actions(
     orders = UpdateOrders(replicas, start_first)
     unsettled = [replica for replica in replicas if not replica.is_settled]
     unsettled_web = [replica for replica in unsettled if not replica.is_worker]
-    has_settled = len(unsettled_web) < sum(not replica.is_worker for replica in replicas)
+    has_settled = any(replica.is_settled and not replica.is_worker for replica in replicas)
     health_actions = dict(
         _plan_health_actions(unsettled_web, now, timing, copies_state=copies_state, has_settled=has_settled)
     )

@@ -130,7 +130,7 @@ class Reconciler:
             retry_times = [
                 replica.next_start_at
                 for replica in self._replica_set.all_replicas
-                if replica.should_run and replica.next_start_at > now
+                if replica.next_start_at > now and replica.should_run
             ]
             await wait_for_first(
                 work=self._replica_set.reconcile_requested.wait(),
@@ -182,6 +182,9 @@ class Reconciler:
 
     def _postpone_promotions(self, actions: Sequence[ReconcileAction]) -> list[ReconcileAction]:
         """Return the actions without the promotions of web instances that must wait for a switch."""
+        if not any(action.kind is ActionKind.PROMOTE for action in actions):
+            return list(actions)
+
         may_promote = self._replica_set.gate.make_promotion_check()
         due = []
         for action in actions:
