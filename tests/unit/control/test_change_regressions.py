@@ -153,6 +153,7 @@ async def test_failed_up_after_down_leaves_nothing_running(world: ControlPlaneRi
         assert world.running_images() == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("host", ["www", "new"])
 @pytest.mark.parametrize("failing", ["", "web", "added"])
 @scenario

@@ -9,6 +9,7 @@ import pytest
 
 from loadbalancer.config.dependencies import compute_stop_order
 from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.control import service_manager
 from loadbalancer.control.stop_timeout import compute_stop_seconds
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.fleet.model.exit_reasons import describe_exit
@@ -63,7 +64,12 @@ async def test_nothing_starts_before_its_dependency_is_healthy(world: ControlPla
 
 @pytest.mark.slow
 @scenario
-async def test_apply_reports_a_dependency_that_keeps_failing(world: ControlPlaneRig) -> None:
+async def test_apply_reports_a_dependency_that_keeps_failing(
+    world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The change waits for minutes, and checking it twenty times a second is costly.
+    monkeypatch.setattr(service_manager, "FAST_POLL_SECONDS", 1.0)
+
     await world.start(service_table("blog"))
     world.unhealthy.add("db-server-1")
     result = await world.apply(service_table("blog") + SHOP + database())
@@ -75,6 +81,7 @@ async def test_apply_reports_a_dependency_that_keeps_failing(world: ControlPlane
     assert await world.request("shop") == "shop"
 
 
+@pytest.mark.slow
 @scenario
 async def test_first_start_waits_for_a_dependency_that_keeps_failing(world: ControlPlaneRig) -> None:
     world.unhealthy.add("db-server-1")

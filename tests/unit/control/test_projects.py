@@ -132,6 +132,7 @@ async def test_plan_says_that_a_switch_doubles_the_replicas(world: ControlPlaneR
     assert note["code"] == "switches_replicas"
 
 
+@pytest.mark.slow
 @pytest.mark.wording
 @pytest.mark.parametrize("is_done", [True, False])
 @pytest.mark.parametrize("edit", [{"image": "shop:2"}, {"env": ["A=1"]}])
@@ -244,6 +245,8 @@ async def test_autoscaling_key_without_autoscaling_only_causes_a_note(
         assert key.replace("_", "-") in note["message"]
 
 
+@pytest.mark.slow
+@pytest.mark.sampled
 @pytest.mark.parametrize("how", ["stop", "kill", "reboot"])
 @scenario
 async def test_restart_does_not_repeat_the_release_command_of_a_failed_first_up(
@@ -269,6 +272,7 @@ async def add_cache_with_new_code(world: ControlPlaneRig, **options: Any) -> Non
     await world.settle()
 
 
+@pytest.mark.slow
 @scenario
 async def test_rollback_removes_an_added_service_after_the_code_that_may_use_it(
     world: ControlPlaneRig,
@@ -285,6 +289,7 @@ async def test_rollback_removes_an_added_service_after_the_code_that_may_use_it(
     assert {name: images for name, images in world.running_images().items() if images} == {"web": ["shop:1"]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"depends_on": ["cache"]}, {"forward_auth": "service://cache/check"}])
 @scenario
 async def test_rollback_keeps_an_added_service_that_the_configuration_names(

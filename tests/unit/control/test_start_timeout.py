@@ -30,6 +30,7 @@ def get_timeouts(world: ControlPlaneRig) -> dict[str, float]:
     return {name: spec.for_process(name).start_timeout for name in spec.process_types}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_version_between", [False, True])
 @scenario
 async def test_a_raised_timeout_lets_a_slow_version_return(

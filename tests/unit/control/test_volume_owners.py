@@ -67,6 +67,7 @@ async def test_renamed_project_takes_its_volume_along(world: ControlPlaneRig, na
     assert list(world.running_images()) == [name]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", [*permutations(("shop", "shop.staging", "blog"))], ids="-".join)
 @scenario
 async def test_clashing_volume_stays_with_the_first_project(
