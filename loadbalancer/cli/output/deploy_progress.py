@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
@@ -31,6 +32,11 @@ RESTARTED_MESSAGE = "the load balancer restarted and kept its existing replicas;
 
 POLL_SECONDS = 0.1
 """The interval between polls of a deployment, which is the precision of the printed times."""
+
+FINAL_POLL_SECONDS, MAX_FINAL_POLLS = 0.025, 80
+"""A command lasts until it has seen its deployment end, so it polls faster from the last replica on. The
+number of such polls is limited, because that replica may take minutes to start or to drain.
+"""
 
 RESTORE_TIMEOUT_SECONDS = 300.0
 """How long a failed deployment waits for the previous version to start again."""
@@ -103,17 +109,25 @@ def follow_deployment(
         print_jobs: Prints the new output of the pre-deploy commands with the given job IDs.
     """
     printer = printer or DeploymentPrinter()
+    state = initial
+    final_polls = 0
     with Step("deploying") as step:
-        for count, _ in enumerate(waiting.poll(interval=POLL_SECONDS)):
-            state = poll() if count else initial
+        while True:
             if state["id"] != initial["id"] and "outcome" not in state:
                 state = _infer_final_state(initial, state)
             print_jobs(state.get("jobs", ()))
             printer.show(state)
             if state["state"] in FINAL_STATES:
-                break
+                return state
             step.update(printer.title)
-    return state
+
+            is_ending = state.get("baked") and state["replaced"] >= state["total"] - 1
+            if is_ending and final_polls < MAX_FINAL_POLLS:
+                final_polls += 1
+                time.sleep(FINAL_POLL_SECONDS)
+            else:
+                time.sleep(POLL_SECONDS)
+            state = poll()
 
 
 def start_when_idle(client: AdminClient, request: Callable[[], DeploymentSchema]) -> DeploymentSchema:

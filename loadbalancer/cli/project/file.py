@@ -19,8 +19,6 @@ from pydantic import BaseModel, ValidationError
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project import code as project_code
 from loadbalancer.cli.project.dates import reject_dates
-from loadbalancer.cli.project.destination import drop_uninherited
-from loadbalancer.cli.project.detection import find_exposed_port
 from loadbalancer.cli.project.lookup import TOP_LEVEL_KEYS, Project, locate_destination
 from loadbalancer.config.command_line import find_shell_operator, is_assignment
 from loadbalancer.config.cron_options import CronOptions
@@ -119,6 +117,9 @@ def read_tables(project: Project) -> dict[str, ServiceTable]:
                 raise ValueError(f"{file} defines the service {name} twice")
             options = normalize_keys(table, f"[service.{key}] of {file}")
             if project.destination:
+                # Most commands have no destination, and every import delays them.
+                from loadbalancer.cli.project.destination import drop_uninherited
+
                 drop_uninherited(project, name, options)
             if "backend" in project.table:  # The server checks that it is its own.
                 options.setdefault("backend", project.table["backend"])
@@ -205,6 +206,9 @@ def _resolve_code(service: ServiceTable, secrets: Sequence[Path]) -> None:
         if key == "folder" and not has_program and (code.directory / "Procfile").is_file():
             options["procfile"] = "Procfile"
         if isinstance(code, project_code.ImageCode) and "replica_port" not in options:
+            # This loads all the rules of `init`, which a folder does not need.
+            from loadbalancer.cli.project.detection import find_exposed_port
+
             port = find_exposed_port(code.dockerfile)
             if port not in (None, ReplicaOptions.model_fields["replica_port"].default):
                 service.port_hint = (

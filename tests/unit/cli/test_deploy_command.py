@@ -16,6 +16,9 @@ from loadbalancer.cli.commands.root import commands
 from loadbalancer.cli.errors import CommandError, DetachedError, EndpointNotFoundError, NotRunningError
 from loadbalancer.cli.output.change_progress import follow_changes, make_printers
 from loadbalancer.cli.output.deploy_progress import (
+    FINAL_POLL_SECONDS,
+    MAX_FINAL_POLLS,
+    POLL_SECONDS,
     describe_deployment,
     describe_rollback,
     follow_deployment,
@@ -52,6 +55,18 @@ def test_formats_deployment_line() -> None:
         describe_deployment(make_deployment("rolled-back", reason="it died"))
         == "deployment of version 2 (shop:2): rolled-back, 0 of 3 replicas have it; it died"
     )
+
+
+def test_polls_faster_for_a_while_from_the_last_replica_on(monkeypatch: pytest.MonkeyPatch) -> None:
+    pauses: list[float] = []
+    monkeypatch.setattr("time.sleep", pauses.append)
+    last = make_deployment("replacing", 2)
+    last["baked"] = True
+    states = [*[last] * (MAX_FINAL_POLLS + 1), make_deployment("done", 3)]
+
+    follow_deployment(make_deployment("baking", 1), iter(states).__next__)
+
+    assert pauses == [POLL_SECONDS, *[FINAL_POLL_SECONDS] * MAX_FINAL_POLLS, POLL_SECONDS]
 
 
 @pytest.mark.wording
