@@ -14,8 +14,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from loadbalancer.util import private_files
-
 
 @dataclass(frozen=True, slots=True)
 class FolderIndex:
@@ -50,7 +48,8 @@ def read_index(file: Path) -> FolderIndex:
 
 
 def write_index(file: Path, stamps: dict[str, str]) -> None:
-    private_files.write_atomically(file, json.dumps(stamps).encode())
+    """Write the index of a new folder. It is not flushed, because losing it only costs time."""
+    file.write_text(json.dumps(stamps))
 
 
 def _get_time(status: os.stat_result) -> int:

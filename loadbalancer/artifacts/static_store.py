@@ -41,7 +41,7 @@ OWN_CHARSET_MARK = b"own-charset:"
 """Marks a file that declares a charset other than UTF-8."""
 
 FindCopy = Callable[[str], str | None]
-"""Returns the path of an immutable file that has this hexadecimal SHA-256, or None."""
+"""Returns the path of an immutable, flushed file that has this hexadecimal SHA-256, or None."""
 
 
 def compute_value(file: IO[bytes]) -> bytes:
@@ -111,7 +111,7 @@ class StaticStore:
 
     def write_manifest(self, key: str, manifest: Mapping[bytes, bytes]) -> None:
         """Complete a version whose files have been added."""
-        flush_files(self._unflushed)
+        flush_files([*self._unflushed, self.objects])
         self._unflushed = []
         lines = [b"%b %b\n" % (value, quote_from_bytes(path).encode()) for path, value in manifest.items()]
         private_files.write_atomically(self._get_manifest_path(key), b"".join(lines))
@@ -160,7 +160,6 @@ class StaticStore:
             if _hash_file(linked)[0] != sha256:
                 return False
         os.replace(temp_path, path)
-        self._unflushed.append(path)
         return True
 
     def _copy(self, file: IO[bytes]) -> bytes:
