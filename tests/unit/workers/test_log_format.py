@@ -14,7 +14,7 @@ from loadbalancer.workers.handle import WorkerContext, WorkerHandle
 async def test_text_for_the_samples_starts_and_ends_with_that_of_the_control_plane(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    context = WorkerContext(ServiceRegistry((), new_rng()), Settings(), "", "", None)
+    context = WorkerContext(ServiceRegistry((), new_rng()), Settings.model_validate({}), "", "", None)
     worker = WorkerHandle(context, 1, lambda: None)
     sent: list[messages.ControlMessage] = []
 
