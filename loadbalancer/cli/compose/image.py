@@ -56,7 +56,12 @@ RUN python -c 'import loadbalancer.net._speedups, loadbalancer.proxy.server'
 
 def choose_image(prebuilt: str | None) -> str:
     """Return `prebuilt`, or else a name whose tag changes with the content of the installed package."""
-    return prebuilt or f"{REPOSITORY}:{_get_release().name}"
+    if prebuilt:
+        return prebuilt
+
+    # An image that was asked for in pure Python must not stand in for a compiled one later.
+    release = _get_release()
+    return f"{REPOSITORY}:{release.name}{'' if release.is_compiled else '-pure'}"
 
 
 def inspect_images(names: Iterable[str]) -> dict[str, Image]:

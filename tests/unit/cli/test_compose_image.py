@@ -58,6 +58,14 @@ def test_tag_changes_with_content(package: Path, name: str) -> None:
     assert image.choose_image(None) != before
 
 
+def test_a_pure_python_image_does_not_prevent_a_compiled_one(
+    package: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    compiled = image.choose_image(None)
+    monkeypatch.setenv("LOADBALANCER_COMPILE", "0")
+    assert image.choose_image(None) != compiled
+
+
 def test_compiled_installation_gives_same_image(package: Path) -> None:
     before = image.choose_image(None), image.make_build_context()
     for name in ("app.cpython-311-darwin.so", "app.pyd", "__pycache__/app.cpython-311.pyc", ".DS_Store"):
