@@ -6,6 +6,7 @@ import json
 import os
 import sys
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -162,10 +163,17 @@ def up(
 
     if project is None:
         from loadbalancer.cli.compose.choices import ComposeOptions
-        from loadbalancer.cli.compose.deployment import ComposeDeployment
+        from loadbalancer.cli.compose.project import load_project
 
+        # The remaining imports take as long as Compose needs to read the files.
         given = ComposeOptions(project_name=project_name, **compose_options)
-        compose = ComposeDeployment(given, names, workers, lb_image, remove_orphans=remove_orphans)
+        with ThreadPoolExecutor(1) as executor:
+            loading = executor.submit(load_project, given)
+            from loadbalancer.cli.compose.deployment import ComposeDeployment
+
+        compose = ComposeDeployment(
+            loading.result(), given, names, workers, lb_image, remove_orphans=remove_orphans
+        )
         if dry_run:
             compose.print_plan()
         else:

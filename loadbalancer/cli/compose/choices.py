@@ -90,6 +90,7 @@ class Choices(BaseModel):
         directory: The project's directory. Release 1.1.0 did not store it.
         selected_files: The result of `list_selected_files`, which that release did not store either.
         fingerprint: What the last successful `up` has left; see the module of that name.
+        engine_socket: The path at which the last `up` has found the engine's socket, or "".
     """
 
     model_config = ConfigDict(frozen=True)
@@ -100,6 +101,7 @@ class Choices(BaseModel):
     directory: str | None = None
     selected_files: tuple[str, ...] | None = None
     fingerprint: str = ""
+    engine_socket: str = ""
 
     def get_original_name(self, web: str) -> str:
         return self.original_names.get(web, web)

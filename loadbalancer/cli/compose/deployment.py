@@ -2,7 +2,6 @@
 
 import sys
 from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import cached_property
 
@@ -45,11 +44,12 @@ from loadbalancer.cli.compose.observed import (
     get_health,
     get_name,
     get_service,
+    is_load_balancer,
     is_running,
     observe_project,
 )
 from loadbalancer.cli.compose.plan import ImageDefaults, Plan, WebPlan, build_plan, get_fleet
-from loadbalancer.cli.compose.project import load_project
+from loadbalancer.cli.compose.project import ComposeProject
 from loadbalancer.cli.compose.shared_ports import SharedPorts
 from loadbalancer.cli.compose.transaction import Transaction
 from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
@@ -61,17 +61,19 @@ class ComposeDeployment:
     """One run of `up`.
 
     Args:
+        given: The options on the command line, which have selected `project`.
         names: The web services on the command line.
         workers: The values of `--worker`.
         prebuilt: The load balancer's image. An empty name asks for one that is built from this
             installation, and None keeps the image of an existing load balancer, except in an upgrade.
 
     Raises:
-        ProjectRefusedError: The project or a service cannot be found.
+        ProjectRefusedError: A service cannot be found, or an option is missing.
     """
 
     def __init__(
         self,
+        project: ComposeProject,
         given: ComposeOptions,
         names: Sequence[str],
         workers: Sequence[str],
@@ -83,14 +85,13 @@ class ComposeDeployment:
         self._prebuilt = prebuilt
         self._images: dict[str, Image] = {}
         self._removes_orphans = remove_orphans or orphans.is_variable_on("COMPOSE_REMOVE_ORPHANS")
-        with ThreadPoolExecutor(1) as executor:
-            engine_socket = executor.submit(connection.find_engine_socket)  # `docker info` is slow.
-            self._project = load_project(given)
-            self._model = self._project.model
-            self._observed = observe_project(self._project)
+        self._project = project
+        self._model = project.model
+        self._observed = observe_project(project)
 
         identity.check_options(self._project, given, self._observed)
         identity.check_local_options(self._project, given, read_local_options())
+
         self._stored = self._follow_rename(names)
         self._webs = selection.select_webs(self._model, self._stored.webs, names, workers)
         self._choices = Choices(
@@ -100,10 +101,10 @@ class ComposeDeployment:
             directory=self._project.directory,
             selected_files=list_selected_files(self._project.options),
             fingerprint=self._stored.fingerprint,
+            engine_socket=self._find_engine_socket(),
         )
         selection.check_original_names(self._choices)
         self._deployed = [name for web, its_workers in self._webs.items() for name in (web, *its_workers)]
-        self._engine_socket = engine_socket.result()
         self._shared_ports = SharedPorts(self._project.name)
 
     def print_plan(self) -> None:
@@ -140,12 +141,23 @@ class ComposeDeployment:
             print(f"{get_service(pending)}: an earlier `up` did not end, and is now {outcome}", flush=True)
             self._observed = observe_project(self._project)
 
+    def _find_engine_socket(self) -> str:
+        # The lookup needs `docker info`, which is slow because it starts every plugin. A healthy load
+        # balancer has found its replicas through the stored path, so that one still works.
+        own = filter(is_load_balancer, self._observed.containers)
+        if self._stored.engine_socket and any(
+            get_health(container) == "healthy" for container in filter(is_running, own)
+        ):
+            return self._stored.engine_socket
+        return connection.find_engine_socket()
+
     def _follow_rename(self, names: Sequence[str]) -> Choices:
         stored = self._project.stored
         missing = self._project.select_undefined(stored.webs) if stored.applies_to(self._given) else []
         if len(missing) != 1:
             return stored
-        existing = {*map(get_service, self._observed.list_plain())}
+
+        existing = set(map(get_service, self._observed.list_plain()))
         return selection.follow_rename(self._model, stored, missing[0], names, existing)
 
     # Images
@@ -156,12 +168,13 @@ class ComposeDeployment:
         self._inspect_images()
 
         built = {queries.get_image(self._model, name) for name in services if "build" in services[name]}
-        missing = [
-            name
-            for name in (services if pull else self._deployed)
-            if (image := queries.get_image(self._model, name)) not in built
-            and (pull or services[name].get("pull_policy") == "always" or image not in self._images)
-        ]
+        missing = []
+        for name in services if pull else self._deployed:
+            image = queries.get_image(self._model, name)
+            is_wanted = pull or services[name].get("pull_policy") == "always" or image not in self._images
+            if is_wanted and image not in built:
+                missing.append(name)
+
         if missing:
             # `compose pull` skips an image that is there if its service has the policy `missing`.
             policy = ["--policy=always"] if pull else []
@@ -206,15 +219,18 @@ class ComposeDeployment:
             self._images |= inspect_images([self._image])
         plan, service_tables = self._make_plan()
         webs = [self._plan_web(plan, *pair) for pair in zip(plan.webs, service_tables, strict=True)]
+
         is_unchanged = all(change.container is ContainerChange.KEEP for change in webs)
         is_unchanged &= fingerprint.is_unchanged(self._stored.fingerprint, plan, self._observed, self._images)
         if not is_unchanged:
             check_networks(self._project)
+
         self._print(plan, webs)
 
         # With HTTPS, a load balancer publishes other ports than its web service.
         published = {name: self._get_published(plan, webs, name) for name in plan.services}
         with_ports = replace(plan, model={**plan.model, "services": plan.model["services"] | published})
+
         names = orphans.list_orphaned_services(self._project, self._observed)
         found = [orphans.compare_orphan(name, with_ports, self._observed) for name in names]
         notes = list(self._list_notes(plan, found))
@@ -253,7 +269,7 @@ class ComposeDeployment:
     def _plan_web(self, plan: Plan, web: WebPlan, table: ServiceTable) -> WebChange:
         name = web.web.service
         image = self._kept_images.get(name, self._image)
-        model = definitions.build_own_model(plan, web, image, self._engine_socket)
+        model = definitions.build_own_model(plan, web, image, self._choices.engine_socket)
         model["services"][name]["labels"] |= upgrades.build_labels(plan.model, name)
 
         plain = self._observed.list_plain(name)

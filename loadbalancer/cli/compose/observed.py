@@ -6,6 +6,7 @@ once, and its checks are pure functions of the result.
 
 import json
 from collections.abc import Collection, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -155,7 +156,10 @@ class _Row(NamedTuple):
 
 def _observe(project: ComposeProject, fleets: Collection[str]) -> ObservedProject:
     labels = (LABEL_FLEET, compose_labels.LABEL_PROJECT, compose_labels.LABEL_ONE_OFF, LABEL_DIRECTORY)
-    rows = [_Row(*row) for row in _list_objects(("ps", "--all", "--no-trunc"), "ID", labels)]
+    with ThreadPoolExecutor(1) as executor:
+        reading = executor.submit(_read_saved_states, fleets)
+        rows = [_Row(*row) for row in _list_objects(("ps", "--all", "--no-trunc"), "ID", labels)]
+
     replicas = [row.id for row in rows if _strip_service(row.fleet) in fleets]
     of_compose = [row for row in rows if row.one_off == "False" and not row.fleet]
     own = [row.id for row in of_compose if row.project == project.name]
@@ -164,7 +168,7 @@ def _observe(project: ComposeProject, fleets: Collection[str]) -> ObservedProjec
     inspected = sorted(json.loads(run_docker("container", "inspect", *ids)), key=get_name) if ids else []
     containers = [container for container in inspected if container["Id"] in own]
 
-    saved = _read_saved_states(fleets)
+    saved = reading.result()
     for container in filter(is_load_balancer, containers):
         # A prune deletes the state's volumes, and the load balancer then continues from its own copy.
         fleet = get_container_env(container).get("LB_FLEET", "")
