@@ -12,6 +12,7 @@ from loadbalancer.cli.compose import model as queries
 from loadbalancer.cli.compose.model import Model, Service
 from loadbalancer.cli.compose.selection import Webs, suggest_workers
 from loadbalancer.cli.compose.settings import Table, WebSettings, read_settings
+from loadbalancer.config.defaults import DEFAULT_SERVICE
 from loadbalancer.config.option_types import split_lines
 from loadbalancer.config.service_spec import WEB
 
@@ -148,7 +149,7 @@ def build_plan(
     services = model["services"]
     managed = {name for web, workers in {**stored, **webs}.items() for name in (web, *workers)}
     limits.check_keys(model, managed)
-    others = sorted(services.keys() - managed)
+
     plans = tuple(
         _plan_web(model, web, (original_names or {}).get(web, web), workers, images)
         for web, workers in webs.items()
@@ -156,14 +157,19 @@ def build_plan(
     prefixes = [plan.web.name for plan in plans]
     prefixes += [f"{plan.web.name}-{worker.name}" for plan in plans for worker in plan.workers]
     limits.check_replica_names(model, prefixes)
+
+    others = sorted(services.keys() - managed)
     proxies = tuple(name for name in others if queries.is_proxy(name, services[name]))
-    deployed = [process.service for plan in plans for process in plan.processes]
-    # A service that runs the new code must not get it before the deployment has succeeded.
+
+    # A service that runs the new code must not get it before the deployment has succeeded. A former worker
+    # must not start beside its replicas, which the deployment removes.
     followers = {name for web in webs for name in suggest_workers(model, web, managed)}
-    # A former worker must not start beside its replicas, which the deployment removes.
     followers |= {name for workers in stored.values() for name in workers}
+
+    deployed = [process.service for plan in plans for process in plan.processes]
     needs = dict.fromkeys(_list_independent(model, {*managed, *proxies, *followers}), _STARTED)
     needs |= _collect_needs(model, deployed, managed)
+
     before = needs.keys() | queries.collect_dependencies(model, needs)
     after = tuple(name for name in others if name not in before)
     return Plan(model, needs, tuple(sorted(before)), plans, after, proxies)
@@ -189,6 +195,8 @@ def _collect_needs(model: Model, deployed: list[str], managed: set[str]) -> dict
         for name in queries.collect_dependencies(model, deployed) - managed
         if managed & queries.collect_dependencies(model, [name])
     }
+
+    # If several services need the same one, a condition that waits for it wins over a mere start.
     needs: dict[str, Any] = {}
     for dependent in (*deployed, *sorted(late)):
         for name, dependency in model["services"][dependent].get("depends_on", {}).items():
@@ -219,15 +227,23 @@ def _plan_web(
     image_ports = images[web].ports if web in images else None
     port = ports.choose_http_port(web, model["services"][web], settings, image_ports)
     other_ports = ports.list_other_ports(model, web, port, image_ports or ())
-    defaults: Table = {**_WEB_DEFAULTS, **({"replica_port": port} if port else {})}
+
+    defaults: Table = dict(_WEB_DEFAULTS)
+    if port:
+        defaults["replica_port"] = port
     if host := _get_first_host(settings):  # Django logs a traceback for each request with another host.
         defaults["heartbeat_host"] = host
+
     # Under plain Compose, a request has the grace period to finish.
     grace = queries.parse_duration(model["services"][web].get("stop_grace_period", ""))
     defaults["drain_timeout"] = max(grace, MIN_DRAIN_SECONDS)
+
+    # The load balancer reserves one name for its unnamed service, and two for process types.
     name = to_valid_name(original, 32)
-    name = "web" if name == "default" else name
+    if name == DEFAULT_SERVICE:
+        name = "web"
     web_plan = _plan_process(model, web, name, defaults | settings.options, images, is_worker=False)
+
     worker_plans: dict[str, ProcessPlan] = {}
     for worker in workers:
         process = to_valid_name(worker, min(40, 42 - len(name)))
@@ -235,8 +251,9 @@ def _plan_web(
             process += "-worker"
         options = settings.processes.get(worker, {})
         worker_plans[process] = _plan_process(model, worker, process, options, images, is_worker=True)
+
     fleet = get_fleet(model["name"], original)
-    return WebPlan(fleet, web_plan, (*worker_plans.values(),), port, settings, original, other_ports)
+    return WebPlan(fleet, web_plan, tuple(worker_plans.values()), port, settings, original, other_ports)
 
 
 def _get_first_host(settings: WebSettings) -> str:
@@ -262,17 +279,31 @@ def _plan_process(
         **given,
     }
     anonymous = _list_anonymous_volumes(service, images.get(service_name, ImageDefaults()))
-    order = options.get("update_order") or deploy.get("update_config", {}).get("order")
+
     reason = ""
-    if not order and str(options["replicas"]) in ("0", "1"):
-        if is_worker:
-            reason = "a single worker may be a scheduler"
-        elif volume := _find_writable_volume(service) or next(iter(anonymous), ""):
-            reason = f"two versions could corrupt the volume {volume}"
-    elif not order and anonymous:
-        reason = f"each replica passes its anonymous volume {anonymous[0]} on"
-    options["update_order"] = order or ("stop-first" if reason else "start-first")
+    order = options.get("update_order") or deploy.get("update_config", {}).get("order")
+    if not order:
+        is_single = str(options["replicas"]) in ("0", "1")
+        reason = _explain_stop_first(service, anonymous, is_single=is_single, is_worker=is_worker)
+        order = "stop-first" if reason else "start-first"
+
+    options["update_order"] = order
     return ProcessPlan(service_name, name, options, reason, anonymous)
+
+
+def _explain_stop_first(
+    service: Service, anonymous: tuple[str, ...], *, is_single: bool, is_worker: bool
+) -> str:
+    """Return why a replica must stop before its successor starts, or "" if both can run at once."""
+    # Several replicas already share their named volumes, so a further one does no harm.
+    if not is_single:
+        return f"each replica passes its anonymous volume {anonymous[0]} on" if anonymous else ""
+
+    if is_worker:
+        return "a single worker may be a scheduler"
+
+    volume = _find_writable_volume(service) or next(iter(anonymous), "")
+    return f"two versions could corrupt the volume {volume}" if volume else ""
 
 
 def _find_writable_volume(service: Service) -> str:
