@@ -180,6 +180,22 @@ class DeploymentSummary(TypedDict):
     changes: list[str]
 
 
+class LastChangeSummary(TypedDict):
+    """A service's most recent change, from any command.
+
+    Args:
+        id: The ID that the change has in all its services, or None if it has changed only this one.
+        started_at: When it began, as a Unix timestamp, or None if that is unknown.
+        has_failed: Whether it has failed, even if this service has kept the new version because of its data.
+        is_reversible: Whether a rollback would restore an earlier version.
+    """
+
+    id: str | None
+    started_at: float | None
+    has_failed: bool
+    is_reversible: bool
+
+
 class VersionList(TypedDict):
     """The versions and the recent deployments, newest first, and the fields in which the current version
     differs from the configuration.
@@ -191,6 +207,8 @@ class VersionList(TypedDict):
     deployments: list[DeploymentSummary]
     current: int | None
     rollback_target: int | None
+    last_change: NotRequired[LastChangeSummary]
+    """Servers up to 1.2.0 omit it."""
     drift: list[str]
     project: str | None
     held_controls: list[str]

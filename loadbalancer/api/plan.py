@@ -103,6 +103,16 @@ class ProjectResult(ApplyResult):
     """The platform for which images must be built, if the project builds any."""
 
 
+SharedChangeStage = Literal["working", "ready", "failed"]
+"""A load balancer is ready if it has nothing left to do but to make its part final."""
+
+
+class SharedChangeState(TypedDict):
+    """A load balancer's part in a change that it shares with those of a Compose project's other services."""
+
+    stage: SharedChangeStage
+
+
 class ChangeState(TypedDict):
     """A service's configuration change. It is `done` once all of it is in effect."""
 

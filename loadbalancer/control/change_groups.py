@@ -5,16 +5,32 @@ final. When all have got that far, they finish. When one fails, the others retur
 are still their current ones. A rollback of several services is such a change too.
 
 The decision is not stored. It follows from what each service has stored, so a restart arrives at it again.
+
+Each web service of a Compose project has a load balancer of its own. To each of them, all the others are one
+further member of the group, whose result the client reports.
 """
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 
+from loadbalancer.api.plan import SharedChangeStage
 from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey
-from loadbalancer.control.desired_state import ChangeGroup, DesiredServices, ServiceListChange, index_by_name
+from loadbalancer.control.desired_state import (
+    ChangeGroup,
+    DesiredServices,
+    RemotePart,
+    ServiceListChange,
+    index_by_name,
+)
 from loadbalancer.control.routes import overlap
 from loadbalancer.fleet.model.group_decision import GroupDecision
+
+REMOTE_MEMBER = ""
+"""The key of the other load balancers among a group's members. No service has this name."""
+
+REMOTE_TIMEOUT_SECONDS = 3600
+"""How long a change waits for its client. Without a limit, a killed `up` would leave a version on trial."""
 
 
 class MemberStage(Enum):
@@ -39,11 +55,13 @@ class GroupMember:
     Args:
         gained: The routes that it gets with the change.
         lost: Those that it gives up.
+        failure: Why it has failed, if it is no service.
     """
 
     stage: MemberStage
     gained: Collection[RouteKey] = ()
     lost: Collection[RouteKey] = ()
+    failure: str = ""
 
 
 _ENDED_STAGES = (MemberStage.DONE, MemberStage.FAILED, MemberStage.RETURNED, MemberStage.ABORTED)
@@ -128,7 +146,8 @@ def decide(members: Mapping[str, GroupMember], *, is_rollback: bool = False) -> 
         name = next((name for name, member in members.items() if member.stage is stage), None)
         if name is not None:
             subject = f"the {'rollback' if is_rollback else 'change'} of {name}"
-            failure = f"{subject} {'was aborted' if stage is MemberStage.ABORTED else 'has failed'}"
+            outcome = "was aborted" if stage is MemberStage.ABORTED else "has failed"
+            failure = members[name].failure or f"{subject} {outcome}"
 
             # The others follow an aborted change as a user's rollback, which a rollback already is.
             is_aborted = stage is MemberStage.ABORTED and not is_rollback
@@ -153,6 +172,42 @@ def decide(members: Mapping[str, GroupMember], *, is_rollback: bool = False) -> 
         )
         decisions[name] = GroupDecision(may_switch=not is_blocked, may_finish=may_finish)
     return decisions
+
+
+def share_group(group: ChangeGroup, shared_change: str, now: float) -> ChangeGroup:
+    """Return a copy of `group` whose services also wait for those of other load balancers."""
+    remote = RemotePart(id=shared_change, expires_at=now + REMOTE_TIMEOUT_SECONDS)
+    return group.model_copy(update={"remote": remote})
+
+
+def describe_remote(remote: RemotePart, now: float) -> GroupMember:
+    """Return the other load balancers as a member of the group."""
+    if remote.failure:
+        return GroupMember(MemberStage.FAILED, failure=remote.failure)
+    if remote.failure is not None:
+        return GroupMember(MemberStage.DONE)
+    if now >= remote.expires_at:
+        failure = "the command has not finished the project's other services in time"
+        return GroupMember(MemberStage.FAILED, failure=failure)
+    return GroupMember(MemberStage.WORKING)
+
+
+def decide_remote(group: ChangeGroup, failure: str, now: float) -> ChangeGroup:
+    """Return `group` with the result of the other load balancers. Services may already have acted on an
+    earlier result, so that one is final.
+    """
+    if group.remote is None or describe_remote(group.remote, now).stage is not MemberStage.WORKING:
+        return group
+    return group.model_copy(update={"remote": group.remote.model_copy(update={"failure": failure})})
+
+
+def find_shared_stage(members: Mapping[str, GroupMember]) -> SharedChangeStage:
+    """Return how far this load balancer has got with a change that it shares with others."""
+    if any(decision.failure for decision in decide(members).values()):
+        return "failed"
+
+    stages = {member.stage for name, member in members.items() if name != REMOTE_MEMBER}
+    return "ready" if stages <= {MemberStage.COMPLETE, MemberStage.DONE} else "working"
 
 
 def has_ended(members: Mapping[str, GroupMember]) -> bool:

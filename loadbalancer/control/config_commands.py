@@ -184,12 +184,17 @@ class ConfigCommands:
                     changes=result["changes"],
                 )
             changed = None if plan.uploads else plan.changed_services
-            await self._manager.update(wanted, self._desired.given, project, changed)
+            await self._manager.update(wanted, self._desired.given, project, changed, request.shared_change)
         if plan.uploads:
             await self.wait_until_applied(entries, project)
         else:
             await self._follow(result, entries, project, force=True)
         return result
+
+    async def decide_shared_change(self, project: str, shared_change: str, failure: str) -> None:
+        # An interrupted client decides at once, and must not overtake the request that begins the change.
+        async with self.lock:
+            await self._manager.decide_shared_change(project, shared_change, failure)
 
     async def down(self, project: str, names: list[str]) -> ApplyResult:
         """Remove the named services of a project, and wait until their replicas have stopped.

@@ -22,6 +22,7 @@ from loadbalancer.admin.routes.services import GLOBAL_PATH_PREFIXES, split_servi
 from loadbalancer.api.plan import (
     ApplyResult,
     ProjectResult,
+    SharedChangeStage,
     format_changes,
 )
 from loadbalancer.config.loader.project_tables import ProjectRequest
@@ -187,6 +188,12 @@ class ControlPlane:
 
     async def down(self, project: str, names: list[str]) -> ApplyResult:
         return await self._run_to_completion(self._config.down(project, names))
+
+    def find_shared_stage(self, project: str, shared_change: str) -> SharedChangeStage:
+        return self._manager.find_shared_stage(project, shared_change)
+
+    async def decide_shared_change(self, project: str, shared_change: str, failure: str) -> None:
+        await self._run_to_completion(self._config.decide_shared_change(project, shared_change, failure))
 
     async def _reload(self, loaded: LoadedConfig | None) -> None:
         """Reload the htpasswd files, and merge the `loaded` configuration, if given, into the desired state.

@@ -273,6 +273,22 @@ class GroupRollback(BaseModel):
     restored: tuple[str, ...] = ()
 
 
+class RemotePart(BaseModel):
+    """The part of a change that other load balancers carry out, as its client has reported it.
+
+    Args:
+        id: The name that the client has given to the change.
+        expires_at: When the client is presumed dead unless it has decided, as a Unix timestamp.
+        failure: Why the change has failed. It is empty if it has succeeded, and None until that is decided.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    id: str
+    expires_at: float
+    failure: str | None = None
+
+
 class ChangeGroup(BaseModel):
     """The services that one command adds, changes and removes together. See `change_groups`.
 
@@ -285,6 +301,7 @@ class ChangeGroup(BaseModel):
     id: str
     services: tuple[str, ...]
     rollback: GroupRollback | None = None
+    remote: RemotePart | None = None
 
 
 class ServiceListChange(BaseModel):

@@ -2,20 +2,24 @@
 
 from collections.abc import Mapping
 
-from loadbalancer.control.change_groups import GroupMember, MemberStage
+from loadbalancer.control.change_groups import REMOTE_MEMBER, GroupMember, MemberStage, describe_remote
 from loadbalancer.control.desired_state import ChangeGroup
 from loadbalancer.control.service_controller import ServiceController
 from loadbalancer.fleet.state.changes import ChangeStage
 from loadbalancer.fleet.state.desired import Deployment, DeploymentStage, RollbackCause
+from loadbalancer.util.clock_and_random import wall_time
 
 
 def observe_group(controllers: Mapping[str, ServiceController], group: ChangeGroup) -> dict[str, GroupMember]:
     # A service that another owner has taken over is no longer a member.
-    return {
+    members = {
         name: observe_member(controllers[name])
         for name in group.services
         if name in controllers and controllers[name].group == group.id
     }
+    if group.remote is not None:
+        members[REMOTE_MEMBER] = describe_remote(group.remote, wall_time())
+    return members
 
 
 def observe_member(controller: ServiceController) -> GroupMember:

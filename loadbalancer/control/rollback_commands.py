@@ -12,6 +12,7 @@ from loadbalancer.admin.common.serializers import serialize_deployment
 from loadbalancer.admin.routes.rollback import RollbackOptions
 from loadbalancer.api.deployments import RestoredService, RollbackResult, ServiceRollback
 from loadbalancer.config.services import RouteKey, format_route
+from loadbalancer.control.change_groups import share_group
 from loadbalancer.control.config_commands import ConfigCommands
 from loadbalancer.control.desired_state import ChangeGroup, GroupRollback, ServiceEntry, index_by_name
 from loadbalancer.control.rollback_plan import RollbackPlan, plan_rollback
@@ -21,7 +22,7 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError, ShuttingDownError
 from loadbalancer.fleet.state.desired import DesiredFleet
 from loadbalancer.fleet.state.rollback import LastChange, RollbackRequest, find_last_change
-from loadbalancer.util.clock_and_random import new_token
+from loadbalancer.util.clock_and_random import new_token, wall_time
 from loadbalancer.util.shutdown import ShutdownController
 
 SHUTDOWN_MESSAGE = "the load balancer is shutting down; the next one will continue the rollback"
@@ -183,6 +184,8 @@ class RollbackCommands:
 
         names = (*rollback.versions, *plan.removed, *rollback.restored)
         group = ChangeGroup(id=plan.group, services=names, rollback=rollback)
+        if plan.is_shared:
+            group = share_group(group, options.shared_change, wall_time())
         await self._manager.roll_back(project, group, self._list_wanted(plan, restored))
 
     def _find_earlier_rollback(

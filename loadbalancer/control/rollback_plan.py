@@ -25,6 +25,7 @@ class RollbackPlan:
         removed: The services that the change has added.
         restored: Those that it has removed.
         kept: The other services that it has deployed. They stay as they are.
+        is_shared: Whether other load balancers undo their parts of the change too.
     """
 
     group: str = ""
@@ -35,11 +36,13 @@ class RollbackPlan:
     removed: list[str] = field(default_factory=list)
     restored: list[ServiceEntry] = field(default_factory=list)
     kept: list[str] = field(default_factory=list)
+    is_shared: bool = False
 
     @property
     def is_transaction(self) -> bool:
         """Whether the services wait for each other, and all stay as they were if one fails."""
         has_several_parts = len(self.returning) > 1 or bool(self.removed or self.restored)
+        has_several_parts |= self.is_shared and bool(self.returning)
         return has_several_parts and all(map(_is_at_rest, self.returning.values()))
 
     def keep_added_services(self) -> None:
@@ -90,6 +93,7 @@ def plan_rollback(
         plan = _plan_versions(group, _select_parts(last_changes, group))
     else:
         plan = _plan_versions("", {name: last_changes[name]})
+    plan.is_shared = bool(options.shared_change and plan.group)
 
     # The error of one of the services says why there is nothing to do.
     if not (plan.has_failed or plan.returning or plan.removed or plan.restored):

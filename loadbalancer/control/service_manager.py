@@ -13,6 +13,7 @@ from typing import Any
 
 import structlog
 
+from loadbalancer.api.plan import SharedChangeStage
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey
 from loadbalancer.control import change_groups
@@ -209,6 +210,7 @@ class ServiceManager:
         given: LoadedConfig,
         project: str = "",
         changed: Collection[str] | None = None,
+        shared_change: str = "",
     ) -> None:
         """Store the wanted services (see `DesiredServices.with_services`). Call `wait_until_applied`
         afterwards to reconcile them.
@@ -216,11 +218,18 @@ class ServiceManager:
         Args:
             project: The project that asks, or "" for the server's own configuration.
             changed: Its services that must change as one, or None if this update begins no change.
+            shared_change: The ID of that change, if other load balancers take part in it.
         """
 
         def change(state: DesiredServices) -> DesiredServices:
             if changed is not None:
-                state = state.with_group(project, self._form_group(state, project, changed))
+                group = self._form_group(state, project, changed)
+                if shared_change and (changed or (group and not group.rollback)):
+                    group = ChangeGroup(
+                        id=shared_change, services=group.services if group else tuple(changed)
+                    )
+                    group = change_groups.share_group(group, shared_change, wall_time())
+                state = state.with_group(project, group)
             state = state.with_services(services, given).model_copy(update={"recovery": ""})
 
             if changed:
@@ -239,6 +248,23 @@ class ServiceManager:
             return self._copy_active(state.with_group(project, group).with_services(services, state.given))
 
         await self.store.update(change)
+
+    def find_shared_stage(self, project: str, shared_change: str) -> SharedChangeStage:
+        """Return how far a change with other load balancers has got. It is ready if it has no part here."""
+        group = _find_shared_group(self.store.desired, project, shared_change)
+        return change_groups.find_shared_stage(observe_group(self.controllers, group) if group else {})
+
+    async def decide_shared_change(self, project: str, shared_change: str, failure: str) -> None:
+        """Store how such a change has ended on the other load balancers."""
+
+        def change(state: DesiredServices) -> DesiredServices:
+            group = _find_shared_group(state, project, shared_change)
+            if group is None:
+                return state
+            return state.with_group(project, change_groups.decide_remote(group, failure, wall_time()))
+
+        await self.store.update(change)
+        await self.follow_services()
 
     async def remove(self, project: str, services: Sequence[ServiceEntry]) -> None:
         """Like `update`, for `down`. The services that `services` lack no longer wait for any other."""
@@ -317,6 +343,11 @@ class ServiceManager:
         """Return whether a command must still wait for the services in `changing`, which maps each name to
         the fingerprint of the command's entry.
         """
+        # A change with other load balancers cannot end before its client has gone on to those.
+        group = self.store.desired.groups.get(project)
+        if group is not None and group.remote is not None and group.remote.failure is None:
+            return False
+
         controllers = [
             controller
             for name, fingerprint in changing.items()
@@ -403,7 +434,8 @@ class ServiceManager:
             members = observe_group(self.controllers, group)
             decisions = change_groups.decide(members, is_rollback=group.rollback is not None)
             for name, decision in decisions.items():
-                self.controllers[name].follow_group(decision)
+                if name != change_groups.REMOTE_MEMBER:
+                    self.controllers[name].follow_group(decision)
 
     def _form_group(
         self, state: DesiredServices, project: str, changed: Collection[str]
@@ -421,7 +453,9 @@ class ServiceManager:
             members = observe_group(self.controllers, previous)
             if not any(decision.failure for decision in change_groups.decide(members).values()):
                 unfinished = [
-                    name for name, member in members.items() if member.stage is not MemberStage.DONE
+                    name
+                    for name, member in members.items()
+                    if member.stage is not MemberStage.DONE and name != change_groups.REMOTE_MEMBER
                 ]
 
         # The sample is nobody's application, so there is no reason to return to it.
@@ -598,6 +632,11 @@ class ServiceManager:
             await asyncio.wait(tasks)
         for task in tasks:
             get_task_result(task)
+
+
+def _find_shared_group(state: DesiredServices, project: str, shared_change: str) -> ChangeGroup | None:
+    group = state.groups.get(project)
+    return group if group and group.remote and group.remote.id == shared_change else None
 
 
 def _awaits_route(controller: ServiceController) -> bool:

@@ -20,7 +20,7 @@ from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import allow_null, code_for, format_validation_error
 from loadbalancer.admin.idempotency import KEY_HEADER, fingerprint_request
 from loadbalancer.api.commands import Command, Message
-from loadbalancer.api.deployments import DeploymentSchema, VersionList
+from loadbalancer.api.deployments import DeploymentSchema, LastChangeSummary, VersionList
 from loadbalancer.artifacts.uploads import Digest
 from loadbalancer.config.command_line import find_shell_operator
 from loadbalancer.config.defaults import DEFAULT_BAKE_SECONDS, DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
@@ -37,7 +37,13 @@ from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, UnknownDeploymentError
 from loadbalancer.fleet.api_views import DeploymentState
 from loadbalancer.fleet.deploy.request import DeploymentRequest
-from loadbalancer.fleet.state.rollback import RollbackRequest, find_default_target
+from loadbalancer.fleet.state.rollback import (
+    ChangeResult,
+    LastChange,
+    RollbackRequest,
+    find_default_target,
+    find_last_change,
+)
 
 MAX_BAKE_SECONDS = 86_400.0
 """Upper limit of a deployment's `bake` time, during which the canary replicas are monitored: one day."""
@@ -375,9 +381,21 @@ def add_deployment_routes(app: Quart, make_rollback: MakeRollbackRequest | None 
                 deployments=[serialize_deployment(record) for record in reversed(fleet.desired.deployments)],
                 current=fleet.desired.current,
                 rollback_target=find_default_target(fleet.desired),
+                last_change=_serialize_last_change(find_last_change(fleet.desired)),
                 drift=drift,
                 project=current_service().project or None,
                 held_controls=fleet.desired.list_kept_controls(),
                 unversioned_keys=[],
             )
         )
+
+
+def _serialize_last_change(change: LastChange) -> LastChangeSummary:
+    is_reversible = change.result in (ChangeResult.DEPLOYING, ChangeResult.DEPLOYED)
+    has_stayed = is_reversible and change.deployment is not None and change.deployment.note is not None
+    return LastChangeSummary(
+        id=change.group or None,
+        started_at=change.started_at.timestamp() if change.started_at else None,
+        has_failed=has_stayed or change.result is ChangeResult.FAILED,
+        is_reversible=is_reversible,
+    )

@@ -19,6 +19,8 @@ from loadbalancer.api.deployments import VariableList
 from loadbalancer.api.plan import (
     ApplyResult,
     ProjectResult,
+    SharedChangeStage,
+    SharedChangeState,
 )
 from loadbalancer.config.loader.project_tables import ProjectRequest
 from loadbalancer.error_codes import ErrorCode
@@ -33,6 +35,14 @@ class ProjectResponse:
     """What changes, the services whose code must be uploaded first, and those that the file has dropped."""
 
     message: ProjectResult
+    status: Literal["successful"]
+
+
+@dataclass
+class SharedChangeResponse:
+    """How far this load balancer has got with its part of a shared change."""
+
+    message: SharedChangeState
     status: Literal["successful"]
 
 
@@ -53,6 +63,12 @@ class ProjectCommands(Protocol):
     async def down(self, project: str, names: list[str]) -> ApplyResult:
         """Remove the named services of a project."""
 
+    def find_shared_stage(self, project: str, shared_change: str) -> SharedChangeStage:
+        """Return how far this load balancer has got with a change that it shares with others."""
+
+    async def decide_shared_change(self, project: str, shared_change: str, failure: str) -> None:
+        """Let a shared change become final, or have its services return because of `failure`."""
+
 
 class UpQuery(BaseModel):
     """Query parameters of `PUT /lb/projects/NAME`."""
@@ -68,6 +84,14 @@ class DownQuery(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True)
 
     services: str = Field(min_length=1, description="the names of the services, separated by commas")
+
+
+class SharedChangeDecision(BaseModel):
+    """How a shared change ends."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
+
+    failure: str = Field(pattern="^[ -~]{0,300}$", description="why it has failed; empty if it has succeeded")
 
 
 def add_project_routes(app: Quart, commands: ProjectCommands) -> None:
@@ -101,6 +125,26 @@ def add_project_routes(app: Quart, commands: ProjectCommands) -> None:
         """Remove the given services of a project. Their versions and volumes stay."""
         query = validate_fields(DownQuery, request.args.to_dict())
         return success_response(await commands.down(_check_name(name), query.services.split(",")))
+
+    @app.get("/lb/projects/<name>/changes/<id>")
+    @document_response(SharedChangeResponse)
+    @document_response(FailureResponse, 400)
+    async def shared_change(name: str, id: str) -> Response:
+        """Report on a change that `up` or `rollback` has begun on several load balancers."""
+        return success_response(SharedChangeState(stage=commands.find_shared_stage(_check_name(name), id)))
+
+    @app.put("/lb/projects/<name>/changes/<id>")
+    @document_request(SharedChangeDecision)
+    @document_response(SharedChangeResponse)
+    @document_response(FailureResponse, 400)
+    @document_response(FailureResponse, 403)
+    async def decide_shared_change(name: str, id: str) -> Response:
+        """Make such a change final, or undo it. Responds without waiting for the result."""
+        body = parse_json_object(await request.body, example='{"failure": ""}')
+        decision = validate_fields(SharedChangeDecision, body)
+
+        await commands.decide_shared_change(_check_name(name), id, decision.failure)
+        return success_response(SharedChangeState(stage=commands.find_shared_stage(name, id)))
 
     @app.get("/lb/env")
     @document_response(VariablesResponse)

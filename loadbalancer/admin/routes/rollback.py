@@ -15,6 +15,7 @@ from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.admin.routes.deployments import MakeRollbackRequest, read_idempotency_key
 from loadbalancer.api.deployments import RollbackResult
+from loadbalancer.config.loader.project_tables import SharedChangeId
 
 
 class RollbackOptions(BaseModel):
@@ -30,6 +31,7 @@ class RollbackOptions(BaseModel):
     )
     restore_access: bool = Field(False, description="also loosen access controls")
     check: bool = Field(False, description="dry run: only report what would change")
+    shared_change: SharedChangeId = ""
 
 
 @dataclass

@@ -11,7 +11,13 @@ from urllib.parse import quote, urlencode
 from loadbalancer.cli.client.address import build_service_url, parse_service_name, strip_service
 from loadbalancer.cli.client.connection import AdminConnection
 from loadbalancer.cli.client.response import AdminResponse
-from loadbalancer.cli.client.waiting import RetryCondition, is_interrupted, is_restarting, retry_during_outage
+from loadbalancer.cli.client.waiting import (
+    RetryCondition,
+    is_interrupted,
+    is_restarting,
+    poll,
+    retry_during_outage,
+)
 from loadbalancer.util.clock_and_random import new_token
 
 if TYPE_CHECKING:
@@ -23,7 +29,7 @@ if TYPE_CHECKING:
         VersionList,
     )
     from loadbalancer.api.jobs import CronJobList, JobDetails, JobList, JobState, StartedJob
-    from loadbalancer.api.plan import ApplyResult, ChangeState, ProjectResult
+    from loadbalancer.api.plan import ApplyResult, ChangeState, ProjectResult, SharedChangeState
     from loadbalancer.api.replicas import (
         FleetState,
         MemberList,
@@ -198,6 +204,23 @@ class AdminClient:
     def update_project(self, name: str, request: Fields, *, check: bool) -> ProjectResult:
         path = _build_path("projects", name, check="true" if check else None)
         return cast("ProjectResult", self.call("PUT", path, request, retry_if=is_interrupted))
+
+    def wait_for_shared_change(self, project: str, id: str) -> bool:
+        """Wait until the server has done its part, and return whether that has succeeded.
+
+        Raises:
+            EndpointNotFoundError: The server runs release 1.2.0 or an earlier one.
+        """
+        path = _build_path("projects", project, "changes", id)
+        for _ in poll():
+            state = cast("SharedChangeState", self.call("GET", path, retry_if=is_restarting))
+            if state["stage"] != "working":
+                break
+        return state["stage"] == "ready"
+
+    def decide_shared_change(self, project: str, id: str, failure: str) -> None:
+        path = _build_path("projects", project, "changes", id)
+        self.call("PUT", path, {"failure": failure}, retry_if=is_restarting)
 
     def remove_services(self, project: str, names: Sequence[str]) -> ApplyResult:
         path = _build_path("projects", project, services=",".join(names))

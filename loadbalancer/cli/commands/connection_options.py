@@ -47,6 +47,7 @@ CommandFunction = Callable[..., Any]
 
 _PROJECT_KEY = "loadbalancer.project"
 _SCOPE_KEY = "loadbalancer.scope"
+_COMPOSE_KEY = "loadbalancer.compose"
 
 _READING_COMMANDS = frozenset(("env", "list", "logs", "rep", "status", "versions"))
 """Every other command counts as a change, so it must not guess among services, and it names its target."""
@@ -165,6 +166,11 @@ def get_scope() -> ProjectScope | None:
     """Return the scope to which the running command must keep, unless the user has selected a service."""
     context = click.get_current_context(silent=True)
     return context.meta.get(_SCOPE_KEY) if context else None
+
+
+def get_compose_load_balancers() -> list[connection.LoadBalancerContainer]:
+    """Return those of a Compose project's several web services, if the running command concerns them all."""
+    return list(click.get_current_context().meta.get(_COMPOSE_KEY, ()))
 
 
 def fetch_scope(project: lookup.Project, client: AdminClient) -> ProjectScope:
@@ -329,6 +335,13 @@ def _find_compose_load_balancer(
     for container in containers:
         if service in (container.web_service, container.service):
             return container
+
+    # Only `rollback` can find out by itself which of them it concerns.
+    context = click.get_current_context()
+    if context.command.name == "rollback" and service is None and context.params["version"] is None:
+        context.meta[_COMPOSE_KEY] = containers
+        return containers[0]
+
     values = [container.url if selector == "--url" else container.web_service for container in containers]
     raise click.UsageError(
         f"the Compose project {containers[0].project} has several web services; pass "

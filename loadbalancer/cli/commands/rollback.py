@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, suppress
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -15,6 +15,7 @@ from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import (
     add_target_options,
     announce_change,
+    get_compose_load_balancers,
     get_scope,
     select_service,
 )
@@ -35,11 +36,13 @@ from loadbalancer.util.printable import make_printable
 if TYPE_CHECKING:
     from loadbalancer.api.deployments import (
         DeploymentSchema,
+        LastChangeSummary,
         RollbackResult,
         ServiceRollback,
         Stage,
         VersionList,
     )
+    from loadbalancer.cli.compose.connection import LoadBalancerContainer
 
 
 @click.command(short_help="Undo the last change, or return to an earlier version.")
@@ -58,6 +61,14 @@ def rollback(
     A change that has failed has undone itself, so `rollback` then changes nothing and exits with status 0.
     Replica counts, other keys of operation and data stay as they are.
     """
+    if containers := get_compose_load_balancers():
+        clients = _connect_to_last_changed(containers)
+        if len(clients) > 1:
+            _roll_back_together(containers[0].project, clients, yes=yes, restore_access=restore_access)
+        if len(clients) != 1:
+            return 0
+        (client,) = clients
+
     request: dict[str, Any] = {"version": version, "scope": "service" if client.service else "change"}
     selected = client
     if version is None and not client.service and (scope := get_scope()) is not None:
@@ -92,6 +103,72 @@ def rollback(
         result = client.undo_change({**request, "restore_access": restore_access})
         _follow_services(result, client)
     return 0
+
+
+def _connect_to_last_changed(containers: Sequence[LoadBalancerContainer]) -> list[AdminClient]:
+    """Return a client for each web service in which a Compose project's last change is to be undone. If that
+    change has failed, say so and return none.
+    """
+    clients = {}
+    changes = {}
+    for container in containers:
+        name = container.service
+        client = click.get_current_context().with_resource(AdminClient(container.url)).for_service(name)
+        history = client.list_versions()
+        if "last_change" not in history:
+            raise click.UsageError(
+                f"the load balancer of {name} is too old to roll back with others; pass --service"
+            )
+        clients[name] = client
+        changes[name] = history["last_change"]
+
+    parts = _select_last_change(changes)
+    deployed = [name for name, part in parts.items() if part["is_reversible"]]
+    started_at = max(part["started_at"] or 0 for part in parts.values())
+    has_failed = any(part["has_failed"] for part in parts.values())
+    if has_failed or has_failed_since(client, started_at):
+        kept = [name for name in deployed if parts[name]["has_failed"]]
+        _report_failed_change(client.for_service("NAME"), kept)
+        return []
+
+    # If none can roll back, the error of one of them says why.
+    return [clients[name] for name in deployed or list(parts)[:1]]
+
+
+def _select_last_change(changes: Mapping[str, LastChangeSummary]) -> dict[str, LastChangeSummary]:
+    """Return the most recent of the services' last changes, as each of its services has recorded it."""
+    latest = max(changes, key=lambda name: changes[name]["started_at"] or 0)
+    if changes[latest]["id"] is None:
+        return {latest: changes[latest]}
+    return {name: change for name, change in changes.items() if change["id"] == changes[latest]["id"]}
+
+
+def _roll_back_together(
+    project: str, clients: Sequence[AdminClient], *, yes: bool, restore_access: bool
+) -> None:
+    """Undo a change on the load balancers of several Compose services, or on none of them."""
+    from loadbalancer.cli.compose.shared_change import SharedChange
+    from loadbalancer.cli.compose.transaction import interrupt_on_signals
+
+    # Every question comes before the first change.
+    plans = [client.undo_change({"check": True}) for client in clients]
+    for client, plan in zip(clients, plans, strict=True):
+        _print_plan(plan)
+        confirm_discarded_files(client, yes=yes, is_rollback=True)
+    loosens = [restore_access or _ask_about_access(plan) for plan in plans]
+
+    shared = SharedChange(project, "rollback")
+
+    def take_part(client: AdminClient, is_loosening: bool) -> AbstractContextManager[None]:
+        return shared.taking_part(
+            client.service,
+            client,
+            begin=lambda id: client.undo_change({"restore_access": is_loosening, "shared_change": id}),
+            follow=lambda result: _follow_services(result, client, has_others=True),
+        )
+
+    with interrupt_on_signals():
+        shared.run(map(take_part, clients, loosens))
 
 
 def _has_failed_locally(plan: RollbackResult, client: AdminClient) -> bool:
@@ -174,12 +251,12 @@ def _ask_about_access(plan: RollbackResult) -> bool:
     return click.confirm("Loosen those access controls too?", err=True)
 
 
-def _follow_services(result: RollbackResult, client: AdminClient) -> None:
+def _follow_services(result: RollbackResult, client: AdminClient, *, has_others: bool = False) -> None:
     """Follow each service's rollback, and raise `CommandError` with the failures of all."""
     if result["has_failed"]:  # The deployment has failed while the user was being asked.
         _report_failed_change(client, result["kept"])
 
-    printers = make_printers([planned["service"] for planned in result["services"]])
+    printers = make_printers([planned["service"] for planned in result["services"]], has_others=has_others)
     is_named = len(printers) > 1 or result["restored"] or result["removed"] or get_scope()
     errors = []
     for planned in result["services"]:

@@ -4,6 +4,7 @@ The modules, in reading order:
 
 - `deployment`: plans `up`, and asks its questions.
 - `execution`: carries the plan out.
+- `shared_change`: makes several web services change as one.
 - `fingerprint`: whether the project is as the previous `up` has left it.
 - `dependencies`: starts the services that a deployment needs, and waits for them.
 - `templates`: the containers from which replicas are cloned.

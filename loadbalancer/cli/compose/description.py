@@ -174,8 +174,6 @@ def list_warnings(plan: Plan, managed: set[str]) -> Iterator[str]:
         has_proxy = plan.proxies or "trusted_proxies" in web.settings.own
         if "host" in web.settings.options and not (web.settings.uses_https or has_proxy):
             yield f"{name}: serves plain HTTP; for HTTPS, add acme-email to {EXTENSION}"
-    if len(plan.webs) > 1:
-        yield "each web service has its own load balancer, so they do not roll back together"
 
 
 def _list_source_mounts(service: Service) -> Iterator[str]:

@@ -4,6 +4,7 @@ Nothing here asks a question. It looks at the engine again only where an earlier
 """
 
 import copy
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -33,6 +34,7 @@ from loadbalancer.cli.compose.observed import ObservedProject, get_name, is_runn
 from loadbalancer.cli.compose.orphans import Orphan
 from loadbalancer.cli.compose.plan import Plan, WebPlan
 from loadbalancer.cli.compose.project import ComposeProject, Container
+from loadbalancer.cli.compose.shared_change import SharedChange
 from loadbalancer.cli.compose.shared_ports import PORT_LABEL, SharedPorts
 from loadbalancer.cli.compose.transaction import Transaction, UndoRecord
 from loadbalancer.cli.errors import CommandError, DetachedError
@@ -90,6 +92,9 @@ class Execution:
         self._observed = change.observed
         self._shared_ports = shared_ports
         self._is_confirmed = yes
+        self._shared_change = SharedChange(change.project.name)
+        self._own_pending: set[str] = set()
+        """The names of the load balancers that this `up` has created, until their transactions end."""
 
     def run(self) -> None:
         """Raise `CommandError` if a step fails. A web service that has served then keeps its version."""
@@ -104,8 +109,7 @@ class Execution:
         with self._removing_orphans(early):
             if self._needs_compose(plan.before):
                 dependencies.start_dependencies(self._project, plan)
-            for web_change in change.webs:
-                self._deploy(web_change)
+            self._shared_change.run(map(self._deploying, change.webs))
 
         with self._removing_orphans([orphan for orphan in change.removed_orphans if orphan not in early]):
             if self._needs_compose(plan.after):
@@ -170,7 +174,9 @@ class Execution:
             [container for orphan in removed for container in orphan.containers], stop_successors
         )
 
-    def _deploy(self, change: WebChange) -> None:
+    @contextmanager
+    def _deploying(self, change: WebChange) -> Iterator[None]:
+        """Deploy a web service. If the block fails, it returns to its previous version and load balancer."""
         web, name = change.web, change.web.web.service
         if change.container is not ContainerChange.KEEP or not change.has_templates:
             self._observe_again(web)
@@ -187,15 +193,29 @@ class Execution:
                 if not is_running(own):
                     own = self._start_load_balancer(change)
                     self._restart_proxies(update=False)
-                self._send(get_name(own), change.table, is_announced=change.is_announced)
+                with self._sending(get_name(own), change):
+                    yield
             self._register(web)
-        elif own is not None or plain:
-            self._replace(change, own, plain)
-            own = self._project.inspect_services([name])[name][0]
+        elif own is not None:
+            with self._replacing(change, own, plain) as container:
+                self._restart_proxies(update=False)
+                with self._sending(container, change):
+                    yield
         else:
-            own = self._create(change)
-            self._register(web)
+            # As in a project's first `up`, a first version is worth keeping whatever fails after it.
+            if plain:
+                with (
+                    self._replacing(change, None, plain) as container,
+                    _showing_output(container, web.web.name),
+                ):
+                    self._send_first_version(change, container)
+            else:
+                self._create(change)
+                self._register(web)
+            yield
 
+        if own is None or change.container is not ContainerChange.KEEP:
+            own = self._project.inspect_services([name])[name][0]
         if not any(own["NetworkSettings"]["Ports"].values()):  # Otherwise, the URL has been printed.
             print(f"{name}: {description.describe_address(self._plan, web, own)}", flush=True)
 
@@ -204,7 +224,8 @@ class Execution:
         self._observed = observe_project(self._project)
         planned = self._change.observed.find_load_balancer(web.fleet) or {}
         found = self._observed.find_load_balancer(web.fleet) or {}
-        if self._observed.list_pending() or found.get("Id") != planned.get("Id"):
+        pending = set(map(get_name, self._observed.list_pending()))
+        if pending - self._own_pending or found.get("Id") != planned.get("Id"):
             raise transaction.ConcurrentUpError
 
     def _add_late_templates(self, change: WebChange) -> None:
@@ -235,7 +256,7 @@ class Execution:
             with transaction.removing_on_success(stale):
                 removal.retire_fleet(self._project.name, web.original_service, web.fleet, image)
 
-    def _create(self, change: WebChange) -> Container:
+    def _create(self, change: WebChange) -> None:
         """Deploy a service that has no container. After a failure, the load balancer stays for its logs."""
         web = change.web
         try:
@@ -250,11 +271,15 @@ class Execution:
                 "after a fix, or return to Compose with: " + self._project.format_command("up", "--detach"),
                 code=error.code,
             ) from None
-        return own
 
-    def _replace(self, change: WebChange, own: Container | None, plain: Sequence[Container]) -> None:
-        """Deploy with a new load balancer, in place of the previous one or of Compose's containers."""
-        web, table = change.web, change.table
+    @contextmanager
+    def _replacing(
+        self, change: WebChange, own: Container | None, plain: Sequence[Container]
+    ) -> Iterator[str]:
+        """Start a new load balancer in place of the previous one or of Compose's containers, and yield its
+        name. Those run again if the block fails.
+        """
+        web = change.web
         replaced = [own, *plain] if own else plain
         model = self._build_own_model(change)
         record = UndoRecord(
@@ -279,12 +304,8 @@ class Execution:
             successor.create_successor(self._project, model, web.web.service, replaced, labels)
             replacement.switch()
             write_copy(replacement.container, self._change.choices)
-            if own is None:
-                with _showing_output(replacement.container, table.name):
-                    self._send_first_version(change, replacement.container)
-            else:
-                self._restart_proxies(update=False)
-                self._send(replacement.container, table)
+            self._own_pending.add(replacement.container)
+            yield replacement.container
             self._register_successor(web, own)
 
     def _register(self, web: WebPlan) -> None:
@@ -307,10 +328,12 @@ class Execution:
 
     def _send_first_version(self, change: WebChange, container: str) -> None:
         self._restart_proxies(update=True)
-        if waiting := self._without_dependent_workers(change.web, change.table):
-            self._send(container, waiting)
-            self._wait_for_webs([worker.service for worker in change.web.workers])
-        self._send(container, change.table)
+        print_version_plan(self._project, container, change.table)
+        with AdminClient(connection.build_container_url(container)) as client:
+            if waiting := self._without_dependent_workers(change.web, change.table):
+                self._deploy_alone(waiting, client)
+                self._wait_for_webs([worker.service for worker in change.web.workers])
+            self._deploy_alone(change.table, client)
 
     def _start_load_balancer(self, change: WebChange) -> Container:
         """Start a load balancer that is stopped or missing, and return its container."""
@@ -375,16 +398,41 @@ class Execution:
         volumes = replicas.find_anonymous_volumes(change.web, self._observed)
         return definitions.attach_volumes(change.own_model, change.web.web.service, volumes)
 
-    def _send(self, container: str, table: ServiceTable, *, is_announced: bool = False) -> None:
-        if not is_announced:
+    @contextmanager
+    def _sending(self, container: str, change: WebChange) -> Iterator[None]:
+        """Deploy a web service's table. With several, its version becomes final only in the block."""
+        table, shared = change.table, self._shared_change
+        if not change.is_announced:
             print_version_plan(self._project, container, table)
+
         with AdminClient(connection.build_container_url(container)) as client:
-            try:
-                ProjectDeployment(self._project.name[:63], [table], [table.name], client).run(
-                    suggests_down=False
+            is_shared = len(self._plan.webs) > 1 and change.web.fleet in self._observed.saved
+            if is_shared and shared.is_supported_by(client):
+                deployment = self._make_deployment(table, client)
+                with shared.taking_part(table.name, client, deployment.submit, deployment.follow):
+                    shared.check()
+                    yield
+                return
+
+            if is_shared:
+                print(
+                    f"warning: {table.name}: changes alone, because its load balancer is too old",
+                    file=sys.stderr,
                 )
-            except DetachedError as error:
-                raise DetachedError(f"{error}\nTo finish the other steps instead, run `up` again.") from None
+            self._deploy_alone(table, client)
+        yield
+
+    def _make_deployment(self, table: ServiceTable, client: AdminClient) -> ProjectDeployment:
+        has_others = len(self._plan.webs) > 1
+        return ProjectDeployment(
+            self._project.name[:63], [table], [table.name], client, has_others=has_others
+        )
+
+    def _deploy_alone(self, table: ServiceTable, client: AdminClient) -> None:
+        try:
+            self._make_deployment(table, client).run(suggests_down=False)
+        except DetachedError as error:
+            raise DetachedError(f"{error}\nTo finish the other steps instead, run `up` again.") from None
 
 
 def print_version_plan(project: ComposeProject, container: str, table: ServiceTable) -> list[PlanNote]:

@@ -134,8 +134,11 @@ class Transaction:
         if error is None:
             self.commit()
             return
+
+        # Another `up` has created the new container first. A rollback would remove that one's container.
         if not self._is_switching and self._is_name_taken():
-            raise ConcurrentUpError from None  # A rollback would undo the other transaction.
+            raise ConcurrentUpError from None
+
         try:
             self.roll_back()
             state = "started them again" if self._record.running else "left them stopped"
@@ -147,8 +150,11 @@ class Transaction:
                 "; the previous load balancer continues the deployment, as `status` shows; while it runs, "
                 "`rollback` aborts it"
             )
+
         if isinstance(error, KeyboardInterrupt | DetachedError):
             raise UpInterruptedError(f"interrupted; {outcome}") from None
+        if isinstance(error, UpInterruptedError):
+            raise UpInterruptedError(f"{error}\n{outcome}") from None
         if isinstance(error, CommandError):
             raise CommandError(f"{error}\n{outcome}", code=error.code) from None
 
@@ -156,11 +162,10 @@ class Transaction:
         """Return whether the container with the pending name belongs to another transaction."""
         template = f'--format={{{{index .Config.Labels "{UNDO_LABEL}"}}}}'
         try:
-            return (
-                run_docker("container", "inspect", template, self.container) != self._record.model_dump_json()
-            )
+            record = run_docker("container", "inspect", template, self.container)
         except CommandError:
             return False
+        return record != self._record.model_dump_json()
 
     def switch(self) -> None:
         """Stop the old containers, and start the new one."""
@@ -183,20 +188,27 @@ class Transaction:
         with ignore_signals():
             listing = run_docker("ps", "--all", "--no-trunc", "--format={{.ID}} {{.Names}}").split()
             running = [id for id in record.running if id in listing]
+
+            # An interrupt may have ended `docker stop`. The engine then completes that stop, and ignores a
+            # start until it has, so a second stop waits for it.
             if self._is_switching:
-                # The engine completes an interrupted stop, and ignores a start until then.
                 apply_to_containers("stop", running)
                 if self.container in listing:
                     self._stop_new_containers()
+
             apply_to_containers("start", running)
             if self._is_switching:
-                apply_to_containers("restart", [*self._project.find_running(record.proxies)])
+                apply_to_containers("restart", list(self._project.find_running(record.proxies)))
             remove_containers([self.container])
+
+            # Workers of an earlier load balancer were still running, and the failed version may have
+            # replaced them. Compose provides those that are missing now.
             if record.is_takeover and record.workers:
                 self._project.run(
                     *("up", "--detach", "--no-deps", "--no-recreate", *record.workers),
                     failure="Compose cannot start the workers",
                 )
+
         if record.replaced[0] in running and not record.is_takeover:
             connection.wait_until_ready(connection.build_container_url(record.replaced[0]))
 
@@ -205,6 +217,7 @@ class Transaction:
         with suppress(CommandError):  # It may not be running.
             run_docker("kill", self.container)
         run_docker("stop", self.container)
+
         if self._record.is_takeover:
             added = [
                 id for id in removal.list_replicas(self._record.fleet) if id not in self._record.replicas
@@ -221,20 +234,23 @@ class Transaction:
         """
         record = UndoRecord.model_validate_json(get_labels(pending)[UNDO_LABEL])
         transaction = cls(project, record)
-        old = next(
-            (container for container in observed.containers if container["Id"] == record.replaced[0]), None
-        )
+        containers = {container["Id"]: container for container in observed.containers}
+
+        # Without the old container, the commit had begun, and there is nothing left to restore.
+        old = containers.get(record.replaced[0])
         if old is None or _is_serving(pending):
             transaction.commit()
-        else:
-            transaction._is_switching = is_running(pending) or not is_running(old)
-            transaction.roll_back()
-        return transaction._is_committed
+            return True
+
+        transaction._is_switching = is_running(pending) or not is_running(old)
+        transaction.roll_back()
+        return False
 
 
 def _is_serving(load_balancer: Container) -> bool:
     if not is_running(load_balancer):
         return False
+
     url = connection.build_container_url(get_name(load_balancer))
     try:
         connection.wait_until_ready(url)

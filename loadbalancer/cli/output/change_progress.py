@@ -30,9 +30,14 @@ def describe_change(change: ServiceChange, keys: Sequence[str]) -> str:
     return f"{change['service']}: {format_keys([*keys, *_ACTION_LABELS[change['action']]])}"
 
 
-def make_printers(services: Sequence[str]) -> dict[str, DeploymentPrinter]:
-    """Return a printer for each service. If there are several, each step names its service."""
-    return {name: DeploymentPrinter(f"{name}: " if len(services) > 1 else "") for name in services}
+def make_printers(services: Sequence[str], *, has_others: bool = False) -> dict[str, DeploymentPrinter]:
+    """Return a printer for each service. If there are several, each step names its service.
+
+    Args:
+        has_others: Whether the command also changes services of other load balancers.
+    """
+    is_named = has_others or len(services) > 1
+    return {name: DeploymentPrinter(f"{name}: " if is_named else "") for name in services}
 
 
 def follow_changes(

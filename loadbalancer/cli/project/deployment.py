@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING
@@ -22,7 +22,6 @@ from loadbalancer.cli.output.change_progress import (
     make_printers,
     print_finished,
 )
-from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
 from loadbalancer.cli.output.hints import format_command
 from loadbalancer.cli.output.interruption import explain_interrupt
 from loadbalancer.cli.output.outcome import lacks_workers, print_serving, shorten_commit
@@ -47,6 +46,7 @@ class ProjectDeployment:
     Args:
         services: The services to deploy.
         names: All services in the project's file.
+        has_others: See `make_printers`.
     """
 
     def __init__(
@@ -55,11 +55,14 @@ class ProjectDeployment:
         services: Sequence[ServiceTable],
         names: Sequence[str],
         client: AdminClient,
+        *,
+        has_others: bool = False,
     ) -> None:
         self._project = project
         self._services = services
         self._names = names
         self._client = client
+        self._printers = make_printers([service.name for service in services], has_others=has_others)
         self._lacks_code = False
         self._added: list[str] = []
         self._printed_notes: list[PlanNote] = []
@@ -114,7 +117,6 @@ class ProjectDeployment:
             CommandError: A service does not serve as its table describes it.
         """
         names = [service.name for service in self._services]
-        printers = make_printers(names)
         explaining = partial(
             explain_interrupt,
             self._client,
@@ -129,8 +131,8 @@ class ProjectDeployment:
             if self._lacks_code:
                 applied = self._send(check=False)
             else:
-                with explaining(), job_output.print_in_background(self._client, printers):
-                    applied = self._send(check=False)
+                with explaining():
+                    applied = self.submit()
             self._lacks_code = False
             if not applied["uploads"]:
                 break
@@ -141,18 +143,31 @@ class ProjectDeployment:
             raise CommandError("the server keeps losing the uploaded code; check its log")
 
         with explaining():
-            self._follow(applied, printers)
+            self.follow(applied)
 
-    def _follow(self, applied: ProjectResult, printers: Mapping[str, DeploymentPrinter]) -> None:
+    def submit(self, shared_change: str = "") -> ProjectResult:
+        """Send the services, whose code the server has, and print their steps until it responds.
+
+        Args:
+            shared_change: The ID of a change that other load balancers share. The call then lasts until the
+                server's part has failed, or waits only for the decision about that change.
+        """
+        with job_output.print_in_background(self._client, self._printers):
+            applied = self._send(check=False, shared_change=shared_change)
+            if shared_change:
+                self._client.wait_for_shared_change(self._project, shared_change)
+        return applied
+
+    def follow(self, applied: ProjectResult) -> None:
         """Follow the changes that the server has accepted, and check that the services serve."""
         # Only now can the server compare the uploaded files with the persistent data.
         notes = [note for note in read_plan(applied)["notes"] if note not in self._printed_notes]
         for note in notes:
             if note["code"] in ("leaves_files", "seeds_data"):
                 print_notes([{**note, "needs_confirmation": False}])
-        failures = follow_changes(applied, self._client, printers)
+        failures = follow_changes(applied, self._client, self._printers)
         if failures:
-            print_finished(self._client, printers)
+            print_finished(self._client, self._printers)
         else:
             changed = {change["service"] for change in read_plan(applied)["changes"]}
             for service in self._services:
@@ -162,13 +177,16 @@ class ProjectDeployment:
             failures += [service.port_hint for service in self._services if service.port_hint]
             raise CommandError("\n".join(failures), code=ErrorCode.DEPLOYMENT_FAILED)
 
-    def _send(self, *, check: bool) -> ProjectResult:
+    def _send(self, *, check: bool, shared_change: str = "") -> ProjectResult:
         first = self._services[0]
         request = {
             "file": first.file.name,
             "services": {service.name: service.to_request() for service in self._services},
             "names": self._names,
         }
+        if shared_change:  # An earlier release rejects the field.
+            request["shared_change"] = shared_change
+
         with explain_project_errors(), explain_newer_keys(service.options for service in self._services):
             try:
                 return self._client.update_project(self._project, request, check=check)

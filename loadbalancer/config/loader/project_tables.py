@@ -3,7 +3,7 @@
 from collections.abc import Generator, Iterator, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -23,6 +23,10 @@ _GLOBAL_OPTION_ADVICE = {
     "port": "remove it and have the program listen on $PORT, or for a container, rename it to replica-port",
     "workers": "for the number of your program's instances, rename it to replicas",
 }
+
+SharedChangeId = Annotated[
+    str, Field(pattern="^[a-z0-9]{0,32}$", description="the ID of a change that several load balancers share")
+]
 
 
 class ProjectService(BaseModel):
@@ -51,6 +55,7 @@ class ProjectRequest(BaseModel):
     file: str = Field("lb.toml", max_length=255, description="the name of the file, for messages")
     services: dict[str, ProjectService] = Field(description="the services to change")
     names: tuple[str, ...] = Field((), description="all services in the file, including unchanged ones")
+    shared_change: SharedChangeId = ""
 
 
 @dataclass(frozen=True, slots=True)

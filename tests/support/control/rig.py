@@ -33,7 +33,13 @@ from analysis.product_simulation.connections import (
 from analysis.product_simulation.engine import SimulatedContainer, SimulatedEngine, SimulatedRequest
 from analysis.simulation.loop import VirtualTimeLoop
 from loadbalancer.config.loader.last_good import load_with_fallback
-from loadbalancer.control import process_context, service_controller, service_manager
+from loadbalancer.control import (
+    group_members,
+    process_context,
+    rollback_commands,
+    service_controller,
+    service_manager,
+)
 from loadbalancer.control.control_plane import ControlPlane
 from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.fleet.autoscaler import RequestDemand
@@ -353,8 +359,8 @@ def open_rig(seed: int = 1) -> Iterator[tuple[ControlPlaneRig, asyncio.Runner]]:
         stack.enter_context(mock.patch.object(deployer, "IDLE_BAKE_SECONDS", None))
         stack.enter_context(mock.patch.object(page_checker, "request_page", world.request_page))
         stack.enter_context(mock.patch.object(MultiProtocolProber, "identify", world.identify))
-        stack.enter_context(mock.patch.object(process_context, "wall_time", wall))
-        stack.enter_context(mock.patch.object(service_manager, "wall_time", wall))
+        for module in (group_members, process_context, rollback_commands, service_manager):
+            stack.enter_context(mock.patch.object(module, "wall_time", wall))
         stack.enter_context(mock.patch.object(service_controller, "Fleet", partial(Fleet, wall_clock=wall)))
         stack.enter_context(mock.patch.object(service_controller, "MemberListClient", make_client))
         # The event loop never lags in virtual time, and measuring that ten times a second is costly.

@@ -159,7 +159,6 @@ def test_several_web_services_get_a_load_balancer_each_and_leave_each_other_alon
     stored = {"front": (), "back": ("job",)}
     both = build_plan(model, select_webs(model, stored, (), ()), stored, {})
     assert [web.fleet for web in both.webs] == ["shop-back", "shop-front"]
-    assert any("together" in warning for warning in description.list_warnings(both, {*model["services"]}))
     one = build_plan(model, {"front": ()}, stored, {})
     assert (one.before, one.after) == ((), ())
 

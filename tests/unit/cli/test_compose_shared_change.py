@@ -1,0 +1,108 @@
+"""What the client tells the load balancers of a Compose project's several web services."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+
+from loadbalancer.api.deployments import LastChangeSummary
+from loadbalancer.cli.commands.rollback import _select_last_change
+from loadbalancer.cli.compose.shared_change import SharedChange
+from loadbalancer.cli.compose.transaction import UpInterruptedError
+from loadbalancer.cli.errors import CommandError
+
+
+class Server:
+    """Stands in for the client of one load balancer."""
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.is_ready = True
+        self.is_serving = True
+        self.has_ended = False
+        self.failure: str | None = None
+
+    def wait_for_shared_change(self, project: str, id: str) -> bool:
+        return self.is_ready
+
+    def decide_shared_change(self, project: str, id: str, failure: str) -> None:
+        self.failure = failure
+
+    def follow(self, response: str) -> None:
+        if self.failure or not self.is_serving:
+            raise CommandError(f"{self.name} has returned")
+
+
+def change(servers: list[Any], before_commit: Callable[[], object] = lambda: None) -> None:
+    shared = SharedChange("shop")
+
+    @contextmanager
+    def deploying(server: Any) -> Iterator[None]:
+        with shared.taking_part(server.name, server, lambda id: id, server.follow):
+            shared.check()
+            if server is servers[-1]:
+                before_commit()
+            yield
+        server.has_ended = True
+
+    shared.run(map(deploying, servers))
+
+
+@pytest.fixture
+def servers() -> list[Server]:
+    return [Server("api"), Server("admin"), Server("shop")]
+
+
+def test_all_finish_once_all_are_ready(servers: list[Server]) -> None:
+    change(servers)
+    assert [server.failure for server in servers] == ["", "", ""]
+
+
+def test_a_failure_undoes_the_earlier_services_and_spares_the_later_ones(servers: list[Server]) -> None:
+    servers[1].is_ready = False
+    with pytest.raises(CommandError, match="admin has returned\napi has returned"):
+        change(servers)
+    assert "admin" in str(servers[0].failure)
+    assert servers[2].failure is None
+
+
+def test_a_service_can_fail_while_it_waits(servers: list[Server]) -> None:
+    with pytest.raises(CommandError):
+        change(servers, lambda: setattr(servers[0], "is_ready", False))
+    assert all("api" in str(server.failure) for server in servers)
+
+
+def test_an_error_after_the_decision_spares_the_other_services(servers: list[Server]) -> None:
+    servers[1].is_serving = False
+    with pytest.raises(CommandError, match="admin"):
+        change(servers)
+    assert [server.has_ended for server in servers] == [True, False, True]
+
+
+def test_an_interruption_undoes_all(servers: list[Server]) -> None:
+    def interrupt() -> None:
+        raise KeyboardInterrupt
+
+    with pytest.raises(UpInterruptedError):
+        change(servers, interrupt)
+    assert all(server.failure for server in servers)
+
+
+def summarize(id: str | None, started_at: float | None) -> LastChangeSummary:
+    return LastChangeSummary(id=id, started_at=started_at, has_failed=False, is_reversible=True)
+
+
+@pytest.mark.parametrize(
+    ("api", "admin", "selected"),
+    [
+        (summarize("a", 1), summarize("a", 2), ["api", "admin"]),
+        (summarize("b", 3), summarize("a", 2), ["api"]),
+        (summarize(None, 1), summarize(None, 2), ["admin"]),
+        (summarize(None, None), summarize("a", 2), ["admin"]),
+    ],
+)
+def test_rollback_undoes_the_projects_last_change(
+    api: LastChangeSummary, admin: LastChangeSummary, selected: list[str]
+) -> None:
+    assert list(_select_last_change({"api": api, "admin": admin})) == selected
