@@ -31,6 +31,8 @@ THIS_BUILD = "this"
 
 PROCESS_KEYS = f"folder = '.'\ncommand = '{PYTHON} app.py'"
 
+CONTAINER_KEYS = "build = '.'\nreplica-port = 8000"
+
 PROGRAM = """\
 import os, signal
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -205,7 +207,7 @@ def measure_deployments(
     has_containers = _has_compose()
     kinds = [("three processes", "process", PROCESS_KEYS)]
     if has_containers:
-        kinds.append(("three containers", "docker", "build = '.'\nreplica-port = 8000"))
+        kinds.append(("three containers", "docker", CONTAINER_KEYS))
     else:
         caption += " Docker Compose or its engine is unavailable, so containers were not measured."
 
@@ -214,6 +216,10 @@ def measure_deployments(
         for name, build in list_builds(builds).items():
             label = f"`up`, {kind}" if build is None else f"`up`, {kind}, {name}"
             setups[label] = _three_replicas(backend, keys, build)
+    if has_containers:
+        setups["`up`, three containers with `batch = 3`"] = _three_replicas(
+            "docker", f"{CONTAINER_KEYS}\nbatch = 3", None
+        )
     if has_containers and with_compose:
         setups["`up`, a Compose project"] = _compose_project(LOADBALANCER, "web")
         setups["`docker compose up -d --build`"] = _compose_project(("docker", "compose"), "-d", "--build")

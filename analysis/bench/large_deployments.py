@@ -1,8 +1,8 @@
 """Measures what a one-line edit costs the server if the folder is large, or if there are many replicas.
 
 The figures are the CPU time of the load balancer's process. They include the cleanup that follows a
-deployment in the background, and exclude what the idle process would have used in the same time. The builds
-take turns.
+deployment in the background, and for a rollout they exclude what the idle process would have used in the same
+time. The builds take turns.
 """
 
 import ctypes
@@ -130,7 +130,8 @@ def _measure_rollout(
         for _ in range(runs):
             for name, (project, server) in served.items():
                 project.edit()
-                costs[name].append(_deploy(project, server, log, _measure_idle_share(server)))
+                idle_share = _measure_share(server, IDLE_SECONDS)
+                costs[name].append(_deploy(project, server, log, idle_share))
     return {name: _compute_median(measured) for name, measured in costs.items()}
 
 
@@ -172,10 +173,6 @@ def _deploy(
         if _measure_share(server, QUIET_SECONDS) < 2 * idle_share + QUIET_SHARE:
             return Cost(cpu_seconds - idle_seconds, seconds)
     raise ComparisonError("the load balancer is still busy minutes after a deployment")
-
-
-def _measure_idle_share(server: LoadBalancer) -> float:
-    return _measure_share(server, IDLE_SECONDS)
 
 
 def _measure_share(server: LoadBalancer, seconds: float) -> float:
