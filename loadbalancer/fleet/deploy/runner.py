@@ -9,6 +9,7 @@ persisted, because it must work on a full disk.
 import asyncio
 import math
 from collections.abc import Callable
+from functools import lru_cache
 
 import structlog
 
@@ -432,6 +433,17 @@ class RolloutRunner:
 def _observe_replica(
     replica: Replica, process_types: tuple[str, ...], *, awaits_skew: bool
 ) -> ObservedReplica:
+    # A step observes every replica, and all but a few are as they were at the last step.
+    if replica.is_settled:
+        identity = replica.identity
+        return _observe_settled_replica(
+            identity.hostname,
+            identity.process,
+            replica.target.number,
+            replica.awaits_healthcheck,
+            identity.process not in process_types,
+        )
+
     is_external_and_down = bool(replica.version.spec.upstream and not replica.serving_instance)
     return ObservedReplica(
         replica.hostname,
@@ -448,4 +460,13 @@ def _observe_replica(
         is_in_gap=replica.is_in_gap,
         awaits_healthcheck=replica.awaits_healthcheck,
         is_obsolete=replica.identity.process not in process_types,
+    )
+
+
+@lru_cache(maxsize=4096)
+def _observe_settled_replica(
+    hostname: str, process: str, version: int, awaits_healthcheck: bool, is_obsolete: bool
+) -> ObservedReplica:
+    return ObservedReplica(
+        hostname, version, process=process, awaits_healthcheck=awaits_healthcheck, is_obsolete=is_obsolete
     )
