@@ -160,6 +160,12 @@ def list_load_balancers(project: str | None = None) -> list[LoadBalancerContaine
     return containers
 
 
+def start_relay(container: str) -> None:
+    """Start the `docker exec` through which later requests reach a load balancer. They report any error."""
+    with suppress(CommandError), AdminClient(build_container_url(container)) as client:
+        client.fetch("/lb/health")
+
+
 def wait_until_ready(url: str, timeout: float = READY_TIMEOUT_SECONDS) -> None:
     """Wait until the admin API of a container that was just started responds.
 

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import cached_property
 
@@ -49,7 +50,7 @@ from loadbalancer.cli.compose.observed import (
     observe_project,
 )
 from loadbalancer.cli.compose.plan import ImageDefaults, Plan, WebPlan, build_plan, get_fleet
-from loadbalancer.cli.compose.project import ComposeProject
+from loadbalancer.cli.compose.project import ComposeProject, Container
 from loadbalancer.cli.compose.shared_ports import SharedPorts
 from loadbalancer.cli.compose.transaction import Transaction
 from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
@@ -127,7 +128,11 @@ class ComposeDeployment:
         with transaction.interrupt_on_signals():
             self._recover(yes=yes)
             self._make_plan()  # A refusal should not have to wait for the build.
-            self._prepare_images(pull=pull)
+
+            # The first request to a load balancer has to start a process, which can happen during the build.
+            with ThreadPoolExecutor() as executor:
+                executor.map(connection.start_relay, map(get_name, self._list_healthy_load_balancers()))
+                self._prepare_images(pull=pull)
 
             change = self._show_plan(is_dry_run=False)
             confirm_notes(change.notes, yes=yes)
@@ -141,13 +146,14 @@ class ComposeDeployment:
             print(f"{get_service(pending)}: an earlier `up` did not end, and is now {outcome}", flush=True)
             self._observed = observe_project(self._project)
 
+    def _list_healthy_load_balancers(self) -> list[Container]:
+        running = filter(is_running, filter(is_load_balancer, self._observed.containers))
+        return [container for container in running if get_health(container) == "healthy"]
+
     def _find_engine_socket(self) -> str:
         # The lookup needs `docker info`, which is slow because it starts every plugin. A healthy load
         # balancer has found its replicas through the stored path, so that one still works.
-        own = filter(is_load_balancer, self._observed.containers)
-        if self._stored.engine_socket and any(
-            get_health(container) == "healthy" for container in filter(is_running, own)
-        ):
+        if self._stored.engine_socket and self._list_healthy_load_balancers():
             return self._stored.engine_socket
         return connection.find_engine_socket()
 
