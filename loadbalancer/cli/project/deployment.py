@@ -34,7 +34,7 @@ from loadbalancer.errors import BadRequestError
 
 if TYPE_CHECKING:
     from loadbalancer.api.plan import PlanNote, ProjectResult
-    from loadbalancer.api.status import ServiceSummary
+    from loadbalancer.api.status import ServiceSummary, StatusProblem
 
 START_TIMEOUT_SECONDS = 120.0
 """How long `up` waits for replicas that are starting although no deployment runs, as after a reboot."""
@@ -229,12 +229,11 @@ class ProjectDeployment:
             if service.name not in rows:
                 return "another command has removed it"
             row = rows[service.name]
-            problems = [
-                problem["trouble"] for problem in status["problems"] if service.name in problem["services"]
-            ]
-            is_starting = row["state"] == "starting" or (lacks_workers(row) and not problems)
-            if not is_starting:
+            own = [problem for problem in status["problems"] if service.name in problem["services"]]
+            if not _is_starting(row, own):
                 break
+
+        problems = [problem["trouble"] for problem in own]
         if lacks_workers(row) or _is_outage(row, is_changed=is_changed):
             return problems[0] if problems else "it is still starting"
         if is_changed and row["state"] != "impaired":  # The status names only the most severe problem.
@@ -243,6 +242,18 @@ class ProjectDeployment:
             print(f"warning: {service.name}: {problem}", file=sys.stderr)
         print_serving(row, self._client.address)
         return ""
+
+
+def _is_starting(row: ServiceSummary, problems: Sequence[StatusProblem]) -> bool:
+    """Return whether waiting may still give a service its web replicas or its workers."""
+    if row["state"] == "starting":
+        return True
+    if row["state"] == "down" or not lacks_workers(row):
+        return False
+
+    # A worker that has failed is named in a problem. Other problems, such as a failing `healthcheck` of the
+    # web service or a failed cron job, say nothing about it. An earlier release omits the field.
+    return all(problem.get("replica", "") is None for problem in problems)
 
 
 def _describe_missing_replicas(row: ServiceSummary) -> Iterator[str]:
