@@ -16,7 +16,7 @@ from analysis.load.generator import LoadProfile, LoadTarget, run_load
 
 TITLE = "A-3: a replica is killed under load"
 
-QUESTION = "Do the endpoints work, and how soon is a failed replica replaced?"
+QUESTION = "How soon is a failed replica replaced?"
 
 EXPLANATION = (
     "The load balancer does not have to wait for missed heartbeats, because the backend reports the exit. It takes "

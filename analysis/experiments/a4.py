@@ -180,11 +180,16 @@ def _format_agreement(result: dict[str, Any]) -> str:
 def format_conclusion(result: dict[str, Any]) -> str:
     peaks = _compute_peaks(result)
     classic = peaks.pop("classic")
+    is_better = {
+        name: all(by_size[size] < classic[size] for size in classic) for name, by_size in peaks.items()
+    }
+
     sentences = [f"On `classic`, the busiest replica gets up to {max(classic.values()):.2f} times the mean."]
     for name, by_size in peaks.items():
-        is_better = all(by_size[size] < classic[size] for size in classic)
-        verdict = "is more even" if is_better else "is **not** more even"
+        verdict = "is more even" if is_better[name] else "is **not** more even"
         sentences.append(f"`{name}` {verdict} at every N, with up to {max(by_size.values()):.2f}.")
+    if any(is_better.values()):
+        sentences.insert(0, "Other hash functions help.")
     return " ".join(sentences)
 
 
