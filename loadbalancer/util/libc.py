@@ -17,6 +17,7 @@ the second. With its defaults, each large response faults in fresh pages, which 
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # mallopt(3)
 _MFD_CLOEXEC = 1
+_RWF_NOWAIT = 8
 _SYS_PIDFD_OPEN = 434  # The number is the same on x86, ARM, POWER, s390 and RISC-V.
 
 
@@ -45,6 +46,19 @@ def open_pidfd(pid: int) -> int:
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(pid)
     return call_libc("syscall", *map(ctypes.c_long, (_SYS_PIDFD_OPEN, pid, 0)))
+
+
+def read_without_waiting(descriptor: int, size: int) -> bytes:
+    """Read up to `size` bytes at the start of a file from the page cache (preadv2(2)).
+
+    Raises:
+        BlockingIOError: The read would have to wait for the disk.
+        OSError: The read has failed, or the system or the file system does not support it.
+    """
+    buffer = ctypes.create_string_buffer(size)
+    iovec = (ctypes.c_size_t * 2)(ctypes.addressof(buffer), size)
+    count = call_libc("preadv2", descriptor, iovec, 1, ctypes.c_long(0), _RWF_NOWAIT)
+    return buffer.raw[:count]
 
 
 def call_libc(name: str, *arguments: object) -> int:

@@ -1,14 +1,17 @@
 """Kernel features work with a Python that was built for an old system, such as that of conda-forge."""
 
+import errno
 import os
 import select
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from loadbalancer.net.listeners import MAX_UNSENT_BYTES, open_port
+from loadbalancer.proxy.static.open_files import MappedFile
 from loadbalancer.proxy.transport.acceptor import enable_tcp_keepalive
 from loadbalancer.util import libc
 from tests.support.socket_options import TCP_KEEPCNT, TCP_KEEPIDLE, TCP_KEEPINTVL, TCP_NOTSENT_LOWAT
@@ -30,6 +33,23 @@ def test_keys_stay_in_memory_without_os_memfd_create(monkeypatch: pytest.MonkeyP
     with os.fdopen(libc.create_memory_file("key"), "w+b") as file:
         assert os.readlink(f"/proc/self/fd/{file.fileno()}").startswith("/memfd:key")
         assert not os.get_inheritable(file.fileno())
+
+
+def test_cached_file_is_recognized_without_os_preadv(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "preadv", raising=False)
+    (tmp_path / "file").write_bytes(b"contents")
+    file = MappedFile(str(tmp_path / "file"))
+
+    # The temporary directory may be on a file system that rejects the read, as tmpfs does.
+    refusal = None
+    try:
+        assert libc.read_without_waiting(file.descriptor, 100) == b"contents"
+    except OSError as error:
+        refusal = error.errno
+    is_cached = file.is_cached(0, 8)
+    file.close()
+
+    assert (refusal, is_cached) in [(None, True), (errno.EOPNOTSUPP, False)]
 
 
 def test_exit_is_an_event_without_os_pidfd_open(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,11 +5,13 @@ import ctypes
 import mmap
 import os
 import sys
+from array import array
 from functools import partial
 from typing import Final
 
 from loadbalancer.net.fd_limit import FdBudget, peek_next_fd
 from loadbalancer.proxy.static.site_loader import disk_threads
+from loadbalancer.util.libc import read_without_waiting
 
 MAX_OPEN_FILES: Final = 64
 
@@ -17,8 +19,6 @@ OPEN_SECONDS: Final = 10.0
 """How long a file stays open. A pruned file takes up disk space until it is closed."""
 
 _MAP_FAILED: Final = ctypes.c_void_p(-1).value
-_RWF_NOWAIT: Final = 8
-"""The preadv2(2) flag, which some builds of Python do not define."""
 
 _libc: Final = ctypes.CDLL(None)
 _libc.mmap.argtypes = (
@@ -31,7 +31,7 @@ _libc.mmap.argtypes = (
 )
 _libc.mmap.restype = ctypes.c_void_p
 _libc.munmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t)
-_libc.mincore.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p)
+_libc.mincore.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_void_p)
 
 
 class MappedFile:
@@ -49,11 +49,11 @@ class MappedFile:
             # For a file of another user, `mincore` reports every page as cached.
             if sys.platform != "linux" or status.st_uid != os.geteuid():
                 return
-            # Network file systems reject this flag. They may ask their server even about cached pages.
-            os.preadv(self.descriptor, [bytearray(1)], 0, _RWF_NOWAIT)
+            # Network file systems reject such a read. They may ask their server even about cached pages.
+            read_without_waiting(self.descriptor, 1)
         except BlockingIOError:
             pass
-        except (OSError, NotImplementedError):
+        except OSError:
             return
         address = _libc.mmap(None, status.st_size, mmap.PROT_READ, mmap.MAP_SHARED, self.descriptor, 0)
         if address != _MAP_FAILED:
@@ -65,8 +65,12 @@ class MappedFile:
             return False
         start = offset - offset % mmap.PAGESIZE
         length = offset + size - start
-        pages = ctypes.create_string_buffer(-(-length // mmap.PAGESIZE))
-        return _libc.mincore(self._address + start, length, pages) == 0 and 0 not in pages.raw
+
+        # The kernel writes one byte for each page. A ctypes buffer would create a class for each new length.
+        pages = array("B", bytes(-(-length // mmap.PAGESIZE)))
+        if _libc.mincore(self._address + start, length, pages.buffer_info()[0]) != 0:
+            return False
+        return 0 not in pages.tobytes()
 
     def close(self) -> None:
         if self._size:
