@@ -67,8 +67,8 @@ class FileChannel(UpstreamChannel):
     def __init__(self, session: DownstreamSession, path: str, offset: int, length: int) -> None:
         super().__init__("the disk")
         self.may_bypass_handler = False
-        """Whether the remaining bytes may be written straight to the socket. The handler then receives empty
-        chunks. It sets this once it has sent the head, unless it has to transform the body.
+        """Whether the remaining bytes may be written straight to the socket. The handler then receives
+        only the end of the body. It sets this once it has sent the head, unless it has to transform the body.
         """
         self.bypassed_bytes = 0
         self._session = session
@@ -234,7 +234,9 @@ class FileChannel(UpstreamChannel):
             self._continue()
 
     def _on_read(self, block: bytes) -> None:
-        self._advance(len(block), block)
+        self._offset += len(block)
+        self._remaining -= len(block)
+        self._session.resume(ResponseChunk(None, block, None if self._remaining else []))
 
     def _on_sent(self, count: int) -> None:
         is_socket_full = count < min(self._remaining, MAX_SENDFILE_BYTES)
@@ -245,7 +247,13 @@ class FileChannel(UpstreamChannel):
     def _count_sent(self, count: int) -> None:
         self.bypassed_bytes += count
         self._session.context.counters.bytes_sent += count
-        self._advance(count, b"")
+        self._offset += count
+        self._remaining -= count
+
+        if self._remaining:
+            self._session.set_deadline()
+        else:
+            self._session.resume(ResponseChunk(trailers=[]))
 
     def _wait_for_socket(self, on_writable: Callable[[], None]) -> None:
         self._session.set_write_paused(True)
@@ -254,11 +262,6 @@ class FileChannel(UpstreamChannel):
     def _stop_waiting(self) -> None:
         self._loop.remove_writer(self._socket)
         self._session.set_write_paused(False)
-
-    def _advance(self, count: int, block: bytes) -> None:
-        self._offset += count
-        self._remaining -= count
-        self._session.resume(ResponseChunk(None, block, None if self._remaining else []))
 
 
 def _read_block(path: str, offset: int, size: int) -> bytes:
