@@ -37,6 +37,10 @@ GZIP_LEVEL = 2
 BROTLI_LEVEL = 3
 ZSTD_LEVEL = 3
 
+FAST_ZSTD_LEVEL = 1
+MIN_FAST_ZSTD_BYTES = 4096
+"""From this body size on, the output of `FAST_ZSTD_LEVEL` is as small as that of nginx."""
+
 STATIC_GZIP_LEVEL = 5
 STATIC_BROTLI_LEVEL = 4
 
@@ -88,11 +92,11 @@ def _make_zstd_encoder(size: int) -> Encoder:
 
 
 @cache
-def _get_shared_zstd_stream() -> zstd.ZstdCompressor:
+def _get_shared_zstd_stream(level: int) -> zstd.ZstdCompressor:
     """Return the compressor for the bodies that arrive in one piece. It fits its tables to each body, and is
     free again as soon as it has ended the frame. The gzip and br compressors cannot be reset.
     """
-    return zstd.ZstdCompressor(ZSTD_LEVEL)
+    return zstd.ZstdCompressor(level)
 
 
 ENCODERS: dict[bytes, Callable[[int], Encoder]] = {
@@ -115,7 +119,9 @@ STATIC_ENCODERS: dict[bytes, Callable[[int], Encoder]] = {
 def compress_body(coding: bytes, body: bytes, is_static: bool = False) -> bytes:
     """Compress a body that has arrived in one piece. Where a library allows it, no encoder is created."""
     if coding == b"zstd":
-        return _get_shared_zstd_stream().compress(body, zstd.ZstdCompressor.FLUSH_FRAME)
+        is_fast = len(body) >= MIN_FAST_ZSTD_BYTES and not is_static
+        stream = _get_shared_zstd_stream(FAST_ZSTD_LEVEL if is_fast else ZSTD_LEVEL)
+        return stream.compress(body, zstd.ZstdCompressor.FLUSH_FRAME)
     if coding == b"gzip" and not is_static:
         compressed: bytes = _fast_zlib.compress(body, GZIP_LEVEL, _GZIP_FORMAT + 15)
         return compressed

@@ -62,11 +62,15 @@ def test_whole_body_is_no_larger_than_with_zlib_level_1(
     if not has_isal:
         monkeypatch.setitem(sys.modules, "isal", None)
     compress = runpy.run_path(encoders.__file__)["compress_body"]
-    for size in (2_000, 20_000):
+    for size in (2_000, encoders.MIN_FAST_ZSTD_BYTES, 20_000):
         bodies = [TEXT[start : start + size] for start in range(0, 80_000, size)]
         outputs = [compress(coding, body) for body in bodies]
         assert [DECODERS[coding]()(output) for output in outputs] == bodies
         assert sum(map(len, outputs)) <= sum(len(zlib.compress(body, 1, 31)) for body in bodies)
+
+
+def test_long_static_file_keeps_the_higher_zstd_level() -> None:
+    assert len(encoders.compress_body(b"zstd", TEXT, True)) < len(encoders.compress_body(b"zstd", TEXT))
 
 
 @pytest.mark.parametrize("coding", [b"gzip", b"br"])
