@@ -3,7 +3,6 @@
 Requests are counted in plain integers to keep the hot path cheap. The counts are converted on each scrape.
 """
 
-from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
@@ -184,10 +183,6 @@ class ServiceMetrics(Collector):
         """
         self._removed_status_counts = [0] * 5
         """The number of requests that removed replicas completed, for each status class from 1xx to 5xx."""
-        self.waiting = 0
-        """The number of in-flight requests waiting for a replica, updated by the dispatcher."""
-        self._waits = LatencySeries()
-        """Histogram of the time spent waiting for a replica."""
         self.counters = Counters()
         self._fleet: FleetGauges | None = None
         """The fleet from which the replica and pause gauges are read, or None if this process has never
@@ -229,6 +224,15 @@ class ServiceMetrics(Collector):
     def in_flight(self, count: int) -> None:
         self.requests.in_flight = count
 
+    @property
+    def waiting(self) -> int:
+        """The number of in-flight requests waiting for a replica, updated by the dispatcher."""
+        return self.requests.waiting
+
+    @waiting.setter
+    def waiting(self, count: int) -> None:
+        self.requests.waiting = count
+
     def record_request(self, replica: str, status: int, seconds: float) -> None:
         """Count a completed request.
 
@@ -238,11 +242,6 @@ class ServiceMetrics(Collector):
             seconds: The time from the request head to the end of the response.
         """
         self.requests.record(replica, status, seconds)
-
-    def record_wait(self, seconds: float) -> None:
-        """Record how long a request waited for a replica, whether or not it got one."""
-        self._waits.latency[bisect_left(LATENCY_BUCKETS, seconds)] += 1
-        self._waits.seconds += seconds
 
     @property
     def response_count(self) -> int:
@@ -256,8 +255,9 @@ class ServiceMetrics(Collector):
         the control plane.
         """
         counts = [(*key, series.latency, series.seconds) for key, series in self.requests.series.items()]
-        waits = (self._waits.latency, self._waits.seconds)
-        self.requests.series, self._waits = {}, LatencySeries()
+        waits = (self.requests.waits.latency, self.requests.waits.seconds)
+        self.requests.series = {}
+        self.requests.waits = LatencySeries()
         return RequestCounts(counts, waits)
 
     def add_counts(self, counts: "RequestCounts") -> None:
@@ -267,8 +267,8 @@ class ServiceMetrics(Collector):
             series.latency = list(map(add, series.latency, latency))
             series.seconds += seconds
         latency, seconds = counts.waits
-        self._waits.latency = list(map(add, self._waits.latency, latency))
-        self._waits.seconds += seconds
+        self.requests.waits.latency = list(map(add, self.requests.waits.latency, latency))
+        self.requests.waits.seconds += seconds
 
     def get_totals(self) -> dict[str, ReplicaTotals]:
         """Return a mapping from replica hostname to request totals. The empty hostname holds the requests
@@ -367,8 +367,8 @@ class ServiceMetrics(Collector):
         yield HistogramMetricFamily(
             "lb_request_wait_seconds",
             "Time that requests waited for a replica. Requests that did not wait are not counted.",
-            buckets=list(zip(bounds, accumulate(self._waits.latency), strict=True)),
-            sum_value=self._waits.seconds,
+            buckets=list(zip(bounds, accumulate(self.requests.waits.latency), strict=True)),
+            sum_value=self.requests.waits.seconds,
         )
         replicas = GaugeMetricFamily("lb_replicas", "Replicas, by state.", labels=["state"])
         for state, count in fleet.count_by_state().items() if fleet else ():

@@ -33,6 +33,13 @@ class LatencySeries:
     latency: list[int] = field(default_factory=make_empty_histogram)
     seconds: float = 0.0
 
+    def record(self, seconds: float) -> None:
+        bucket = 0
+        while seconds > _BOUNDS[bucket]:  # Compiled, this is several times faster than `bisect`.
+            bucket += 1
+        self.latency[bucket] += 1
+        self.seconds += seconds
+
     def add(self, other: Any) -> None:
         """Merge a `LatencySeries` or `ReplicaTotals` into this histogram."""
         self.latency = list(map(add, self.latency, other.latency))
@@ -42,23 +49,26 @@ class LatencySeries:
 class RequestCounters:
     """The requests of one service."""
 
-    __slots__ = ("in_flight", "series")
+    __slots__ = ("in_flight", "series", "waiting", "waits")
 
     def __init__(self) -> None:
         self.in_flight = 0
         self.series: dict[tuple[str, int], LatencySeries] = {}
         """The latencies of completed requests, by replica and status."""
+        self.waiting = 0
+        self.waits = LatencySeries()
+        """The times that requests have waited for a replica."""
 
     def record(self, replica: str, status: int, seconds: float) -> None:
         """Count a completed request. See `ServiceMetrics.record_request` for the arguments."""
         series = self.series.get((replica, status))
         if series is None:
             series = self.series[replica, status] = LatencySeries()
-        bucket = 0
-        while seconds > _BOUNDS[bucket]:  # Compiled, this is several times faster than `bisect`.
-            bucket += 1
-        series.latency[bucket] += 1
-        series.seconds += seconds
+        series.record(seconds)
+
+    def record_wait(self, seconds: float) -> None:
+        """Record how long a request waited for a replica, whether or not it got one."""
+        self.waits.record(seconds)
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

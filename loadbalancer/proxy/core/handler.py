@@ -41,6 +41,7 @@ from loadbalancer.proxy.core.uploads import (
     should_collect_body,
     wait_for_short_body,
 )
+from loadbalancer.proxy.dispatch.concurrency_queue import CallbackWaiter
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.proxy.message.grpc import GrpcCall
 from loadbalancer.proxy.message.request import ProxyRequest
@@ -241,15 +242,20 @@ def _wait_for_upstream(
     ensure_timeline(service, retry_state, stats)
     session.stage = QUEUED
     # The protocol of the upstream is not known yet, and a gRPC client understands only gRPC errors.
-    session.grpc_call = GrpcCall.from_request(session.request)
+    # gRPC uses no other method than POST.
+    session.grpc_call = GrpcCall.from_request(session.request) if session.request.method == b"POST" else None
     dispatcher = session.dispatcher
     started_at = session.context.now
     try:
-        entry = dispatcher.join_queue(retry_state)
+        waiter = CallbackWaiter(retry_state, session.context.batch.poller, session.resume)
+        entry = dispatcher.join_queue(waiter)
         if entry is not None:
             try:
-                yield from session.wait_for(entry.item.wakeup)
+                session.set_deadline()
+                session.apply_backpressure()
+                yield
             finally:
+                waiter.cancel()
                 dispatcher.leave_queue(entry)
         upstream = retry_state.reserved
         if upstream is None:

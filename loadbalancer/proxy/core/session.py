@@ -130,7 +130,6 @@ class DownstreamSession(HandlerRunner):
     __slots__ = (
         "_half_close_deadline",
         "_task",
-        "_wakeup",
         "body",
         "channel",
         "context",
@@ -217,7 +216,6 @@ class DownstreamSession(HandlerRunner):
         `is_presumed_gone`).
         """
         self._task: asyncio.Task[None] | None = None
-        self._wakeup: asyncio.Future[None] | None = None
 
     # Interface for the request handler
 
@@ -254,21 +252,6 @@ class DownstreamSession(HandlerRunner):
         if self._task is not None:
             self._task = None
             self.fail(error)
-
-    def wait_for(self, wakeup: "asyncio.Future[None]") -> HandlerSteps[None]:
-        """Suspend the request handler until a future is done. This costs a fraction of `run_in_task`."""
-        self._wakeup = wakeup
-        wakeup.add_done_callback(self._on_wakeup)
-        self.set_deadline()
-        self.apply_backpressure()
-        try:
-            yield
-        finally:
-            self._wakeup = None
-
-    def _on_wakeup(self, wakeup: "asyncio.Future[None]") -> None:
-        if wakeup is self._wakeup:  # Otherwise the request has ended in the meantime.
-            self.resume(None)
 
     def start_buffering(self) -> None:
         """Start a brief wait for the rest of a short request or response body. The proxy server resumes the

@@ -7,10 +7,10 @@ fair between clients (see `fair_queue`).
 
 import asyncio
 import math
-from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
+from loadbalancer.net.poller import Poller
 from loadbalancer.proxy.dispatch.fair_queue import FairQueue, QueueEntry
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.routing.snapshot import Snapshot, SnapshotSource
@@ -25,15 +25,75 @@ A request is skipped if it needs a different replica.
 class Waiter:
     """A request that is waiting in the concurrency queue.
 
-    The `wakeup` future completes when a concurrency slot has been reserved in `retry_state`, or when the
-    request has to leave the queue without one.
+    It is woken when a concurrency slot has been reserved in `retry_state`, or when it has to leave the queue
+    without one.
     """
 
-    __slots__ = ("retry_state", "wakeup")
+    __slots__ = ("retry_state",)
 
-    def __init__(self, retry_state: RetryState, wakeup: "asyncio.Future[None]") -> None:
+    def __init__(self, retry_state: RetryState) -> None:
         self.retry_state = retry_state
-        self.wakeup = wakeup
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the request has neither been woken nor given up."""
+        raise NotImplementedError
+
+    def wake(self) -> None:
+        """End the wait. The request does not continue within this call, because the caller may be in the
+        middle of another request.
+        """
+        raise NotImplementedError
+
+
+class TaskWaiter(Waiter):
+    """A request that waits in a task, for the future `wakeup`."""
+
+    __slots__ = ("wakeup",)
+
+    def __init__(self, retry_state: RetryState) -> None:
+        super().__init__(retry_state)
+        self.wakeup: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+    @property
+    def is_waiting(self) -> bool:
+        return not self.wakeup.done()
+
+    def wake(self) -> None:
+        self.wakeup.set_result(None)
+
+
+class CallbackWaiter(Waiter):
+    """A request that waits without a task, and continues when `resume` is called with None.
+
+    If a response has freed the slot, that happens in the same event loop iteration. The callback of a future
+    would need another iteration, and cost more than the rest of the wait.
+    """
+
+    __slots__ = ("_is_cancelled", "_is_woken", "_poller", "_resume")
+
+    def __init__(self, retry_state: RetryState, poller: Poller, resume: Callable[[None], None]) -> None:
+        super().__init__(retry_state)
+        self._poller = poller
+        self._resume = resume
+        self._is_woken = False
+        self._is_cancelled = False
+
+    @property
+    def is_waiting(self) -> bool:
+        return not self._is_woken and not self._is_cancelled
+
+    def wake(self) -> None:
+        self._is_woken = True
+        self._poller.defer(self._resume_unless_cancelled)
+
+    def cancel(self) -> None:
+        """Prevent the call of `resume`, even if the request has been woken."""
+        self._is_cancelled = True
+
+    def _resume_unless_cancelled(self) -> None:
+        if not self._is_cancelled:
+            self._resume(None)
 
 
 def has_free_slot(snapshot: Snapshot) -> bool:
@@ -63,7 +123,7 @@ class ConcurrencyQueue:
         self._source = source
         self._choose = choose
         self._queue: FairQueue[Waiter] = FairQueue()
-        self._deadlines: OrderedDict[Waiter, float] = OrderedDict()
+        self._deadlines: dict[Waiter, float] = {}
         """The deadlines from `wake_at`, earliest first. They share one timer, because a timer for each would
         cost more than the rest of a wait.
         """
@@ -82,15 +142,17 @@ class ConcurrencyQueue:
                     return True
         return False
 
-    def join(self, retry_state: RetryState, wakeup: "asyncio.Future[None]") -> QueueEntry[Waiter] | None:
+    def join(self, waiter: Waiter) -> QueueEntry[Waiter] | None:
         """Queue a request, and return its entry, which the caller must pass to `leave` in any case. Return
         None if a slot has been reserved at once.
         """
-        if (upstream := self._choose(retry_state)) is not None:
+        retry_state = waiter.retry_state
+        if has_free_slot(self._source.snapshot) and (upstream := self._choose(retry_state)) is not None:
             # The queued requests need other replicas, so this request does not overtake them.
             retry_state.reserve(upstream)
             return None
-        entry = self._queue.push(retry_state.client, Waiter(retry_state, wakeup))
+
+        entry = self._queue.push(retry_state.client, waiter)
         self.queued = len(self._queue)
         return entry
 
@@ -102,7 +164,8 @@ class ConcurrencyQueue:
 
     def leave(self, entry: QueueEntry[Waiter]) -> None:
         """Remove a request whose wait has ended or has been abandoned."""
-        self._deadlines.pop(entry.item, None)
+        if entry.item in self._deadlines:  # Compiled, this is faster than `pop`.
+            del self._deadlines[entry.item]
         self._queue.remove(entry)
         self.queued = len(self._queue)
 
@@ -115,13 +178,13 @@ class ConcurrencyQueue:
         Raises:
             TimeoutError: `deadline`, in event loop time, has passed.
         """
-        wakeup: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        entry = self.join(retry_state, wakeup)
+        waiter = TaskWaiter(retry_state)
+        entry = self.join(waiter)
         if entry is None:
             return
         try:
             async with asyncio.timeout_at(deadline):
-                await wakeup
+                await waiter.wakeup
         except TimeoutError:
             if retry_state.reserved is None:  # Otherwise a slot was reserved at the last moment.
                 raise
@@ -135,14 +198,18 @@ class ConcurrencyQueue:
     def _wake_expired(self, due: float) -> None:
         self._has_timer = False
         now = max(due, asyncio.get_running_loop().time())  # A timer may fire a little early.
-        while self._deadlines:
-            waiter = next(iter(self._deadlines))
-            if self._deadlines[waiter] > now:
-                self._set_timer(self._deadlines[waiter])
-                return
+
+        expired: list[Waiter] = []
+        for waiter, deadline in self._deadlines.items():
+            if deadline > now:
+                self._set_timer(deadline)
+                break
+            expired.append(waiter)
+
+        for waiter in expired:
             del self._deadlines[waiter]
-            if not waiter.wakeup.done():
-                waiter.wakeup.set_result(None)
+            if waiter.is_waiting:
+                waiter.wake()
 
     def _on_snapshot_changed(self) -> None:
         snapshot = self._source.snapshot
@@ -165,19 +232,23 @@ class ConcurrencyQueue:
         The search normally stops after `MAX_SKIPPED` requests that cannot use a free slot. With `scan_all`,
         it examines every request, which is necessary after the set of replicas has changed.
         """
+        # Without `scan_all`, a request has just released its slot.
+        has_slot = not scan_all or has_free_slot(self._source.snapshot)
+
         skipped: list[QueueEntry[Waiter]] = []
         while (scan_all or len(skipped) < MAX_SKIPPED) and (entry := self._queue.pop()) is not None:
             waiter = entry.item
-            if waiter.wakeup.done():
+            if not waiter.is_waiting:
                 continue  # The request was cancelled or timed out.
-            if (upstream := self._choose(waiter.retry_state)) is not None:
+            if has_slot and (upstream := self._choose(waiter.retry_state)) is not None:
                 waiter.retry_state.reserve(upstream)
-                waiter.wakeup.set_result(None)
+                waiter.wake()
                 self._queue.mark_served(entry)
-                if not scan_all and not has_free_slot(self._source.snapshot):
+                has_slot = has_free_slot(self._source.snapshot)
+                if not scan_all and not has_slot:
                     break
             elif not self.applies_to(waiter.retry_state):
-                waiter.wakeup.set_result(None)
+                waiter.wake()
             else:
                 skipped.append(entry)
                 if not scan_all and not waiter.retry_state.tried and not waiter.retry_state.cookies:
@@ -188,6 +259,6 @@ class ConcurrencyQueue:
 
     def _wake_all(self) -> None:
         while (entry := self._queue.pop()) is not None:
-            if not entry.item.wakeup.done():
-                entry.item.wakeup.set_result(None)
+            if entry.item.is_waiting:
+                entry.item.wake()
         self.queued = 0

@@ -29,7 +29,7 @@ from loadbalancer.errors import (
     UpstreamUnprocessedError,
 )
 from loadbalancer.net.loop_detection import has_looped
-from loadbalancer.proxy.dispatch.concurrency_queue import ConcurrencyQueue, Waiter, has_free_slot
+from loadbalancer.proxy.dispatch.concurrency_queue import CallbackWaiter, ConcurrencyQueue, Waiter
 from loadbalancer.proxy.dispatch.fair_queue import QueueEntry
 from loadbalancer.proxy.dispatch.retry import RetryBudget
 from loadbalancer.proxy.dispatch.retry_state import RetryState
@@ -40,6 +40,7 @@ from loadbalancer.routing.ring_lookup import IS_COMPILED, RingLookup, make_ring_
 from loadbalancer.routing.snapshot import Snapshot, SnapshotSource
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.metrics import ServiceMetrics
+from loadbalancer.telemetry.request_counters import RequestCounters
 
 UPSTREAM_IDLE_SECONDS: Final = 1.5
 """How long an idle keep-alive connection to a replica stays open. Common servers wait longer (5 s in
@@ -95,6 +96,8 @@ class Dispatcher:
         self._lookup: RingLookup | None = None
         self._lookup_snapshot: object = None
         """The snapshot for which `_lookup` was made."""
+        self._is_paused = False
+        """The `paused` of that snapshot, which is slow to call from compiled code."""
         self.external_urls = set(external_urls)
         """The configured URLs, and those that have been in rotation. A rollback can make them differ."""
         self.recent_ids = RecentIds()
@@ -114,6 +117,7 @@ class Dispatcher:
         self._busy_timeout = max(queue_timeout, busy_timeout) if queue_timeout else 0.0
         self._queue_size = queue_size
         self.metrics = metrics or ServiceMetrics()
+        self._requests: RequestCounters = self.metrics.requests
         self._concurrency_queue = ConcurrencyQueue(max_concurrency or math.inf, source, self._choose)
 
     @classmethod
@@ -162,6 +166,7 @@ class Dispatcher:
 
     def _adopt_snapshot(self, snapshot: Snapshot) -> None:
         self._lookup_snapshot = snapshot
+        self._is_paused = snapshot.paused
         self._lookup = make_ring_lookup(snapshot) if IS_COMPILED else None
         self.external_urls.update([upstream.origin.url for upstream in snapshot.upstreams if upstream.origin])
 
@@ -173,7 +178,9 @@ class Dispatcher:
         concurrency slot, only the preferred upstream can be returned.
         """
         snapshot = self.source.snapshot
-        if snapshot.paused:
+        if snapshot is not self._lookup_snapshot:
+            self._adopt_snapshot(snapshot)
+        if self._is_paused:
             return None
         preferred, retry_state.preferred = retry_state.preferred, None
         if preferred is not None and preferred in snapshot.upstreams and preferred.in_flight < snapshot.limit:
@@ -189,8 +196,6 @@ class Dispatcher:
             pinned = self.sticky.find_upstream(retry_state.cookies, snapshot)
             if pinned is not None and pinned not in retry_state.tried:
                 return pinned if pinned.in_flight < snapshot.limit else None
-        if self._concurrency_queue.queued and not has_free_slot(snapshot):
-            return None
         if snapshot is not self._lookup_snapshot:
             self._adopt_snapshot(snapshot)
         if self._lookup is not None and not retry_state.tried:
@@ -279,20 +284,25 @@ class Dispatcher:
         retry_state.tried = {*retry_state.tried, upstream}
         return True
 
-    def join_queue(self, retry_state: RetryState) -> QueueEntry[Waiter] | None:
+    def join_queue(self, waiter: CallbackWaiter) -> QueueEntry[Waiter] | None:
         """Start a request's first wait for a concurrency slot, which needs no task, and return its entry in
         the queue. Return None if the request need not wait, or has to wait for something else.
 
-        The caller waits for the entry's `wakeup`, and calls `leave_queue`. If `retry_state` has no reserved
-        upstream then, it continues with `wait_for_upstream`. It must finally call `end_wait`.
+        The caller waits until it is resumed, and calls `leave_queue`. If the request has no reserved upstream
+        then, it continues with `wait_for_upstream`. It must finally call `end_wait`.
         """
-        queue, snapshot = self._concurrency_queue, self.source.snapshot
+        retry_state = waiter.retry_state
+        queue = self._concurrency_queue
+        snapshot = self.source.snapshot
+        if snapshot is not self._lookup_snapshot:
+            self._adopt_snapshot(snapshot)
+
         if (
             retry_state.queue_deadline is not None
             or not queue.applies_to(retry_state)
             or not self._queue_timeout
-            or self.metrics.waiting >= self._queue_size
-            or snapshot.paused
+            or self._requests.waiting >= self._queue_size
+            or self._is_paused
             or snapshot.busy
             or self.source.asleep
         ):
@@ -302,14 +312,14 @@ class Dispatcher:
         ) is not None:
             retry_state.reserve(upstream)
             return None
-        loop = self._get_loop()
-        now: float = loop.time()
+
+        now: float = self._get_loop().time()
         self._start_wait(retry_state, now)
         self.source.request_waits()
         retry_state.queue_deadline = deadline = now + self._queue_timeout
-        entry = queue.join(retry_state, loop.create_future())
+        entry = queue.join(waiter)
         if entry is not None:
-            queue.wake_at(entry.item, deadline)
+            queue.wake_at(waiter, deadline)
         return entry
 
     def leave_queue(self, entry: QueueEntry[Waiter]) -> None:
@@ -321,7 +331,7 @@ class Dispatcher:
         return self._loop
 
     def _start_wait(self, retry_state: RetryState, now: float) -> None:
-        self.metrics.waiting += 1
+        self._requests.waiting += 1
         timeline = retry_state.timeline
         retry_state.wait_started = (now, 0.0 if timeline is None else timeline.clock())
 
@@ -329,8 +339,8 @@ class Dispatcher:
         """Record that a request has stopped waiting for a replica, if it was waiting."""
         started, retry_state.wait_started = retry_state.wait_started, None
         if started is not None:
-            self.metrics.waiting -= 1
-            self.metrics.record_wait(self._get_loop().time() - started[0])
+            self._requests.waiting -= 1
+            self._requests.record_wait(self._get_loop().time() - started[0])
             if retry_state.timeline is not None:
                 retry_state.timeline.record_wait(started[1])
 

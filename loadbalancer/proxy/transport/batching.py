@@ -79,14 +79,14 @@ class IoBatch:
         "_messages",
         "_on_internal_error",
         "_packets",
-        "_poller",
         "in_flight",
         "is_scheduled",
+        "poller",
     )
 
     def __init__(self, on_internal_error: Callable[[BaseException], None]) -> None:
         self._on_internal_error = on_internal_error
-        self._poller = get_poller()
+        self.poller = get_poller()
         self.is_scheduled = False
         """Whether work has been deferred in this iteration, so that `_finish_iteration` will run."""
         self._packets: dict[BatchReceiver, bytes] = {}
@@ -203,7 +203,7 @@ class IoBatch:
 
     def _schedule(self) -> None:
         self.is_scheduled = True
-        self._poller.defer(self._finish_iteration)
+        self.poller.defer(self._finish_iteration)
 
     def _finish_iteration(self) -> None:
         while self._packets:  # TLS can deliver a connection's last bytes while it is being closed.

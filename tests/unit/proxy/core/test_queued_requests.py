@@ -4,6 +4,9 @@ import asyncio
 import re
 
 from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
+from loadbalancer.net.poller import get_poller
+from loadbalancer.proxy.dispatch.concurrency_queue import CallbackWaiter
+from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.proxy.message.raw_head import get_header
 from loadbalancer.routing.snapshot import snapshot_maker
 from tests.support.fleet.fakes import advance_time, now, scenario
@@ -82,6 +85,19 @@ async def test_client_that_leaves_passes_its_slot_on() -> None:
         await proxy.settle()
         assert await respond(proxy, 1) == [0, 3]
         assert count_waits(proxy) == (0, 3)
+
+
+@scenario
+async def test_request_that_ends_after_its_wakeup_is_not_resumed() -> None:
+    resumed: list[None] = []
+    waiters = [CallbackWaiter(RetryState("key"), get_poller(), resumed.append) for _ in range(2)]
+    for waiter in waiters:
+        waiter.wake()
+    assert not resumed
+
+    waiters[0].cancel()
+    await asyncio.sleep(0)
+    assert len(resumed) == 1
 
 
 @scenario
