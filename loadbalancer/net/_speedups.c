@@ -9,11 +9,13 @@
  */
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
+#include <arpa/inet.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
 #include <sys/ioctl.h>
 #include <sys/socket.h>
+#include <unistd.h>
 
 typedef unsigned char byte;
 
@@ -731,6 +733,41 @@ static PyObject *get_send_queue_size(PyObject *module, PyObject *descriptor) {
     return ioctl(fd, TIOCOUTQ, &size) ? PyErr_SetFromErrno(PyExc_OSError) : PyLong_FromLong(size);
 }
 
+#ifdef __linux__
+/* Return an IP address as text, or an empty string for any other address. */
+static PyObject *format_host(const struct sockaddr_storage *address) {
+    char text[INET6_ADDRSTRLEN] = "";
+    if (address->ss_family == AF_INET6) {
+        inet_ntop(AF_INET6, &((const struct sockaddr_in6 *)address)->sin6_addr, text, sizeof text);
+    } else if (address->ss_family == AF_INET) {
+        /* `inet_ntop` would call `sprintf`, which costs more than all the rest of `accept_socket`. */
+        const byte *octets = (const byte *)&((const struct sockaddr_in *)address)->sin_addr;
+        char *out = text;
+        for (int i = 0; i < 4; i++) {
+            if (octets[i] >= 100) *out++ = '0' + octets[i] / 100;
+            if (octets[i] >= 10) *out++ = '0' + octets[i] / 10 % 10;
+            *out++ = '0' + octets[i] % 10;
+            *out++ = i < 3 ? '.' : '\0';
+        }
+    }
+    return PyUnicode_FromString(text);
+}
+
+static PyObject *accept_socket(PyObject *module, PyObject *descriptor) {
+    int listener = PyObject_AsFileDescriptor(descriptor);
+    if (listener < 0) return NULL;
+
+    struct sockaddr_storage address = {0};
+    socklen_t size = sizeof address;
+    int fd = accept4(listener, (struct sockaddr *)&address, &size, SOCK_NONBLOCK | SOCK_CLOEXEC);
+    if (fd < 0) return PyErr_SetFromErrno(PyExc_OSError);
+
+    PyObject *result = make_tuple(2, (PyObject *[]){PyLong_FromLong(fd), format_host(&address)});
+    if (!result) close(fd);
+    return result;
+}
+#endif
+
 static PyModuleDef module_definition = {
     PyModuleDef_HEAD_INIT, .m_name = "_speedups", .m_size = -1,
     .m_methods = (PyMethodDef[]){
@@ -741,6 +778,9 @@ static PyModuleDef module_definition = {
         {"remove_lines", (PyCFunction)remove_lines, METH_FASTCALL},
         {"replace_first", (PyCFunction)replace_first, METH_FASTCALL},
         {"get_send_queue_size", get_send_queue_size, METH_O},
+#ifdef __linux__
+        {"accept_socket", accept_socket, METH_O},
+#endif
         {"read_socket", (PyCFunction)read_socket, METH_FASTCALL},
         {"write_socket", (PyCFunction)write_socket, METH_FASTCALL},
         {"encode_response_head", encode_response_head, METH_O}, {NULL}},

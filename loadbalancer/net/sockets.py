@@ -1,4 +1,4 @@
-"""Sets TCP options, connects sockets without blocking, and reads the size of their send queues.
+"""Sets TCP options, accepts and connects sockets without blocking, and reads the size of their send queues.
 
 Whether `socket` defines an option depends on the system on which Python was built, and not on the running
 kernel. This module therefore has its own numbers, and lets the kernel decide.
@@ -34,6 +34,7 @@ _STREAM: Final = int(socket.SOCK_STREAM)
 _NONBLOCK: Final = int(getattr(socket, "SOCK_NONBLOCK", 0))
 _IS_LINUX: Final = sys.platform == "linux"
 _get_send_queue_size: Final[Any] = SPEEDUPS.get_send_queue_size if SPEEDUPS else None
+_accept_socket: Final[Any] = SPEEDUPS.accept_socket if SPEEDUPS and _IS_LINUX else None
 
 
 def set_tcp_option(sock: socket.SocketType, name: TcpOption, value: int) -> None:
@@ -47,15 +48,32 @@ def set_tcp_option(sock: socket.SocketType, name: TcpOption, value: int) -> None
             raise
 
 
+def accept_socket(listener: Any) -> tuple[int, str]:
+    """Accept a connection from a non-blocking listener. Return its non-blocking descriptor, and the peer's IP
+    address, which is empty for a Unix socket.
+
+    Raises:
+        BlockingIOError: No connection is waiting.
+        OSError: The connection cannot be accepted.
+    """
+    if _accept_socket is not None:
+        accepted: tuple[int, str] = _accept_socket(listener.fileno())
+        return accepted
+
+    fd, peer = listener._accept()  # `accept` would create a slower `socket.socket`.
+    os.set_blocking(fd, False)
+    return fd, peer[0] if isinstance(peer, tuple) else ""
+
+
 def make_stream_socket(family: int, fd: int | None = None, *, has_nodelay: bool = False) -> socket.SocketType:
-    """Return a non-blocking socket that sends without delay. It is new, or takes over the descriptor `fd`.
+    """Return a non-blocking socket that sends without delay. It is new, or takes over the descriptor `fd`
+    from `accept_socket`.
 
     `has_nodelay` says that `fd` has inherited `TCP_NODELAY` from its listener.
     """
-    flags = _NONBLOCK if fd is None else 0  # The flag saves a system call, but applies only to a new socket.
-    sock: socket.SocketType = _SOCKET_TYPE(family, _STREAM | flags, 0, fd)
+    sock: socket.SocketType = _SOCKET_TYPE(family, _STREAM | _NONBLOCK, 0, fd)
     try:
-        if not flags:
+        if not _NONBLOCK:
             sock.setblocking(False)
         if family != _UNIX and not has_nodelay:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -16,6 +16,7 @@ The Python code is its specification and its fallback, and `tests/speedups` comp
 - `is_simple_path` stands in for `request_decoder.SIMPLE_PATH`.
 - `read_socket` and `write_socket` stand in for `os.read` and `os.write` on a non-blocking socket.
 - `get_send_queue_size` stands in for the ioctl in the function of that name in `sockets`.
+- `accept_socket` stands in for the function of that name in `sockets`. It exists only on Linux.
 
 The scanner does not know which headers the proxy inspects. It calls `classify_name` with each lowercase
 header name that it has not cached, and gets one of the four actions below. The lines that it keeps form the

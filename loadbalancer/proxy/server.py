@@ -15,6 +15,8 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Self
 
+from mypy_extensions import mypyc_attr
+
 from loadbalancer.config.settings import Settings
 from loadbalancer.errors import UpstreamStoppedError
 from loadbalancer.net.listeners import LISTEN_BACKLOG
@@ -38,6 +40,7 @@ two such ticks.
 """
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class ProxyServer(ProxyContext):
     """Accepts client connections, enforces their timeouts and drains them at shutdown. Use it as an async
     context manager.

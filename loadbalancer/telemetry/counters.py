@@ -141,15 +141,15 @@ class Counters(ByteCounters):
         """Completed requests, by HTTP version. They are counted only with `--http3`."""
         self.rejections: Counter[str] = Counter()
         """The number of rejected requests, by the name of the middleware that rejected them."""
-        self.open_connections: Counter[str] = Counter()
-        """The number of open connections for each of the `CONNECTION_KINDS`."""
+        self.open_connections = dict.fromkeys(CONNECTION_KINDS, 0)
+        """The number of open connections of each kind. A `Counter` is five times slower to update."""
         self.recent_failures: deque[FailedRequest] = deque(maxlen=MAX_RECENT_REQUESTS)
         """Recent failed requests, oldest first."""
         self.failure_count = 0
         """Total number of failed requests."""
         self.unmatched_requests: deque[UnmatchedRequest] = deque(maxlen=MAX_RECENT_REQUESTS)
         """Recent requests that matched no service, oldest first."""
-        self._reported_connections: Counter[str] = Counter()
+        self._reported_connections = self.open_connections.copy()
         """Open connections at the last call of `take_delta`."""
         self._lags = {MAIN_PROCESS: LagHistogram(), WORKER_PROCESS: LagHistogram()}
 
@@ -231,7 +231,8 @@ class Counters(ByteCounters):
         self.grpc_calls.update(delta.calls)
         self.http_versions.update(delta.versions)
         self.rejections.update(delta.refusals)
-        self.open_connections.update(delta.opened)
+        for kind, change in delta.opened.items():
+            self.open_connections[kind] = self.open_connections.get(kind, 0) + change
         self._lags[WORKER_PROCESS].add(delta.lags, delta.lagged)
         self.recent_failures.extend(delta.failures)
         self.failure_count += len(delta.failures)

@@ -236,7 +236,8 @@ class ServiceLeases:
         """End all leases of a proxy process that has exited, and subtract its requests and connections from
         the service's metrics.
         """
-        self._metrics.counters.open_connections.subtract(self._open_connections)
+        for kind, connections in self._open_connections.items():
+            self._metrics.counters.open_connections[kind] -= connections
         self._open_connections.clear()
         self._metrics.in_flight -= self._in_flight
         self._metrics.waiting -= self._waiting

@@ -233,6 +233,42 @@ def check_send_queue_size() -> None:
             raise AssertionError(f"get_send_queue_size accepted {fd}")
 
 
+def check_accept() -> None:
+    """Check the addresses and flags of accepted sockets. Every address of 127.0.0.0/8 is local on Linux."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        for host in ("127.0.0.1", "127.9.10.99", "127.100.205.254"):
+            with socket.create_connection(listener.getsockname(), source_address=(host, 0)):
+                _check_accepted(listener, host)
+
+        listener.setblocking(False)
+        with suppress(BlockingIOError):
+            SPEEDUPS.accept_socket(listener.fileno())
+            raise AssertionError("accept_socket returned although no connection was waiting")
+
+    with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as client:
+        listener.bind("")  # The kernel chooses an abstract name.
+        listener.listen()
+        client.connect(listener.getsockname())
+        _check_accepted(listener, "")
+
+    # A listener on an IPv4-mapped address needs no IPv6 interface.
+    if socket.has_dualstack_ipv6():
+        mapped = "::ffff:127.0.0.1"
+        with (
+            socket.create_server((mapped, 0), family=socket.AF_INET6, dualstack_ipv6=True) as listener,
+            socket.create_connection(("127.0.0.1", listener.getsockname()[1])),
+        ):
+            _check_accepted(listener, mapped)
+
+
+def _check_accepted(listener: socket.socket, expected_host: str) -> None:
+    fd, host = SPEEDUPS.accept_socket(listener.fileno())
+    try:
+        assert (host, os.get_blocking(fd), os.get_inheritable(fd)) == (expected_host, False, False)
+    finally:
+        os.close(fd)
+
+
 def check_long_reads() -> None:
     """Check each kind of read after a long one, which makes `read_socket` skip its buffer."""
     long_data = bytes(range(256)) * 256

@@ -56,6 +56,7 @@ def main(extension: str, rounds: int) -> None:
     checks.check_long_reads()
     checks.check_long_head()
     checks.check_send_queue_size()
+    checks.check_accept()
     checks.check_leaks([seeds.mutate(rng, data) for data in seeds.make_valid_inputs(rng, 600)])
     print(json.dumps(checks.outcomes))
 

@@ -261,7 +261,8 @@ class ProxyContext(CoarseClock):
         metric.
         """
         self._kinds[connection] = kind
-        self.counters.open_connections.update({"http1": -1, kind: 1})
+        self.counters.open_connections["http1"] -= 1
+        self.counters.open_connections[kind] += 1
 
     def replace_connection(self, connection: DownstreamConnection, successor: DownstreamConnection) -> None:
         """Replace a registered HTTP/1.1 connection with the HTTP/2 connection that takes over its socket."""

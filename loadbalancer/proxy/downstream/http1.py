@@ -287,7 +287,8 @@ class Http1DownstreamConnection(DownstreamSession, BatchReceiver):
         """Whether a client without TLS has begun to send the HTTP/2 connection preface (RFC 9113, section
         3.3).
         """
-        received = self.parser.partial_head + data
+        partial_head = self.parser.partial_head
+        received = partial_head + data if partial_head else data  # Compiled, `+` always copies.
         matches = received.startswith(b"PRI ") and PREFACE.startswith(received[: len(PREFACE)])
         return matches and self.transport.get_extra_info("ssl_object") is None
 

@@ -1,5 +1,7 @@
 """Encodes responses for HTTP/1.0 and HTTP/1.1 clients (RFC 9112). No I/O."""
 
+from mypy_extensions import mypyc_attr
+
 from loadbalancer.errors import UpstreamProtocolError
 from loadbalancer.proxy.http1.chunked import encode_chunk
 from loadbalancer.proxy.message.header_forwarding import UPGRADE_REQUIRED
@@ -8,6 +10,7 @@ from loadbalancer.proxy.message.request import CHUNKED_LINE, ProxyRequest
 from loadbalancer.proxy.message.response import UNKNOWN_LENGTH, ResponseChunk, ResponseHead
 
 
+@mypyc_attr(acyclic=True)
 class ResponseWriter:
     """Encodes the responses of one client connection. A body of unknown length is chunked for HTTP/1.1, and
     ends with the connection for HTTP/1.0.
@@ -35,10 +38,10 @@ class ResponseWriter:
         if head.info.is_simple and request.info.is_simple and self.keep_alive:
             self._chunked = False
             return b"%b\r\n%b" % (head.outgoing, response.body)
-        encoded_head = head.outgoing + self._choose_framing(request, head) + b"\r\n"
-        return encoded_head + (
-            encode_chunk(response.body, response.trailers) if self._chunked else response.body
-        )
+
+        framing = self._choose_framing(request, head)
+        body = encode_chunk(response.body, response.trailers) if self._chunked else response.body
+        return b"%b%b\r\n%b" % (head.outgoing, framing, body)
 
     def _choose_framing(self, request: ProxyRequest, head: ResponseHead) -> bytes:
         """Decide how the end of the response is marked and whether the connection stays open. Return the

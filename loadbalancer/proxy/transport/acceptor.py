@@ -19,7 +19,7 @@ from loadbalancer.errors import is_resource_exhaustion
 from loadbalancer.log_codes import LogCode
 from loadbalancer.net.fd_limit import FdBudget, peek_next_fd
 from loadbalancer.net.poller import READABLE, Watcher, get_poller
-from loadbalancer.net.sockets import make_stream_socket, set_tcp_option
+from loadbalancer.net.sockets import accept_socket, make_stream_socket, set_tcp_option
 from loadbalancer.net.tcp_transport import TcpTransport
 from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies, normalize_ip
@@ -192,7 +192,7 @@ class Acceptor(Watcher):
                 self._pause(FULL_BACKOFF_SECONDS)
                 return False
             try:
-                fd, peer = self._listener._accept()  # `accept` would create a slower `socket.socket`.
+                fd, peer = accept_socket(self._listener)
             except BlockingIOError:
                 self._inherits_nodelay = sys.platform == "linux"
                 return False
@@ -208,7 +208,7 @@ class Acceptor(Watcher):
                 connection = make_stream_socket(self._family, fd, has_nodelay=self._inherits_nodelay)
             except OSError:  # Some systems refuse options once the client has reset the connection.
                 continue
-            address = normalize_ip(peer[0]) if isinstance(peer, tuple) else ""
+            address = normalize_ip(peer)
             if self._has_handshakes:
                 self._spawn(self._open(connection, address))
             elif self._try_reject is None or not self._try_reject(connection, address):

@@ -8,6 +8,8 @@ import select
 import sys
 from typing import Any
 
+from mypy_extensions import mypyc_attr
+
 from loadbalancer.net.tcp_transport import LINGER_SECONDS as LINGER_SECONDS
 from loadbalancer.net.tcp_transport import get_undelivered_size
 
@@ -17,6 +19,7 @@ for at most this long. This gives the client time to read the response.
 """
 
 
+@mypyc_attr(acyclic=True)
 class LingeringClose:
     """Computes how long a closing connection stays open while the client is still sending."""
 
@@ -39,6 +42,7 @@ class LingeringClose:
         return min(now + LINGER_SECONDS, self._deadline)
 
 
+@mypyc_attr(acyclic=True)
 class DeliveryProgress:
     """Tells a slow client from a stalled one. A socket becomes writable again only after hundreds of
     kilobytes, which can take a client that reads steadily longer than the idle timeout.

@@ -5,7 +5,6 @@ import errno
 import socket
 import ssl
 from abc import ABC, abstractmethod
-from collections import Counter
 from functools import partial
 from typing import Any, Final, Generic, TypeVar, cast
 
@@ -53,7 +52,7 @@ class UpstreamConnector(ABC, Generic[ConnectionT, ChannelT]):
         """Learns whether the replica keeps connections open. It is None where that is certain: for HTTP/2,
         and for the admin application.
         """
-        self.open_counts: Counter[str] = Counter()
+        self.open_counts = {"replica": 0}
         """The open-connections metric. This pool counts its connections under the key "replica"."""
         self.pinned: set[ConnectionT] = set()
         """Idle connections that are reserved for one client each, because NTLM or a similar scheme has

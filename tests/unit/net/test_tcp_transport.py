@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.net.poller import Poller
-from loadbalancer.net.sockets import make_stream_socket
+from loadbalancer.net.sockets import accept_socket, make_stream_socket
 from loadbalancer.net.tcp_transport import TcpTransport
 from loadbalancer.net.upstream_tls import connect
 
@@ -57,7 +57,7 @@ class TransportRig:
         """Return a started transport with a small send buffer, its protocol and the peer's socket."""
         with socket.create_server(("127.0.0.1", 0)) as listener:
             peer = self.cleanup.enter_context(socket.create_connection(listener.getsockname()))
-            sock = make_stream_socket(socket.AF_INET, listener.accept()[0].detach())
+            sock = make_stream_socket(socket.AF_INET, accept_socket(listener)[0])
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)
         protocol = RecordingProtocol()
         transport = TcpTransport(self.poller, sock, protocol)

@@ -1,17 +1,17 @@
 """The acceptor on real sockets: accepts per event loop iteration, and errors."""
 
 import asyncio
-import errno
+import resource
 import socket
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack
 from tempfile import TemporaryDirectory
-from typing import Any
 
 import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.log_codes import LogCode
+from loadbalancer.net.poller import READABLE
 from loadbalancer.proxy.transport import acceptor
 from loadbalancer.proxy.transport.acceptor import MAX_ACCEPTS_PER_ITERATION, Acceptor, HandshakeOptions
 from tests.support.harness import eventually
@@ -105,29 +105,21 @@ async def test_sets_nodelay_on_connections_from_before_and_after_start(listening
 async def test_pauses_when_out_of_file_descriptors(
     listening: AcceptorRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class Full:
-        """A listening socket whose first `accept` finds no free file descriptor."""
-
-        def __init__(self, sock: Any) -> None:
-            self.sock = sock
-            self.asked = 0
-
-        def _accept(self) -> Any:
-            self.asked += 1
-            if self.asked == 1:
-                raise OSError(errno.EMFILE, "Too many open files")
-            return self.sock._accept()
-
-        def __getattr__(self, name: str) -> Any:
-            return getattr(self.sock, name)
-
     monkeypatch.setattr(acceptor, "ERROR_BACKOFF_SECONDS", 0.01)
-    monkeypatch.setattr(listening.acceptor, "_listener", full := Full(listening.listener))
+    monkeypatch.setattr(listening.acceptor, "_ensure_capacity", lambda: True)
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+
     with capture_logs() as records, socket.create_connection(listening.address):
         listening.acceptor.start(1024)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+        try:
+            listening.acceptor.on_events(READABLE)
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        assert not listening.made
         await until(lambda: len(listening.made) == 1)
+
     assert [record.get("code") for record in records] == [LogCode.ACCEPT_FAILED]
-    assert full.asked >= 2
 
 
 async def test_early_disconnect_is_not_logged(listening: AcceptorRig) -> None:
