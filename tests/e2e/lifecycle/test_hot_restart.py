@@ -74,6 +74,7 @@ def test_clients_replicas_and_jobs_notice_nothing(tmp_path: Path, options: tuple
         (tmp_path / "go").touch()
         eventually(lambda: get_last_backup(lb)["exit_status"] == 7, "cron has the result")
         assert describe_job(lb, job)["output"] == ["begun", "ended"]
+        lb.wait_for(LogCode.JOB_FINISHED)
         assert len(lb.logged(LogCode.JOB_FINISHED)) == len((tmp_path / "starts").read_text().split()) == 1
         lb.assert_not_logged(LogCode.REPLICA_REMOVED, LogCode.REPLICA_DOWN, LogCode.STOPPING)
         assert lb.stop() == 0
