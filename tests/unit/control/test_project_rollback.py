@@ -61,6 +61,7 @@ async def roll_back(world: ControlPlaneRig, name: str, *hosts: str) -> Any:
     return result
 
 
+@pytest.mark.slow
 @scenario
 async def test_no_service_goes_back_if_one_cannot(world: ControlPlaneRig) -> None:
     await change_both(world)
@@ -77,6 +78,7 @@ async def test_no_service_goes_back_if_one_cannot(world: ControlPlaneRig) -> Non
     assert await world.request("www") == "api"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("works", [True, False], ids=["success", "failure"])
 @pytest.mark.parametrize("moment", MOMENTS)
 @pytest.mark.parametrize(
@@ -100,6 +102,7 @@ async def test_next_load_balancer_finishes_the_rollback(
     assert await world.request("www") == ("api" if works else "web")
 
 
+@pytest.mark.slow
 @scenario
 async def test_second_request_joins_the_rollback(world: ControlPlaneRig) -> None:
     await change_both(world)
@@ -130,6 +133,7 @@ async def test_later_change_does_not_leave_a_service_waiting(world: ControlPlane
         assert world.running_images() == {"api": ["api:1"], "web": ["web:4"]}
 
 
+@pytest.mark.slow
 @scenario
 async def test_removed_service_returns_with_its_host(world: ControlPlaneRig) -> None:
     await change(world, SHOP_AND_BLOG, MERGED_SHOP)
@@ -146,6 +150,7 @@ async def test_removed_service_returns_with_its_host(world: ControlPlaneRig) -> 
         assert (await world.request("blog"), await world.get_config_errors()) == ("blog", "")
 
 
+@pytest.mark.slow
 @scenario
 async def test_nothing_goes_back_if_the_removed_service_cannot_start(world: ControlPlaneRig) -> None:
     await change(world, SHOP_AND_BLOG, MERGED_SHOP)
@@ -161,6 +166,7 @@ async def test_nothing_goes_back_if_the_removed_service_cannot_start(world: Cont
     assert world.running_images() == {"shop": ["shop:1"], "blog": ["bad:1"]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["apply", "sighup", "stop"])
 @scenario
 async def test_removal_alone_is_the_last_change(world: ControlPlaneRig, command: str) -> None:
@@ -185,6 +191,7 @@ async def test_removal_alone_is_the_last_change(world: ControlPlaneRig, command:
         assert (status, world.last_error_code) == (400, ErrorCode.NO_PREVIOUS_VERSION)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("works", [True, False], ids=["success", "failure"])
 @scenario
 async def test_renamed_service_gets_its_old_name_back(world: ControlPlaneRig, works: bool) -> None:
@@ -255,6 +262,7 @@ async def test_first_change_is_not_undone(world: ControlPlaneRig) -> None:
     assert world.running_images() == {"api": ["api:1"], "web": ["web:1"]}
 
 
+@pytest.mark.slow
 @scenario
 async def test_site_keeps_its_new_host_if_another_project_has_the_old_one(world: ControlPlaneRig) -> None:
     def format_file(host: str, version: int) -> str:
@@ -275,6 +283,7 @@ async def test_site_keeps_its_new_host_if_another_project_has_the_old_one(world:
     assert [await world.request(host, "/api") for host in ("old", "new")] == ["other", "api"]
 
 
+@pytest.mark.slow
 @scenario
 async def test_forgotten_service_stays_away(world: ControlPlaneRig) -> None:
     await change(world, SHOP_AND_BLOG, MERGED_SHOP)
