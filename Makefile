@@ -9,7 +9,7 @@ VENV   := .venv
 BIN    := $(VENV)/bin
 # The site generator has its own environment, so that `make test` does not install it.
 DOCS_VENV := build/docs-venv
-# Tests mostly wait, so they use more processes than there are cores.
+# Tests often wait for processes, timers and the disk, so they use more processes than there are cores.
 TEST_PROCESSES ?= 4
 VULTURE := $(BIN)/vulture --config tools/lint/vulture.toml
 PYTEST := $(BIN)/python -m pytest
@@ -62,8 +62,6 @@ load: $(VENV)/.installed ## send 10,000 requests, and count them by replica (ARG
 quick: $(VENV)/.installed-dev ## run the quick unit tests and the contract test
 	$(PYTEST_PARALLEL) $(MAIN_TIER) tests/unit tests/e2e/core/test_contract.py $(ARGS)
 
-# This tier hardly waits, and every process collects all tests. More processes than cores would only slow it down.
-test: TEST_PROCESSES = logical --maxprocesses 4
 test: $(VENV)/.installed-dev ## run the main test tier (needs only Python and Git)
 	$(PYTEST_PARALLEL) $(MAIN_TIER) -o testpaths="$(MAIN_TESTS)" $(ARGS)
 
