@@ -7,6 +7,7 @@ from loadbalancer.fleet.deploy.page_checker import PageChecker
 from loadbalancer.fleet.deploy.rollout import RolloutStateMachine
 from loadbalancer.fleet.deploy.version_stats import VersionStats
 from loadbalancer.fleet.model.group_decision import GroupDecision
+from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.state import config_merge
 from loadbalancer.fleet.state.desired import Deployment, DeploymentStage, DesiredFleet
 
@@ -29,6 +30,10 @@ class DeploymentRun:
         """What the other services of the change allow."""
         self.has_passed_check = self.old is None or self.keeps_replicas or record.new in desired.served
         """Whether the new version's workers may start. The page check rejects no first version."""
+        self.last_batch: list[Replica] = []
+        """The replicas whose replacement was ordered last."""
+        self.next_step_at = 0.0
+        """The event loop time at which a step is due even without an event."""
 
         # Replicas that keep running have nothing to prove, and lose no capacity while they change versions.
         is_settings_only = False
@@ -43,6 +48,15 @@ class DeploymentRun:
         machine = self.state_machine
         is_forward = machine.is_rolling_forward or machine.stage is DeploymentStage.DONE
         return (self.old, self.new) if is_forward else (self.new, self.old)
+
+    @property
+    def is_batch_starting(self) -> bool:
+        """Whether the rollout can only wait, because a whole batch of new instances is starting."""
+        machine = self.state_machine
+        if machine.stage is not DeploymentStage.REPLACING or not self.has_passed_check:
+            return False
+        is_full = len(self.last_batch) >= machine.rollout.batch
+        return is_full and all(replica.successor_version is not None for replica in self.last_batch)
 
     @property
     def source_number(self) -> int | None:

@@ -47,7 +47,12 @@ from loadbalancer.log_codes import LogCode
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
 
 STEP_INTERVAL_SECONDS = 0.1
-"""Maximum time between two steps of a running deployment. An event triggers a step immediately."""
+"""Maximum time between two steps of a running deployment. An event triggers a step immediately, unless
+the rollout is waiting for a whole batch to start.
+"""
+
+TIMER_PRECISION_SECONDS = 0.001
+"""How much too early a timer of the event loop may fire."""
 
 log = structlog.get_logger(__name__)
 
@@ -262,6 +267,14 @@ class RolloutRunner:
             await self.persist_observed_state()
             return math.inf
 
+        # A step looks at every replica, and each start causes several events that change nothing for the
+        # rollout. Workers have batches of their own, which must not wait for another type's.
+        now = asyncio.get_running_loop().time()
+        delay = run.next_step_at - now
+        if delay > TIMER_PRECISION_SECONDS and run.is_batch_starting and not replica_set.workers:
+            return delay
+        run.next_step_at = now + STEP_INTERVAL_SECONDS
+
         # Without replicas, the first step ends the deployment, and the new files are served at once.
         await self._check_static_pages(run)
 
@@ -285,6 +298,8 @@ class RolloutRunner:
         async with replica_set.lock.write():
             if run is not self.run or run.state_machine.stage is not stage:
                 return 0.0  # The planned changes are stale.
+            if actions:
+                run.last_batch = [replica for replica, _ in actions]
             versions = [replica.version.number for replica, _ in actions]
             for replica, action in actions:
                 if not isinstance(action, ReplaceReplica):
@@ -331,8 +346,9 @@ class RolloutRunner:
         stored_versions = {member.hostname: member.version for member in desired.members}
         replaced = {
             replica.identity: replica.version
-            for replica in self._replica_set.members()
-            if stored_versions.get(replica.hostname) not in (None, replica.version.number)
+            for replica in self._replica_set.replicas
+            if stored_versions.get(replica.identity.hostname) not in (None, replica.version.number)
+            and replica.is_member
         }
         if replaced:
             desired = desired.add_members(replaced)

@@ -224,7 +224,7 @@ class Replica:
         instance = self.instances[0]
         return (
             instance.phase is _SERVING
-            and not (instance.failure or instance.missed_heartbeats)
+            and not (instance.failure or instance.probe_history.missed)
             and instance.generation == self.generation
             and instance.version.number == self.target.number
         )

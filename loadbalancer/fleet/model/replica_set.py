@@ -308,7 +308,11 @@ class ReplicaSet:
     def publish(self) -> None:
         """Publish a routing snapshot of the replicas currently in rotation."""
         self.gate.before_publish()
-        admitted = [replica for replica in self.sorted_replicas() if self.gate.admits(replica.version)]
+
+        # The gate compares the settings of two versions, which is too slow to repeat for every replica.
+        versions = {replica.version.number: replica.version for replica in self.replicas}
+        numbers = {number for number, version in versions.items() if self.gate.admits(version)}
+        admitted = [replica for replica in self.sorted_replicas() if replica.version.number in numbers]
 
         if self.options.scaling is None:
             self.publisher.asleep = False

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest import mock
 
 import pytest
 from structlog.testing import capture_logs
@@ -81,6 +82,33 @@ async def test_surge_is_limited_to_batch() -> None:
             most = max(most, len(backend.engine.running))
             await advance_time(0.002)
         assert most == 7
+
+
+@scenario
+async def test_whole_batch_starts_side_by_side() -> None:
+    backend = FakeBackend()
+    async with deploying_fleet(backend, DeploymentRequest(batch=3, bake=0.5)) as (fleet, _):
+        await wait_until(lambda: get_stage(fleet) == "baking", within=30)
+        await wait_until(lambda: fleet.web_replicas[1].successor_version is not None, within=30)
+        assert fleet.web_replicas[2].successor_version is not None
+        await wait_for_stage(fleet, "done")
+
+
+@scenario
+async def test_events_of_a_starting_batch_cause_no_steps() -> None:
+    backend = FakeBackend()
+    async with deploying_fleet(backend, DeploymentRequest(bake=0)) as (fleet, _):
+        run = fleet._rollouts.run
+        assert run is not None
+        await wait_until(lambda: fleet.web_replicas[1].successor_version is not None, within=30)
+
+        with mock.patch.object(run.state_machine, "step", wraps=run.state_machine.step) as step:
+            for _event in range(20):
+                fleet._replica_set.notify_changed()
+                await advance_time(0.0001)
+        assert step.call_count <= 1
+
+        await wait_for_stage(fleet, "done")
 
 
 @scenario
