@@ -51,6 +51,11 @@ def run_released_test(commit: str, path: str, folder: Path) -> None:
     (release / "tests/harness.py").write_text(HARNESS)
     (release / "compose.yaml").write_text(COMPOSE_FILE)
 
+    # The cleanup of releases 1.0.0 and 1.0.1 counts the volumes that hold the state, which are internal. The
+    # current program keeps a fallback copy beside the primary one.
+    fixtures = release / "tests/docker/conftest.py"
+    fixtures.write_text(fixtures.read_text().replace("assert len(kept) <= 1", "assert len(kept) <= 2"))
+
     # The options of this run are defined by the current `conftest.py`, so the release would reject them.
     env = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     report = folder / "report.xml"
