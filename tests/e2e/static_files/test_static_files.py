@@ -246,6 +246,8 @@ def test_pipelined_and_abandoned_downloads(lb: LoadBalancer) -> None:
     def count_sockets() -> int:
         return sum(path.is_socket() for path in Path(f"/proc/{lb.process.pid}/fd").iterdir())
 
+    # The admin server opens a socket shortly after the start, which must not count as a leak.
+    assert lb.call("GET", "/lb/health").status == 200
     before, large = count_sockets(), b"GET /large HTTP/1.1\r\nHost: a\r\n\r\n"
     for _ in range(5):
         with connect(lb) as leaving:
