@@ -22,6 +22,6 @@ The modules, in reading order:
 
 from loadbalancer import compat
 
-__version__ = "1.2.0"
+__version__ = "1.3.0"
 
 compat.install(__name__)
