@@ -127,6 +127,8 @@ def _check_candidate(
     is_related = _is_related(state, entry, name)
     if not (common or (found and is_related)):
         return
+    if not is_related and _is_other_site(state, entry, name):
+        return
 
     former = FormerName(state.projects[name], name)
     remedy = f"set {format_key(entry, former)}"
@@ -153,6 +155,21 @@ def _is_related(state: DesiredServices, entry: ServiceEntry, name: str) -> bool:
     if ours is None or theirs is None:
         return False
     return ours["checkout"] == theirs["checkout"] or not set(ours["hosts"]).isdisjoint(theirs["hosts"])
+
+
+def _is_other_site(state: DesiredServices, entry: ServiceEntry, name: str) -> bool:
+    """Return whether the origins show that the unrelated service `name` ran another application.
+
+    A project can change its name, its directory and its host at once, but then still has its Git history.
+    """
+    ours = entry.origin
+    theirs = state.owners[name]["origin"] if name in state.owners else None
+    if ours is None or theirs is None:
+        return False
+
+    if ours["repository"] and theirs["repository"]:
+        return {*ours["repository"], *ours["commits"]}.isdisjoint([*theirs["repository"], *theirs["commits"]])
+    return bool(ours["hosts"] and theirs["hosts"]) and set(ours["hosts"]).isdisjoint(theirs["hosts"])
 
 
 def _advise_on_removal(entry: ServiceEntry, former: FormerName) -> str:

@@ -94,6 +94,27 @@ def test_plan_names_the_data_of_a_likely_former_name(
     assert list_marks(REMOVED, entry, EDITED, data) == marks
 
 
+@pytest.mark.parametrize(
+    ("repository", "hosts", "marks"),
+    [
+        (["blog"], [], []),
+        ([], ["blog.test"], []),
+        (["shop"], ["blog.test"], ["detaches_data"]),
+        (["blog"], ["shop.test"], ["asks"]),
+    ],
+)
+def test_plan_ignores_the_data_of_another_site(
+    repository: list[str], hosts: list[str], marks: list[str]
+) -> None:
+    theirs: ProjectOrigin = {**make_origin("here"), "repository": ["shop"], "hosts": ["shop.test"]}
+    ours: ProjectOrigin = {**make_origin("elsewhere"), "repository": repository, "hosts": hosts}
+    state = REMOVED.model_copy(update={"retired_origins": {"old": theirs}})
+    entry = ServiceEntry(name="new", project="blog", origin=ours, options={"persist": ["media/"]})
+
+    data = ServiceData(others={"old": FolderData(linked=["media/"])})
+    assert list_marks(state, entry, EDITED, data) == marks
+
+
 def test_mistyped_former_name_does_not_silence_the_question() -> None:
     entry = make_entry("new", persist=["media/"], renamed_from="odl")
     data = ServiceData(others={"odl": FolderData(), "old": FolderData(linked=["media/"])})
