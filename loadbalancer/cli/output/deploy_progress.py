@@ -30,6 +30,9 @@ if TYPE_CHECKING:
 
 RESTARTED_MESSAGE = "the load balancer restarted and kept its existing replicas; deploy again"
 
+STATES_BY_CAUSE = {"manual": "rolled back", "superseded": "superseded", "shutdown": "interrupted"}
+"""The causes that end a deployment without any fault of its version."""
+
 POLL_SECONDS = 0.1
 """The interval between polls of a deployment, which is the precision of the printed times."""
 
@@ -192,7 +195,14 @@ def describe_deployment(state: DeploymentSchema) -> str:
     progress = f", {state['replaced']} of {state['total']} replicas have it" if state["total"] else ""
     reason = f"; {state['reason']}" if state["reason"] else ""
     delay = f"; waiting until the state can be saved: {state['waiting']}" if "waiting" in state else ""
-    return f"deployment of {version}: {state['state']}{progress}{reason}{delay}"
+    stage = "failed and was rolled back" if _was_rolled_back_for_failure(state) else state["state"]
+    return f"deployment of {version}: {stage}{progress}{reason}{delay}"
+
+
+def _was_rolled_back_for_failure(state: DeploymentSchema) -> bool:
+    """Return whether `versions` lists the deployment as failed. An earlier release reports no cause."""
+    cause = state.get("cause")
+    return state["state"] == "rolled-back" and cause is not None and cause not in STATES_BY_CAUSE
 
 
 def describe_failure(
@@ -220,6 +230,8 @@ def describe_failure(
         text = f"{subject} was not deployed and got no visitors."
     elif state["from"] is None:
         text = f"{subject} was not deployed."
+    elif _was_rolled_back_for_failure(state):
+        text = f"{subject} failed and was rolled back."
     else:
         text = f"{subject} was rolled back."
     if state.get("lacks_route"):

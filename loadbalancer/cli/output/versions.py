@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 from rich.console import Console, Group, RenderableType
 from rich.text import Text
 
-from loadbalancer.cli.output.deploy_progress import FINAL_STATES, get_image_name
+from loadbalancer.cli.output.deploy_progress import FINAL_STATES, STATES_BY_CAUSE, get_image_name
 from loadbalancer.cli.output.outcome import shorten_commit
 from loadbalancer.cli.output.terminal import (
     LEVEL_STYLES,
@@ -24,9 +24,6 @@ from loadbalancer.cli.output.terminal import (
 
 if TYPE_CHECKING:
     from loadbalancer.api.deployments import DeploymentSummary, KnownVersion, VersionList
-
-_STATES_BY_CAUSE = {"manual": "rolled back", "superseded": "superseded", "shutdown": "interrupted"}
-"""The causes that end a deployment without any fault of its version."""
 
 _LOST_TEXT = "its code has been deleted from the server, so it cannot start again"
 
@@ -133,7 +130,7 @@ def _render_heading(number: int, state: str, details: list[str]) -> Text:
 def _describe_state(record: DeploymentSummary) -> str:
     if record["reason"] is None and record["state"] not in FINAL_STATES:
         return "being deployed"
-    return _STATES_BY_CAUSE.get(record["cause"] or "", "failed")
+    return STATES_BY_CAUSE.get(record["cause"] or "", "failed")
 
 
 def _describe_commit(version: KnownVersion | DeploymentSummary) -> str:

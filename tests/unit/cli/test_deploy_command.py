@@ -20,6 +20,7 @@ from loadbalancer.cli.output.deploy_progress import (
     MAX_FINAL_POLLS,
     POLL_SECONDS,
     describe_deployment,
+    describe_failure,
     describe_rollback,
     follow_deployment,
     wait_for_deployment,
@@ -55,6 +56,15 @@ def test_formats_deployment_line() -> None:
         describe_deployment(make_deployment("rolled-back", reason="it died"))
         == "deployment of version 2 (shop:2): rolled-back, 0 of 3 replicas have it; it died"
     )
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(("cause", "says_failed"), [("start_failed", True), ("manual", False)])
+def test_only_an_automatic_rollback_is_called_a_failure(cause: str, says_failed: bool) -> None:
+    state = make_deployment("rolled-back") | {"cause": cause}
+
+    assert ("failed" in describe_deployment(state)) is says_failed
+    assert ("failed" in describe_failure(state, is_rollback=False)) is says_failed
 
 
 def test_polls_faster_for_a_while_from_the_last_replica_on(monkeypatch: pytest.MonkeyPatch) -> None:
