@@ -10,6 +10,9 @@ ERROR_CODE_HEADER = "X-LB-Error-Code"
 """The response header that carries the `ErrorCode` when the load balancer itself generates an error response.
 """
 
+ERROR_PREFIX = "<Error> "
+"""The start of the `message` in an error response."""
+
 
 @unique
 class ErrorCode(StrEnum):

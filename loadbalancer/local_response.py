@@ -6,10 +6,8 @@ from dataclasses import dataclass, field
 from email.utils import formatdate
 from typing import Self
 
-from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
+from loadbalancer.error_codes import ERROR_CODE_HEADER, ERROR_PREFIX, ErrorCode
 from loadbalancer.errors import LoadBalancerError
-
-ERROR_PREFIX = "<Error> "
 
 
 @dataclass(frozen=True)

@@ -57,9 +57,9 @@ from loadbalancer.admin.routes.uploads import add_upload_routes
 from loadbalancer.api.commands import COMMANDS_HEADER, Message, list_commands
 from loadbalancer.api.status import ServiceOwner
 from loadbalancer.config.services import ConfigWarning
-from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
+from loadbalancer.error_codes import ERROR_CODE_HEADER, ERROR_PREFIX, ErrorCode
 from loadbalancer.errors import LoadBalancerError, UnknownReplicaError
-from loadbalancer.local_response import ERROR_PREFIX, failure_response, response_for_error
+from loadbalancer.local_response import failure_response, response_for_error
 from loadbalancer.log_codes import LogCode
 from loadbalancer.status.diagnosis import Diagnosis
 from loadbalancer.status.summary import StatusProblem

@@ -51,7 +51,7 @@ def explain_newer_keys(tables: Iterable[Mapping[str, Any]]) -> Iterator[None]:
             raise
 
         # The server's guess at a typing error would only mislead.
-        refusal = re.sub(r"; did you mean .*", "", error.message.removeprefix("<Error> "))
+        refusal = re.sub(r"; did you mean .*", "", error.message)
         raise CommandError(
             f"{refusal}\nthe load balancer is too old for that key; upgrade the server, or remove the key",
             code=ErrorCode.UNSUPPORTED_BY_SERVER,

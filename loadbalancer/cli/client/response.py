@@ -17,7 +17,7 @@ from loadbalancer.cli.errors import (
     UploadRejectedError,
 )
 from loadbalancer.cli.output.hints import complete_commands
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.error_codes import ERROR_PREFIX, ErrorCode
 
 _LEGACY_HTTPS_REQUIRED = "this port speaks HTTPS"
 """The error text by which older load balancers, which send no error codes, report `ErrorCode.HTTPS_REQUIRED`.
@@ -101,7 +101,9 @@ def extract_message(response: AdminResponse, url: str) -> Any:
             "the admin token is missing or wrong; pass it with --token or LB_ADMIN_TOKEN", code=code
         )
     if status != "successful":
-        raise error_class(_complete_error(str(message), response), code=code)
+        # The positions of the suggested commands count the prefix, so it is removed last.
+        reason = _complete_error(str(message), response).removeprefix(ERROR_PREFIX)
+        raise error_class(reason, code=code)
     return message
 
 

@@ -80,8 +80,7 @@ class Server:
             with AdminClient(self.url, token) as client:
                 yield client
         except CommandError as error:
-            reason = error.message.removeprefix("<Error> ")
-            raise CommandError(f"{failure}: {reason}", code=error.code) from None
+            raise CommandError(f"{failure}: {error.message}", code=error.code) from None
 
 
 def find_server() -> Server | None:

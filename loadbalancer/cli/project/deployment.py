@@ -297,9 +297,8 @@ def explain_project_errors() -> Iterator[None]:
     except CommandError as error:
         if error.code in (ErrorCode.INTERNAL_ERROR, ErrorCode.UNEXPECTED_RESPONSE):
             raise  # The request may have taken effect.
-        reason = error.message.removeprefix("<Error> ")
         raise CommandError(
-            f"the server has refused, and nothing changed: {reason}", code=error.code
+            f"the server has refused, and nothing changed: {error.message}", code=error.code
         ) from None
 
 

@@ -22,6 +22,13 @@ def test_reports_redirect_target() -> None:
         extract_message(AdminResponse(308, b"", "https://shop.example.com/rep"), URL)
 
 
+def test_error_has_no_prefix_of_the_api() -> None:
+    body = json.dumps({"message": "<Error> no such version", "status": "failure"}).encode()
+    with pytest.raises(CommandError) as raised:
+        extract_message(AdminResponse(400, body, commands="[]"), URL)
+    assert raised.value.message == "no such version"
+
+
 def test_reports_unexpected_status() -> None:
     with expect_error(CommandError, ErrorCode.UNEXPECTED_RESPONSE, "404"):
         extract_message(AdminResponse(404, b"<h1>Not Found</h1>"), URL)
