@@ -129,7 +129,7 @@ class FolderStore:
                 check_free_space(self.root, entry.size)
                 if not _write_verified(temp_file, entry, contents):
                     raise CorruptedUploadError(f"{entry.path!r} changed during the upload; deploy again")
-                temp_file.replace(self._get_content_path(entry))
+                os.replace(temp_file, self._get_content_path(entry))
         finally:
             temp_file.unlink(missing_ok=True)
 
