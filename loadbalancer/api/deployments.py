@@ -188,12 +188,14 @@ class LastChangeSummary(TypedDict):
         started_at: When it began, as a Unix timestamp, or None if that is unknown.
         has_failed: Whether it has failed, even if this service has kept the new version because of its data.
         is_reversible: Whether a rollback would restore an earlier version.
+        is_deploying: Whether it is still being deployed.
     """
 
     id: str | None
     started_at: float | None
     has_failed: bool
     is_reversible: bool
+    is_deploying: bool
 
 
 class VersionList(TypedDict):

@@ -1,5 +1,7 @@
 """The errors with which a command fails."""
 
+from collections.abc import Sequence
+
 import click
 
 from loadbalancer.error_codes import ErrorCode
@@ -59,3 +61,11 @@ class DetachedError(CommandError):
     """The user interrupted the command, but the deployment continues."""
 
     code = ErrorCode.DEPLOYMENT_IN_PROGRESS
+
+
+def raise_together(errors: Sequence[CommandError]) -> None:
+    """Raise one error with the messages of all `errors` and the code of the first, unless there are none."""
+    if len(errors) == 1:
+        raise errors[0]
+    if errors:
+        raise CommandError("\n".join(map(str, errors)), code=errors[0].code)

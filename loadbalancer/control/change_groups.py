@@ -103,9 +103,10 @@ def record_list_change(
     serving = {entry.name: entry for entry in state.services if not entry.is_new}
     added = [name for name in changed if name in wanted and name not in serving]
 
+    staying = index_by_name(state.wanted)
     removed = []
     for name, entry in serving.items():
-        is_removed = entry.project == project and name in changed and name not in index_by_name(state.wanted)
+        is_removed = entry.project == project and name in changed and name not in staying
         if is_removed and not (name == DEFAULT_SERVICE and entry.is_sample):
             removed.append(entry)
 

@@ -129,7 +129,7 @@ def _plan_versions(group: str, parts: Mapping[str, LastChange]) -> RollbackPlan:
     # A change that has failed has undone itself, except in a database. Only `rollback N` goes further back.
     if _has_failed(parts.values()):
         plan.has_failed = True
-        plan.kept = [name for name, part in parts.items() if part.deployment and part.deployment.note]
+        plan.kept = [name for name, part in parts.items() if part.is_kept_despite_failure]
         return plan
 
     for name, part in parts.items():

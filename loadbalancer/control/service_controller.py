@@ -242,7 +242,7 @@ class ServiceController:
     def _list_former_routes(self) -> list[RouteKey]:
         desired = self.fleet.desired
         serving = desired.serving_versions
-        record = desired.find_deployment(lambda other: other.note is not None and other.new in serving)
+        record = desired.find_deployment(lambda other: other.is_kept_despite_failure and other.new in serving)
         if self.wanted is None or record is None:
             return []
         return desired.get_settings(record.old).routes

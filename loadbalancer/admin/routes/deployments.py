@@ -392,10 +392,11 @@ def add_deployment_routes(app: Quart, make_rollback: MakeRollbackRequest | None 
 
 def _serialize_last_change(change: LastChange) -> LastChangeSummary:
     is_reversible = change.result in (ChangeResult.DEPLOYING, ChangeResult.DEPLOYED)
-    has_stayed = is_reversible and change.deployment is not None and change.deployment.note is not None
+    has_stayed = is_reversible and change.is_kept_despite_failure
     return LastChangeSummary(
         id=change.group or None,
         started_at=change.started_at.timestamp() if change.started_at else None,
         has_failed=has_stayed or change.result is ChangeResult.FAILED,
         is_reversible=is_reversible,
+        is_deploying=change.result is ChangeResult.DEPLOYING,
     )

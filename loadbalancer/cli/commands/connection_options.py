@@ -94,8 +94,8 @@ def add_load_balancer_options(command: CommandFunction) -> CommandFunction:
     @functools.wraps(command)
     def with_client(*args: Any, **options: Any) -> Any:
         project = lookup.find_project(options["destination"])
-        if container := _find_compose_load_balancer(project, None, selector="--url"):
-            options["url"] = container.url
+        if containers := _list_compose_load_balancers(project):
+            options["url"] = _select_compose_load_balancer(containers, None, selector="--url").url
         client = _connect(options, project)
         return command(*args, client=client, **options)
 
@@ -119,9 +119,15 @@ def add_service_options(command: CommandFunction) -> CommandFunction:
     return add_target_options(with_service)
 
 
-def add_target_options(command: CommandFunction) -> CommandFunction:
+def add_target_options(
+    command: CommandFunction, *, is_project_wide: Callable[[dict[str, Any]], bool] = lambda _: False
+) -> CommandFunction:
     """Like `add_service_options`, for a command that may concern several services. Its `client` addresses
     only a service that the user has selected. Otherwise, the command keeps to `get_scope`.
+
+    Args:
+        is_project_wide: Tells from the command's options whether it can address all web services of a Compose
+            project at once, through `get_compose_load_balancers`.
     """
 
     @functools.wraps(command)
@@ -136,9 +142,13 @@ def add_target_options(command: CommandFunction) -> CommandFunction:
         except CommandError:
             if options["destination"] or not is_explicit:
                 raise
-        if not is_offline and (
-            container := _find_compose_load_balancer(project, service, selector="--service")
-        ):
+
+        containers = [] if is_offline else _list_compose_load_balancers(project)
+        if len(containers) > 1 and service is None and is_project_wide(options):
+            click.get_current_context().meta[_COMPOSE_KEY] = containers
+            containers = containers[:1]
+        if containers:
+            container = _select_compose_load_balancer(containers, service, selector="--service")
             project = None
             options["url"] = container.url
             service = container.service if service == container.web_service else service
@@ -316,31 +326,30 @@ def _add_options(command: CommandFunction) -> CommandFunction:
     return destination(url(token(insecure(command))))
 
 
-def _find_compose_load_balancer(
-    project: lookup.Project | None, service: str | None, *, selector: str
-) -> connection.LoadBalancerContainer | None:
-    """Return the load balancer of this directory's Compose project, unless the user has named an address.
+def _list_compose_load_balancers(project: lookup.Project | None) -> list[connection.LoadBalancerContainer]:
+    """Return the load balancers of this directory's Compose project, unless the user has named an address."""
+    if _is_url_given() or os.environ.get("LB_ADMIN_LISTEN"):
+        return []
+    if project is not None and (project.server or project.destination):
+        return []
+
+    directory = lookup.find_project_directory()
+    with nullcontext() if directory == Path() else chdir(directory):
+        return connection.find_load_balancers()
+
+
+def _select_compose_load_balancer(
+    containers: list[connection.LoadBalancerContainer], service: str | None, *, selector: str
+) -> connection.LoadBalancerContainer:
+    """Return the only load balancer, or that of `service`.
 
     `selector` is the option with which this command selects one of several.
     """
-    if _is_url_given() or os.environ.get("LB_ADMIN_LISTEN"):
-        return None
-    if project is not None and (project.server or project.destination):
-        return None
-    directory = lookup.find_project_directory()
-    with nullcontext() if directory == Path() else chdir(directory):
-        containers = connection.find_load_balancers()
-    if len(containers) <= 1:
-        return containers[0] if containers else None
+    if len(containers) == 1:
+        return containers[0]
     for container in containers:
         if service in (container.web_service, container.service):
             return container
-
-    # Only `rollback` can find out by itself which of them it concerns.
-    context = click.get_current_context()
-    if context.command.name == "rollback" and service is None and context.params["version"] is None:
-        context.meta[_COMPOSE_KEY] = containers
-        return containers[0]
 
     values = [container.url if selector == "--url" else container.web_service for container in containers]
     raise click.UsageError(

@@ -13,6 +13,7 @@ from loadbalancer.advice import format_keys
 from loadbalancer.cli.client.address import CONTAINER_SCHEME
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import (
+    CommandFunction,
     add_target_options,
     announce_change,
     get_compose_load_balancers,
@@ -21,7 +22,7 @@ from loadbalancer.cli.commands.connection_options import (
 )
 from loadbalancer.cli.commands.deploy import YES_OPTION, confirm_discarded_files, print_drift
 from loadbalancer.cli.commands.failed_commands import has_failed_since
-from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.cli.errors import CommandError, EndpointNotFoundError, raise_together
 from loadbalancer.cli.output import deploy_progress
 from loadbalancer.cli.output.change_progress import make_printers
 from loadbalancer.cli.output.deployment_steps import DeploymentPrinter
@@ -45,13 +46,18 @@ if TYPE_CHECKING:
     from loadbalancer.cli.compose.connection import LoadBalancerContainer
 
 
+def _add_rollback_target_options(command: CommandFunction) -> CommandFunction:
+    # The number of a version has a meaning only within one service.
+    return add_target_options(command, is_project_wide=lambda options: options["version"] is None)
+
+
 @click.command(short_help="Undo the last change, or return to an earlier version.")
 @click.argument("version", type=click.IntRange(1), required=False)
 @click.option(
     "--restore-access", is_flag=True, help="Also restore access controls that admit more clients than now."
 )
 @YES_OPTION
-@add_target_options
+@_add_rollback_target_options
 def rollback(
     version: int | None, client: AdminClient, yes: bool = False, restore_access: bool = False
 ) -> int:
@@ -125,10 +131,17 @@ def _connect_to_last_changed(containers: Sequence[LoadBalancerContainer]) -> lis
     parts = _select_last_change(changes)
     deployed = [name for name, part in parts.items() if part["is_reversible"]]
     started_at = max(part["started_at"] or 0 for part in parts.values())
-    has_failed = any(part["has_failed"] for part in parts.values())
-    if has_failed or has_failed_since(client, started_at):
+    if any(part["has_failed"] for part in parts.values()):
         kept = [name for name in deployed if parts[name]["has_failed"]]
         _report_failed_change(client.for_service("NAME"), kept)
+        return []
+
+    deploying = [name for name, part in parts.items() if part["is_deploying"]]
+    if has_failed_since(client, started_at, is_deploying=bool(deploying)):
+        _report_failed_change(client.for_service("NAME"))
+        for name in deploying:
+            for planned in clients[name].undo_change({"check": True})["services"]:
+                _report_other_deployment(planned)
         return []
 
     # If none can roll back, the error of one of them says why.
@@ -137,7 +150,8 @@ def _connect_to_last_changed(containers: Sequence[LoadBalancerContainer]) -> lis
 
 def _select_last_change(changes: Mapping[str, LastChangeSummary]) -> dict[str, LastChangeSummary]:
     """Return the most recent of the services' last changes, as each of its services has recorded it."""
-    latest = max(changes, key=lambda name: changes[name]["started_at"] or 0)
+    # As within one load balancer, a change in progress comes before any that has ended.
+    latest = max(changes, key=lambda name: (changes[name]["is_deploying"], changes[name]["started_at"] or 0))
     if changes[latest]["id"] is None:
         return {latest: changes[latest]}
     return {name: change for name, change in changes.items() if change["id"] == changes[latest]["id"]}
@@ -283,10 +297,7 @@ def _follow_services(result: RollbackResult, client: AdminClient, *, has_others:
         for name in result["removed"]:
             print_result(f"{name} is removed.")
 
-    if len(errors) == 1:
-        raise errors[0]
-    if errors:
-        raise CommandError("\n".join(map(str, errors)), code=errors[0].code)
+    raise_together(errors)
 
 
 def _roll_back_on_earlier_server(client: AdminClient, version: int | None, *, yes: bool) -> None:

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.compose.transaction import UpInterruptedError, ignore_signals
-from loadbalancer.cli.errors import CommandError, DetachedError, EndpointNotFoundError
+from loadbalancer.cli.errors import CommandError, DetachedError, EndpointNotFoundError, raise_together
 from loadbalancer.cli.output.steps import Step
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.clock_and_random import new_token
@@ -51,10 +51,7 @@ class SharedChange:
                 except CommandError as error:
                     errors.append(error)
 
-        if len(errors) > 1:
-            raise CommandError("\n".join(map(str, errors)), code=errors[0].code)
-        if errors:
-            raise errors[0]
+        raise_together(errors)
 
     def is_supported_by(self, client: AdminClient) -> bool:
         try:

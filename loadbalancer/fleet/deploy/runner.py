@@ -142,7 +142,7 @@ class RolloutRunner:
 
     def _select_decision(self, record: Deployment) -> GroupDecision:
         # A version that has to stay despite the failure of its change waits for nobody.
-        if record.note is not None:
+        if record.is_kept_despite_failure:
             return GroupDecision()
         if self._rollback_key and self._rollback_key in record.keys:
             return self._rollback_decision

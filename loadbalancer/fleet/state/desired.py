@@ -158,6 +158,11 @@ class Deployment(BaseModel):
         return self.cause == RollbackCause.MANUAL and self.stage is not DeploymentStage.FAILED
 
     @property
+    def is_kept_despite_failure(self) -> bool:
+        """Whether version `new` stays, although its change has failed in another service."""
+        return self.note is not None
+
+    @property
     def is_rolling_forward(self) -> bool:
         return self.stage in (DeploymentStage.REPLACING, DeploymentStage.BAKING)
 

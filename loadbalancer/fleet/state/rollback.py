@@ -48,6 +48,10 @@ class LastChange:
     keys: tuple[str, ...] = ()
     served: Collection[datetime | None] = ()
 
+    @property
+    def is_kept_despite_failure(self) -> bool:
+        return self.deployment is not None and self.deployment.is_kept_despite_failure
+
 
 @dataclass(frozen=True, slots=True)
 class RollbackRequest:

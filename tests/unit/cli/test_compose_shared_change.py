@@ -2,15 +2,20 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from types import SimpleNamespace
 from typing import Any
 
+import click
 import pytest
 
 from loadbalancer.api.deployments import LastChangeSummary
-from loadbalancer.cli.commands.rollback import _select_last_change
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.commands.failed_commands import remember_failure
+from loadbalancer.cli.commands.rollback import _connect_to_last_changed, _select_last_change
 from loadbalancer.cli.compose.shared_change import SharedChange
 from loadbalancer.cli.compose.transaction import UpInterruptedError
 from loadbalancer.cli.errors import CommandError
+from loadbalancer.util import clock_and_random
 
 
 class Server:
@@ -89,8 +94,10 @@ def test_an_interruption_undoes_all(servers: list[Server]) -> None:
     assert all(server.failure for server in servers)
 
 
-def summarize(id: str | None, started_at: float | None) -> LastChangeSummary:
-    return LastChangeSummary(id=id, started_at=started_at, has_failed=False, is_reversible=True)
+def summarize(id: str | None, started_at: float | None, *, is_deploying: bool = False) -> LastChangeSummary:
+    return LastChangeSummary(
+        id=id, started_at=started_at, has_failed=False, is_reversible=True, is_deploying=is_deploying
+    )
 
 
 @pytest.mark.parametrize(
@@ -100,9 +107,38 @@ def summarize(id: str | None, started_at: float | None) -> LastChangeSummary:
         (summarize("b", 3), summarize("a", 2), ["api"]),
         (summarize(None, 1), summarize(None, 2), ["admin"]),
         (summarize(None, None), summarize("a", 2), ["admin"]),
+        (summarize("a", 1, is_deploying=True), summarize("b", 2), ["api"]),
     ],
 )
 def test_rollback_undoes_the_projects_last_change(
     api: LastChangeSummary, admin: LastChangeSummary, selected: list[str]
 ) -> None:
     assert list(_select_last_change({"api": api, "admin": admin})) == selected
+
+
+@pytest.mark.parametrize(("is_deploying", "undone"), [(True, []), (False, ["api", "admin"])])
+def test_rollback_after_a_failed_up_leaves_a_teammates_deployment_alone(
+    monkeypatch, tmp_path, capsys, is_deploying, undone
+) -> None:
+    """The other change began while the failed command ran. It is that command's own only if it has ended."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    containers: Any = [
+        SimpleNamespace(service=name, url=f"docker://shop-{name}") for name in ("api", "admin")
+    ]
+    monkeypatch.setattr(clock_and_random, "wall_time", iter([10, 30]).__next__)
+    with pytest.raises(CommandError), remember_failure(AdminClient(containers[0].url), is_compose=True):
+        raise CommandError("the image does not build")
+
+    history = {"last_change": summarize("a", 20, is_deploying=is_deploying)}
+    monkeypatch.setattr(AdminClient, "list_versions", lambda _: history)
+    monkeypatch.setattr(
+        AdminClient,
+        "undo_change",
+        lambda client, _: {"services": [{"service": client.service, "from_version": 2, "to_version": 1}]},
+    )
+    with click.Context(click.Command("rollback")):
+        clients = _connect_to_last_changed(containers)
+
+    assert [client.service for client in clients] == undone
+    assert ("rollback 1 --service api" in capsys.readouterr().out) is is_deploying
