@@ -1,4 +1,4 @@
-"""Decides which images of a Swarm service a backup contains, and finds its secrets and configs."""
+"""Decides which images of a Swarm service a backup contains, and finds its volumes, secrets and configs."""
 
 from aiodocker import Docker
 
@@ -8,6 +8,7 @@ from loadbalancer.backends.docker.client import ignore_not_found
 from loadbalancer.backends.docker.images import get_image_id
 from loadbalancer.backends.swarm.client import swarm_call
 from loadbalancer.backends.swarm.image_distribution import ImageDistributor
+from loadbalancer.backends.swarm.local_volumes import LocalVolumes
 from loadbalancer.config.image_record import ImageOrigin
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.backup_driver import DataLookup
@@ -16,9 +17,10 @@ from loadbalancer.fleet.model.backup_driver import DataLookup
 class SwarmBackupDriver(EngineBackupDriver):
     """The driver of the Swarm backend."""
 
-    def __init__(self, docker: Docker, images: ImageDistributor) -> None:
+    def __init__(self, docker: Docker, images: ImageDistributor, volumes: LocalVolumes) -> None:
         super().__init__(docker)
         self._images = images
+        self._volumes = volumes
 
     async def needs_image(self, version: ServiceVersion) -> bool:
         """A version from a registry names its image by a digest, which every node can pull."""
@@ -31,8 +33,13 @@ class SwarmBackupDriver(EngineBackupDriver):
     async def list_data(self, spec: ServiceSpec) -> list[ExternalData]:
         secrets = [reference.partition(":")[0] for reference in spec.secrets]
         configs = [reference.partition(":")[0] for reference in spec.configs]
+
+        # In a Swarm, an anonymous volume has a name that is the same on every server.
+        anonymous = await self._volumes.list_anonymous_volumes()
+
         return [
             *await super().list_data(spec),
+            *(ExternalData(kind="volume", name=name, location=name) for name in anonymous),
             *(ExternalData(kind="secret", name=name, location=name) for name in secrets),
             *(ExternalData(kind="config", name=name, location=name) for name in configs),
         ]

@@ -12,7 +12,7 @@ from loadbalancer.backends.docker.compose_volume_names import LABEL_PROJECT
 from loadbalancer.backends.swarm import volume_claims
 from loadbalancer.backends.swarm.client import update_node
 from loadbalancer.backends.swarm.poller import SwarmPoller
-from loadbalancer.backends.swarm.service_spec import is_named_anonymous_volume
+from loadbalancer.backends.swarm.service_spec import is_named_anonymous_volume, select_anonymous_volumes
 from loadbalancer.backends.swarm.volume_claims import LocalMounts, VolumeClaim
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
@@ -67,6 +67,12 @@ class LocalVolumes:
             for source, target in claim.mounts.items()
             if is_named_anonymous_volume(source)
         ]
+
+    async def list_anonymous_volumes(self) -> list[str]:
+        """Return the names that the replicas' anonymous volumes have. May raise `BackendError`."""
+        snapshot = await self._poller.fetch_snapshot(self._docker)
+        claims = volume_claims.list_claims(snapshot.nodes.values())
+        return select_anonymous_volumes((name for claim in claims for name in claim.mounts), self._fleet)
 
     def has_claim(self, replica: ReplicaIdentity) -> bool:
         return bool(self._list_claims(replica))

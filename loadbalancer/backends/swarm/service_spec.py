@@ -257,6 +257,13 @@ def is_named_anonymous_volume(name: str) -> bool:
     return _OWN_VOLUME.match(name) is not None
 
 
+def select_anonymous_volumes(names: Iterable[str], fleet: str) -> list[str]:
+    """Return, sorted, those of the volumes that `name_anonymous_volumes` has named for a fleet's replicas."""
+    return sorted(
+        {name for name in filter(is_named_anonymous_volume, names) if name.partition(".")[2] == fleet}
+    )
+
+
 def get_mounts(template: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the mounts in a task's spec or a service's task template, as `build_mounts` gave them."""
     return [

@@ -1,0 +1,32 @@
+"""What a backup of a Swarm service tells its user to copy."""
+
+import json
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+from loadbalancer.backends.swarm.backup_driver import SwarmBackupDriver
+from loadbalancer.backends.swarm.local_volumes import LocalVolumes
+from loadbalancer.backends.swarm.service_spec import name_anonymous_volumes
+from loadbalancer.backends.swarm.volume_claims import format_label
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.fleet.model.instance import ReplicaIdentity
+from tests.support.swarm.nodes import make_node
+
+
+async def test_a_backup_lists_the_anonymous_volumes_of_its_own_replicas() -> None:
+    spec = ServiceSpec(volumes=("rows:/data", "/uploads"))
+    labels = {}
+    for fleet, number in (("shop", 1), ("shop", 2), ("staging.shop", 1)):
+        replica = ReplicaIdentity(f"web-{number}", number, "web")
+        volumes = name_anonymous_volumes(spec, ["/uploads"], replica, fleet).volumes
+        mounts = dict(volume.split(":") for volume in volumes)
+        labels[f"node.labels.{format_label(fleet, replica)}"] = json.dumps(mounts)
+    snapshot = SimpleNamespace(nodes={"a": replace(make_node("a"), attributes=labels)})
+    poller = Mock(fetch_snapshot=AsyncMock(return_value=snapshot))
+
+    driver = SwarmBackupDriver(Mock(), Mock(), LocalVolumes(Mock(), "shop", poller))
+    named, *anonymous = [data.location for data in await driver.list_data(spec)]
+
+    assert named == "rows"
+    assert [name.rpartition("web-")[2] for name in anonymous] == ["1.shop", "2.shop"]
