@@ -115,6 +115,8 @@ class StatusProblem(TypedDict):
     """The hostname of the replica whose failure reason `trouble` quotes."""
     deployment: NotRequired[int | None]
     """The ID of the service's deployment whose failure `trouble` describes."""
+    warning: NotRequired[str]
+    """Which access controls of a change that has not succeeded are not in effect."""
 
 
 class BufferingSummary(TypedDict):

@@ -76,6 +76,8 @@ class StatusProblem:
     """The hostname of the replica whose failure reason `trouble` quotes."""
     deployment: int | None = None
     """The ID of the deployment whose failure `trouble` describes."""
+    warning: str = ""
+    """Which access controls of a change that has not succeeded are not in effect."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -372,6 +374,7 @@ def _describe_failed_deployment(
         services=(service,),
         logs=_format_logs_path(service, deployment),
         deployment=deployment.id,
+        warning=error.warning,
     )
 
 

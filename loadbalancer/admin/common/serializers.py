@@ -223,6 +223,7 @@ def serialize_problem(problem: StatusProblem) -> status.StatusProblem:
         "logs": problem.logs,
         "replica": problem.replica,
         "deployment": problem.deployment,
+        "warning": problem.warning,
     }
 
 

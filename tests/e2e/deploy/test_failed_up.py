@@ -24,7 +24,9 @@ def test_no_edit_stays_in_effect(tmp_path: Path) -> None:
         assert get(lb, "/admin").status == 200
 
         # The failed release command would fail this deployment too.
-        assert_succeeds(loadbalancer("deploy", "--service", "shop", "--bake", "0", "--url", url_of(lb)))
+        result = loadbalancer("deploy", "--service", "shop", "--bake", "0", "--url", url_of(lb))
+        assert_succeeds(result)
+        assert re.search("private.* not in effect", result.stderr)
 
 
 def test_no_version_is_said_to_serve_after_down(tmp_path: Path) -> None:
