@@ -97,7 +97,7 @@ fuzz-changes: $(VENV)/.installed-dev ## compare changes and rollbacks with their
 fuzz-speedups: $(VENV)/.installed-dev ## fuzz the C extension for 30 minutes with clang (ARGS=-max_total_time=60)
 	$(BIN)/python -m tests.speedups.fuzz -max_total_time=1800 $(ARGS)
 
-chaos: $(VENV)/.installed-dev ## inject faults under load, and count the failed requests (about 35 minutes)
+chaos: $(VENV)/.installed-dev ## inject faults under load, and count the failed requests (about 15 minutes)
 	$(BIN)/python -m analysis.chaos $(ARGS)
 
 soak: $(VENV)/.installed-dev ## run ten minutes of full load, and check memory and open files (needs wrk)
@@ -148,7 +148,7 @@ release: wheels ## build and test the wheels, the source archive and the image o
 bench: $(VENV)/.installed-dev ## benchmark against nginx and HAProxy (needs wrk; for one scenario: ARGS="--only varied")
 	$(BIN)/python -m analysis.bench $(ARGS)
 
-analysis: $(VENV)/.installed-dev ## run the experiments, and write their report (30 minutes; only one: ARGS=a3)
+analysis: $(VENV)/.installed-dev ## run the experiments, and write their report (25 minutes; only one: ARGS=a3)
 	$(BIN)/python -m analysis report $(ARGS)
 
 docs: $(DOCS_VENV)/.installed ## build the manual as a site in build/site; a warning is an error

@@ -48,8 +48,6 @@ COMPARISONS = (
     SKEWED_LOAD,
     SPILLOVER,
     Comparison("popular keys: peak in flight on one replica", *_POPULAR_KEYS, "peak_in_flight", "d"),
-    Comparison("popular keys: p99, ms", *_POPULAR_KEYS, "p99", ".0f", scale=1000),
-    Comparison("popular keys: requests/s", *_POPULAR_KEYS, "rate", ",.0f"),
     SLOW_SHARE,
     Comparison("one slow replica: p90, ms", *_SLOW_REPLICA, "p90", ".0f", scale=1000),
     Comparison("one slow replica: p99, ms", *_SLOW_REPLICA, "p99", ".0f", scale=1000),
@@ -66,12 +64,10 @@ INTRODUCTION = (
 )
 
 LIMITS = (
-    "The bound does not keep all requests away from a slow replica, as its p99 shows; `peak-ewma` and "
-    "`prequal` avoid it, but ignore the key. That experiment sends no keys. With keys from the client, a "
-    f"slow replica keeps its full share until it has {MIN_CLIENT_KEY_BOUND} requests in flight. "
-    "The experiment with popular keys shows a more even load, but "
-    "it is no evidence of lower latency: its replicas share the same cores, so relieving one of them adds no "
-    "capacity. If each key must always reach the same replica, set `--load-factor 0`."
+    "The bound does not keep all requests away from a slow replica, because it counts requests and ignores "
+    "their latency. The experiment with a slow replica sends no keys. With keys from the client, a slow "
+    f"replica keeps its full share until it has {MIN_CLIENT_KEY_BOUND} requests in flight. If each key must "
+    "always reach the same replica, set `--load-factor 0`."
 )
 
 
@@ -89,12 +85,12 @@ def format_section(saved: Sequence[dict[str, Any]]) -> list[str]:
         figures[comparison.label] = (unbounded, bounded)
         rows.append(
             f"| {comparison.label} | {unbounded:{comparison.form}} | {bounded:{comparison.form}} "
-            f"| {comparison.experiment} | {entry.get('commit') or 'not recorded'} |"
+            f"| {comparison.experiment} |"
         )
     conclusion = _format_conclusion(
         *(figures[row.label] for row in (EVEN_LOAD, SKEWED_LOAD, SPILLOVER, SLOW_SHARE))
     )
-    header = ["| | no bound | bounded | experiment | commit |", "|---" * 5 + "|"]
+    header = ["| | no bound | bounded | experiment |", "|---" * 4 + "|"]
     title = "## Why bounded loads are the default"
     return [title, "", INTRODUCTION, "", *header, *rows, "", f"**Conclusion.** {conclusion}", "", LIMITS, ""]
 

@@ -27,6 +27,11 @@ from loadbalancer.routing.ring import preset_of
 
 REQUESTS, QUICK_REQUESTS = 10_000, 1_000
 
+CONTAINER_EXPERIMENTS = ("a1", "a3")
+"""The experiments that the report runs on containers if it can. A-2 and A-4 would start 180 containers only
+to count their requests, so they use processes.
+"""
+
 experiments: dict[str, click.Command] = {}
 """The subcommands, keyed by name."""
 
@@ -215,7 +220,7 @@ def load(
 
 def choose_report_backend(name: str, requested: Backend | None, *, has_engine: bool) -> Backend:
     """Return the backend for an experiment of the report. `requested` is the explicit `--backend`."""
-    return requested or ("docker" if has_engine and name in report.COURSEWORK_EXPERIMENTS else "process")
+    return requested or ("docker" if has_engine and name in CONTAINER_EXPERIMENTS else "process")
 
 
 @click.command("report", short_help="Run the experiments and write the report")
@@ -229,7 +234,7 @@ def whole_report(
     """Run the named experiments, or all of them, and write a page with their results. The other experiments
     keep their stored results.
 
-    Unless --backend or --quick is given, A-1 to A-4 run on containers if a Docker Engine has the image
+    Unless --backend or --quick is given, A-1 and A-3 run on containers if a Docker Engine has the image
     loadbalancer-server:latest.
     """
     if redraw and names:

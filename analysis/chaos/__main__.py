@@ -8,15 +8,14 @@ import argparse
 import asyncio
 import contextlib
 import multiprocessing
-import os
-import platform
 import subprocess
 import sys
 import tempfile
+import textwrap
 import traceback
 import uuid
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from functools import partial
 from itertools import chain
@@ -43,11 +42,18 @@ from analysis.chaos.faults import (
 )
 from analysis.chaos.faulty_engine_proxy import FaultyEngineProxy
 from analysis.chaos.restarts import RESTART_FAULTS, prepare_restart_fault
-from analysis.context import describe_commit
+from analysis.context import describe_commit, describe_machine
 from analysis.harness.load_balancer import REPLICA_PROGRAMS, LoadBalancer, replica_command
 from loadbalancer.config.settings import Settings
 
 BACKENDS = ("process", "docker")
+
+RUNS = 2
+"""How often each fault runs on each backend, unless `--repeat` sets another number."""
+
+PARALLEL_FAULTS = 3
+
+PAGE_WIDTH = 140
 
 Outcomes = dict[str, list[FaultResult]]
 """The results of one fault on each backend."""
@@ -130,10 +136,11 @@ def format_recovery(outcomes: Sequence[FaultResult]) -> str:
     return f"{median(times):.2f} s ({max(times):.2f} s)" if times else "—"
 
 
-def format_row(
-    fault: str, outcomes: Mapping[str, Sequence[FaultResult]], commit: str = "not recorded"
-) -> str:
-    """Format the report row for a fault from its results on each backend."""
+def format_row(fault: str, outcomes: Mapping[str, Sequence[FaultResult]], commit: str = "") -> str:
+    """Format the report row for a fault from its results on each backend.
+
+    `commit` is ignored, because the page names one commit for all rows.
+    """
     requests, failed = Counter[str](), Counter[str]()
     for outcome in chain.from_iterable(outcomes.values()):
         requests += outcome.requests
@@ -142,33 +149,32 @@ def format_row(
         f"{count:,} × {outcome}" for outcome, count in sorted(requests.items()) if outcome != "200"
     )
     recoveries = " | ".join(format_recovery(outcomes.get(backend, ())) for backend in BACKENDS)
-    runs = sum(map(len, outcomes.values()))
-    counts = f"{runs} | {requests.total():,} | {failed.total()} | {others or '—'}"
-    return f"| {fault} | {counts} | {recoveries} | {commit} |"
+    return f"| {fault} | {requests.total():,} | {failed.total()} | {others or '—'} | {recoveries} |"
+
+
+def format_unfinished_row(fault: str) -> str:
+    """Format the row of a fault that has raised an exception, so that the page does not hide it."""
+    return f"| {fault} | — | **did not finish** | — | — | — |"
 
 
 REPORT_TEMPLATE = """# Fault tolerance
 
 The chaos tests inject faults under load and count the failed requests. [Health](health.md) has the rules that they exercise.
 
-`make chaos ARGS="--report docs/reference/fault-tolerance.md"` generates this page. `--only` replaces some of its rows, and `--repeat` sets
-the number of runs for each backend.
+{method}
 
-{runs}
+Each run has its own load balancer with three replicas and the default options. It gets {rate:g} idempotent requests per second in an open
+loop. {parallel}
 
-The tests ran on {cores} cores ({system}, Python {python}) with three replicas, the default options, and {rate:g} idempotent requests per
-second in an open loop. Each run has its own load balancer. Three faults run at the same time, unless `--parallel` sets
-another number.
-
-- *Runs* is the number of runs that a row sums, over both backends. *Commit* is the commit at which the row was recorded.
+- *Requests* is the sum over all runs on both backends.
 - *Failed* counts the unsuccessful requests that the load balancer should have served, for example by retrying them.
 - *Not 200* counts all unsuccessful requests, by status or client error. It includes unavoidable failures: no load balancer was running, or
   no replica was available for longer than `--queue-timeout`.
 - *Recovery* is the median (and maximum) time until all replicas are back in rotation. It is measured from the fault. If the Docker
   Engine was unreachable, it is measured from the moment at which the engine responds again.
 
-| Fault | Runs | Requests | Failed | Not 200 | Recovery, processes | Recovery, containers | Commit |
-|---|---|---|---|---|---|---|---|
+| Fault | Requests | Failed | Not 200 | Recovery, processes | Recovery, containers |
+|---|---|---|---|---|---|
 {rows}
 
 - **SIGSTOP:** requests are retried on another replica once missed heartbeats show that theirs is frozen. They get 504 only if
@@ -178,13 +184,27 @@ another number.
 - **The deployment tests** use four replicas and a 3 s drain timeout. In these rows, *Recovery* is the duration of the deployment. *Failed*
   also counts WebSockets closed early, replicas missing from the rotation, and leftover versions or containers. The responses with status
   500 come from the canary of the faulty version.
-- **docker restart** uses one minute of load and `--on-exit keep`. *Recovery* is the time between the first and last failed request. The
-  minimal server shows how much of that is due to Docker.
+- **docker restart** uses `--on-exit keep` and the image `loadbalancer:latest`. *Recovery* is the time between the first and last failed
+  request. The minimal server shows how much of that is due to Docker.
 - **The tests of hot restarts and SIGTERM** use three clients that send POST requests and never retry. One client uses HTTP/1.1, one uses
   HTTP/2, and one opens a new connection for each request. In these rows, *Recovery* is the duration of the slowest request. A run also
   fails if a replica is replaced, a command reports a wrong exit status, or the load balancer leaks memory or file descriptors. After
   SIGTERM, the clients keep sending until just before the worker exits.
 - **SIGKILL at a random moment** has no load. *Failed* counts the replicas that were lost or ran twice after any of the kills.
+
+## Run the tests
+
+```sh
+docker compose build
+make chaos ARGS="--report docs/reference/fault-tolerance.md"
+```
+
+These commands write this page, without the rows *engine restarted*. `--only TEXT` runs the faults whose names contain that text, and
+`--backend process` needs no Docker. The page keeps its other rows only if they have the same commit, machine and number of runs.
+
+To add a row for a restart of the Docker Engine, pass a command that restarts it and waits until it responds:
+`--only "engine restarted" --restart-engine COMMAND --restarted ", containers gone"`. The containers are kept if the engine has
+`live-restore`.
 """  # noqa: E501 - the lines of a Markdown page
 
 
@@ -193,35 +213,69 @@ def merge_rows(page: Path, rows: list[str]) -> list[str]:
     earlier = (
         [line for line in page.read_text().splitlines() if line.startswith("| ")] if page.exists() else []
     )
-    by_fault = {line.split("|")[1]: line for line in [*earlier, *rows]}
-    return [line for line in by_fault.values() if not line.lower().startswith("| fault |")]
+    by_fault = {_get_fault_name(line): line for line in [*earlier, *rows]}
+    return [line for name, line in by_fault.items() if name.lower() != "fault"]
 
 
-def describe_runs(rows: Sequence[str]) -> str:
-    """Say how many runs the rows of a report rest on."""
-    rows_by_runs = Counter(int(row.split("|")[2]) for row in rows)
-    counts = ", ".join(f"{runs} for {count} of the rows" for runs, count in sorted(rows_by_runs.items()))
-    return f"The number of runs is {counts}. A rare failure may not show in so few."
+def _get_fault_name(row: str) -> str:
+    return row.split("|")[1].strip()
 
 
-def format_report(rows: list[str]) -> str:
-    """Format the report page from the rows and a description of this machine."""
+def describe_runs(rows: Sequence[str] = (), runs: int = RUNS) -> str:
+    """Say how many runs each row of a report rests on. `rows` is ignored, because all have that number."""
+    times = {1: "once", 2: "twice"}.get(runs, f"{runs} times")
+    return f"Each fault ran {times} on each backend that it applies to, so a rare failure may not show."
+
+
+def describe_method(runs: int = RUNS) -> str:
+    """Return the paragraph that names the commit, the machine and the number of runs of all rows."""
+    machine = describe_machine()
+    setup = f"{machine['processor']}, {machine['system']}, Python {machine['python']}"
+    commit = describe_commit() or "(not recorded)"
+    paragraph = (
+        f"The tests ran at commit {commit} on {machine['cores']} cores ({setup}), "
+        f"with the {machine['build']} build. {describe_runs(runs=runs)}"
+    )
+    return textwrap.fill(paragraph, PAGE_WIDTH)
+
+
+def format_report(rows: list[str], method: str = "", parallel: int = PARALLEL_FAULTS) -> str:
+    """Format the report page.
+
+    Args:
+        method: The result of `describe_method`.
+        parallel: The number of faults that ran at once.
+    """
+    sharing = f"Up to {parallel} faults share the cores, so a recovery takes longer than on an idle machine."
     return REPORT_TEMPLATE.format(
-        cores=os.cpu_count(),
-        system=f"{platform.system()} {platform.machine()}",
-        python=platform.python_version(),
+        method=method or describe_method(),
         rate=REQUESTS_PER_SECOND,
-        runs=describe_runs(rows),
+        parallel=sharing if parallel > 1 else "One fault runs at a time.",
         rows="\n".join(rows),
     )
+
+
+def update_page(page: Path, rows: list[str], method: str, parallel: int = PARALLEL_FAULTS) -> None:
+    """Write `rows` to the report. Its earlier rows stay only if they were measured with the same `method`."""
+    if page.exists() and method in page.read_text():
+        rows = merge_rows(page, rows)
+
+    # The faults finish in any order. Those that restart the engine are not in this list, and come last.
+    names = [*FAULTS, *MANUAL_FAULTS, *DEPLOYMENTS, *RESTART_FAULTS, *RESTARTS]
+    positions = {name: position for position, name in enumerate(names)}
+    rows = sorted(rows, key=lambda row: positions.get(_get_fault_name(row), len(names)))
+
+    page.write_text(format_report(rows, method, parallel))
 
 
 def main() -> int:
     """Inject the selected faults and print a report row for each. Return 1 on any avoidable failure."""
     parser = argparse.ArgumentParser(prog="python -m analysis.chaos", description=__doc__)
     parser.add_argument("--backend", choices=[*BACKENDS, "both"], default="both", help="replica backend")
-    parser.add_argument("--repeat", type=int, default=5, help="number of runs per fault")
-    parser.add_argument("--parallel", type=int, default=3, help="number of faults that run at the same time")
+    parser.add_argument("--repeat", type=int, default=RUNS, help="number of runs per fault and backend")
+    parser.add_argument(
+        "--parallel", type=int, default=PARALLEL_FAULTS, help="number of faults that run at once"
+    )
     parser.add_argument("--only", default="", help="inject only the faults whose names contain this text")
     parser.add_argument("--restart-engine", default="", help="command that restarts the Docker Engine")
     parser.add_argument("--restarted", default="", help="suffix for the name of the 'engine restarted' fault")
@@ -233,15 +287,26 @@ def main() -> int:
     names = [name for name in RUNNERS if options.only in name]
     engine_fault = f"engine restarted{options.restarted}"
     restarts_engine = options.restart_engine and options.only in engine_fault
-    commit = describe_commit() or "not recorded"
-    rows: list[str] = []
+    method = describe_method(options.repeat)
     lost = 0
 
-    def record(name: str, outcomes: Outcomes) -> None:
+    def add_row(row: str) -> None:
+        print(row, flush=True)
+        if options.report:  # The page is written after each fault, so that an interruption loses no row.
+            update_page(options.report, [row], method, options.parallel)
+
+    def record(name: str, get_outcomes: Callable[[], Outcomes]) -> None:
         nonlocal lost
+        try:
+            outcomes = get_outcomes()
+        except Exception:  # The other faults are still worth running.
+            traceback.print_exc()
+            add_row(format_unfinished_row(name))
+            lost += 1
+            return
+
         if outcomes:
-            rows.append(format_row(name, outcomes, commit))
-            print(rows[-1], flush=True)
+            add_row(format_row(name, outcomes))
         for outcome in chain.from_iterable(outcomes.values()):
             if failed := +outcome.failed:
                 print(f"A run of {name!r} failed: {dict(failed)}", file=sys.stderr)
@@ -254,19 +319,12 @@ def main() -> int:
             futures = {pool.submit(repeat, name): name for name in names}
             try:
                 for future in as_completed(futures):
-                    if (error := future.exception()) is None:
-                        record(futures[future], future.result())
-                    else:  # The rows of the other faults are still worth keeping.
-                        traceback.print_exception(error)
-                        print(f"The fault {futures[future]!r} did not finish.", file=sys.stderr)
-                        lost += 1
+                    record(futures[future], future.result)
             finally:
                 pool.shutdown(cancel_futures=True)
         if restarts_engine:  # This fault runs alone, because it affects every container.
             run = partial(run_fault, engine_fault, make_engine_restart_fault(options.restart_engine))
-            record(engine_fault, repeat(engine_fault, run))
-    if options.report:
-        options.report.write_text(format_report(merge_rows(options.report, rows)))
+            record(engine_fault, partial(repeat, engine_fault, run))
     return 1 if lost else 0
 
 

@@ -5,7 +5,6 @@ therefore restarted too, as a baseline for how many requests Docker itself loses
 """
 
 import asyncio
-import time
 import uuid
 from collections import Counter
 from collections.abc import Sequence
@@ -24,8 +23,8 @@ from analysis.chaos.faulty_engine_proxy import SOCKET
 from analysis.chaos.load import SteadyLoad
 from analysis.harness.load_balancer import eventually, free_port
 
-LOAD_SECONDS = 60.0
-"""The total duration of the load, including the restart."""
+LOAD_SECONDS = 5.0
+"""How long the load continues once the restarted server responds."""
 
 LOAD_BALANCER = (
     *("--volume", f"{SOCKET}:/var/run/docker.sock", "--read-only", "--tmpfs", "/tmp"),
@@ -56,10 +55,10 @@ async def restart_container(container: Sequence[str], *_: str) -> FaultResult:
         url = f"http://127.0.0.1:{port}/home"
         await asyncio.to_thread(eventually, partial(_is_responding, url), "the server responds")
         async with SteadyLoad(url, REQUESTS_PER_SECOND) as load:
-            started_at = time.time()
             await run_steady_load()
             await docker("restart", "--time", "60", name)
-            await asyncio.sleep(LOAD_SECONDS - (time.time() - started_at))
+            await asyncio.to_thread(eventually, partial(_is_responding, url), "the server responds again")
+            await asyncio.sleep(LOAD_SECONDS)
     finally:
         await docker("rm", "--force", name)
         await asyncio.to_thread(clean_up_fleet, name)

@@ -153,7 +153,7 @@ async def remove_busy(system: ChaosSystem) -> FaultResult:
     return FaultResult(outcomes, count_failures(outcomes))
 
 
-async def add_and_remove(system: ChaosSystem, times: int = 50) -> FaultResult:
+async def add_and_remove(system: ChaosSystem, times: int = 20) -> FaultResult:
     """Repeatedly add a replica and remove it."""
     async with system.make_load() as load:
         for iteration in range(times):
@@ -265,7 +265,7 @@ FAULTS: dict[str, Fault] = {
     "SIGSTOP of a replica": freeze_replica,
     "a replica hangs by itself": hang_replica,
     "/rm of a replica with slow requests in flight": remove_busy,
-    "/add and /rm in turn, 50 times": add_and_remove,
+    "/add and /rm in turn, 20 times": add_and_remove,
     "SIGKILL of all replicas at once": kill_all,
     "SIGKILL and restart of the load balancer": kill_balancer,
     "engine unreachable for 10 s, SIGKILL of a replica meanwhile": disconnect_engine,

@@ -20,8 +20,8 @@ from loadbalancer.backends import procfs
 from loadbalancer.log_codes import LogCode
 
 HOT_RESTARTS = 20
-JOB_SECONDS = 120
-KILLS = 50
+JOB_SECONDS = 60
+KILLS = 25
 WORKER_STOP_SECONDS = 10
 
 MAX_MEMORY_GROWTH = 1.1

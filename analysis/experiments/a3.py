@@ -9,7 +9,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 
-from analysis import plots
+from analysis import plots, repeats
 from analysis.context import ExperimentContext
 from analysis.experiment_system import ExperimentSystem, read_events, run_system
 from analysis.load.generator import LoadProfile, LoadTarget, run_load
@@ -48,6 +48,14 @@ CALLS = (
 
 
 async def run(context: ExperimentContext) -> dict[str, Any]:
+    """Measure the recovery several times, each time with a new load balancer."""
+    first, *others = [await _measure_recovery(context, seed) for seed in repeats.list_seeds(context)]
+
+    # The plot and the table of calls show only the first run.
+    return {**first, "repeats": [{name: other[name] for name in ("moments", "summary")} for other in others]}
+
+
+async def _measure_recovery(context: ExperimentContext, seed: int) -> dict[str, Any]:
     seconds, killed_after = (3.0, 1.0) if context.quick else (SECONDS, KILL_AFTER_SECONDS)
     async with run_system(context.backend, REPLICAS, ("--ring", context.ring or "default")) as system:
         calls = [await _call(system, *call) for call in CALLS]
@@ -55,7 +63,7 @@ async def run(context: ExperimentContext) -> dict[str, Any]:
         seen: dict[str, float] = {}
         recovering = asyncio.create_task(_record_events(system, victim["hostname"], seen))
         target = LoadTarget.parse(system.url("/home"))
-        load = LoadProfile(round(RATE * seconds), concurrency=500, rate=RATE, seed=context.seed)
+        load = LoadProfile(round(RATE * seconds), concurrency=500, rate=RATE, seed=seed)
         with context.progress_bar("a replica is killed under load", load.requests) as bar:
             sending = asyncio.create_task(run_load(target, load, progress=bar.set_progress))
             await asyncio.sleep(killed_after)
@@ -157,8 +165,12 @@ def format_result(result: dict[str, Any]) -> str:
     """Format the recovery as a paragraph, and the endpoint calls as a table."""
     milestones, summary = result["moments"], result["summary"]
     durations = {name: "never" if at is None else f"{at * 1000:,.0f} ms" for name, at in milestones.items()}
+    runs = len(repeats.list_runs(result))
+    first_run = (
+        f"The plot and the figures in this paragraph show the first of {runs} runs. " if runs > 1 else ""
+    )
     lines = [
-        f"Load: {summary['requests']:,} requests in an open loop, {result['rate']:g} per second. {result['victim']} gets SIGKILL "
+        f"{first_run}Load: {summary['requests']:,} requests in an open loop, {result['rate']:g} per second. {result['victim']} gets SIGKILL "
         f"{result['killed_at']:.1f} s after the start. Times after the kill: {result['victim']} is off the ring after "
         f"**{durations['down']}**, the start of its replacement begins after {durations['starting']}, and all {REPLICAS} replicas are in "
         f"rotation again after **{durations['up']}**. The slowest response took "
@@ -179,10 +191,14 @@ def format_result(result: dict[str, Any]) -> str:
 
 
 def format_conclusion(result: dict[str, Any]) -> str:
-    recovered_after, summary = result["moments"]["up"], result["summary"]
-    recovery = (
-        "was not replaced in time"
-        if recovered_after is None
-        else f"was replaced within {recovered_after:.2f} s"
-    )
-    return f"The killed replica {recovery}, and {summary['failed']:,} of {summary['requests']:,} requests failed."
+    runs = repeats.list_runs(result)
+    failed, requests = (sum(run["summary"][name] for run in runs) for name in ("failed", "requests"))
+    times = [run["moments"]["up"] for run in runs]
+
+    if None in times:
+        recovery = f"In {times.count(None)} of {len(runs)} runs, the killed replica was not replaced in time"
+    elif len(runs) == 1:
+        recovery = f"The killed replica was replaced within {times[0]:.2f} s"
+    else:
+        recovery = f"In {len(runs)} runs, the killed replica was replaced after {min(times):.2f} to {max(times):.2f} s"
+    return f"{recovery}, and {failed:,} of {requests:,} requests failed."

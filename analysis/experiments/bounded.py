@@ -14,7 +14,6 @@ from analysis import plots
 from analysis.context import ExperimentContext
 from analysis.experiment_system import ExperimentSystem, run_system
 from analysis.load.generator import LoadProfile, LoadTarget, run_load
-from analysis.load.record import percentile
 from loadbalancer.routing.ring import Ring
 
 TITLE = "Bounded loads: popular keys"
@@ -29,6 +28,12 @@ SAMPLE_INTERVAL_SECONDS = 0.02
 """How often the in-flight request counts are sampled."""
 
 LOAD_FACTORS = ("0", "2", "1.5", "1.25", "1.1")
+
+EXPLANATION = (
+    "Without a bound, the owner of the most popular keys gets all their requests. With one, a request goes to another "
+    "replica when its owner is at the bound. A lower factor therefore trades affinity for an even load. The table has "
+    "no latencies, because the replicas share the same cores, so that relieving one of them adds no capacity."
+)
 
 
 async def run(context: ExperimentContext) -> dict[str, Any]:
@@ -46,7 +51,7 @@ async def run(context: ExperimentContext) -> dict[str, Any]:
 async def _measure(
     context: ExperimentContext, factor: float, keys: Sequence[str], owners: Mapping[str, str]
 ) -> dict[str, Any]:
-    """Send one request per entry of `keys`, and return statistics on load balance and latency.
+    """Send one request per entry of `keys`, and return statistics on the balance of the load.
 
     `factor` is the load factor, where 0 means unbounded. `owners` maps each key to the replica that owns it
     on the hash ring.
@@ -71,16 +76,13 @@ async def _measure(
         if replica
     )
     counts = record.count_by_replica()
-    summary = record.summarize()
     return {
         "factor": factor,
         "bound": in_flight_limit(factor),
         "peak_in_flight": max(peaks.values()),
         "away": displaced / len(record.number),
         "peak_to_mean": max(counts.values()) / fmean(counts.values()),
-        "p99": percentile(record.latencies(), 99),
-        "rate": summary["rate"],
-        "failed": summary["failed"],
+        "failed": record.summarize()["failed"],
     }
 
 
@@ -107,17 +109,15 @@ def _format_factor(factor: float) -> str:
 
 
 def plot(result: dict[str, Any]) -> dict[str, Figure]:
-    """Plot each load factor's peak in-flight requests, share of requests sent to a non-owner, and p99
-    latency.
-    """
+    """Plot each load factor's peak in-flight requests, busiest replica and spillover."""
     figure, axes = plots.create_panels(1, 3, "Popular keys (Zipf, s = 1): effect of the load factor")
     names = [_format_factor(case["factor"]) for case in result["cases"]]
     plots.draw_bars(axes[0], names, [case["peak_in_flight"] for case in result["cases"]])
     axes[0].set_title(f"Peak in flight on one replica\n({CLIENTS} in all)")
-    plots.draw_bars(axes[1], names, [case["away"] * 100 for case in result["cases"]], form="{:.1f}")
-    axes[1].set_title("Spillover, % of requests")
-    plots.draw_bars(axes[2], names, [case["p99"] * 1000 for case in result["cases"]], form="{:.0f}")
-    axes[2].set_title("p99, ms")
+    plots.draw_bars(axes[1], names, [case["peak_to_mean"] for case in result["cases"]], form="{:.2f}")
+    axes[1].set_title("Peak to mean")
+    plots.draw_bars(axes[2], names, [case["away"] * 100 for case in result["cases"]], form="{:.1f}")
+    axes[2].set_title("Spillover, % of requests")
     for axis in axes:
         axis.set_xlabel("load factor")
     return {"bounded": figure}
@@ -130,15 +130,15 @@ def format_result(result: dict[str, Any]) -> str:
         f"`/lb/replicas`, read every {SAMPLE_INTERVAL_SECONDS * 1000:g} ms. *Spillover* is the share of requests served by a replica other than the "
         "owner of their key. *Peak to mean* compares the requests of the busiest replica with the mean.",
         "",
-        "| load factor | bound | peak in flight | spillover | peak to mean | p99, ms | requests/s | failed |",
-        "|---|---|---|---|---|---|---|---|",
+        "| load factor | bound | peak in flight | spillover | peak to mean | failed |",
+        "|---" * 6 + "|",
     ]
     for case in result["cases"]:
         lines.append(
             f"| {_format_factor(case['factor'])} | {case['bound'] or '—'} | {case['peak_in_flight']} | {case['away']:.1%} | {case['peak_to_mean']:.2f} "
-            f"| {case['p99'] * 1000:.0f} | {case['rate']:,.0f} | {case['failed']} |"
+            f"| {case['failed']} |"
         )
-    return "\n".join(lines)
+    return "\n".join([*lines, "", EXPLANATION])
 
 
 def format_conclusion(result: dict[str, Any]) -> str:

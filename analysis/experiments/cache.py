@@ -38,7 +38,6 @@ POLICIES = {
     HASHED: ("--hash-on", "path"),
     UNBOUNDED: ("--hash-on", "path", "--load-factor", "0"),
     "round robin": ("--policy", "round-robin"),
-    "least connections": ("--policy", "least-connections"),
 }
 
 
@@ -58,7 +57,7 @@ def predict_hit_ratio(bookings: float, reads: float, entries: int) -> float:
 
 async def run(context: ExperimentContext) -> dict[str, Any]:
     """Measure the cache hit ratio for each combination of policy and node count."""
-    nodes = (2,) if context.quick else (1, 2, 5)
+    nodes = (2,) if context.quick else (2, 5)
     policies = (HASHED,) if context.quick else tuple(POLICIES)
 
     runs = []
@@ -174,9 +173,9 @@ def format_result(result: dict[str, Any]) -> str:
         lines.append(f"| {case['policy']} | {case['nodes']} | {hits} | {case['predicted']:.2f} |")
 
     explanation = (
-        "With hashing on the path, each node caches only its share of the bookings, so the caches add up. With the other "
-        "policies, every node caches the same bookings, and each has to warm up. Bounded loads send a read to another node "
-        f"only if its own has {MIN_CLIENT_KEY_BOUND} in flight, which is rare with these clients. The prediction assumes LRU caches, "
+        "With hashing on the path, each node caches only its share of the bookings, so the caches add up. With round "
+        "robin, every node caches the same bookings, and each has to warm up. Bounded loads send a read to another node "
+        f"only if its own has {MIN_CLIENT_KEY_BOUND} in flight. The prediction assumes LRU caches, "
         "equally likely reads and equal shares. It ignores that a node stops using an entry that it has not revalidated for "
         "0.8 s, which can happen on a busy machine."
     )

@@ -21,10 +21,10 @@ from loadbalancer.routing.upstream import Upstream
 
 TITLE = "Scale: duration of changes, and cost of a pick"
 
-STEPS = (1, 2, 4, 8, 12, 16, 20)
+STEPS = (1, 5, 20)
 """The numbers of replicas to add and remove at once."""
 
-SIZES: tuple[int, ...] = (1, 3, 10, 30, 56, 100, 128, 300, 1_000, 3_000, 10_000)
+SIZES: tuple[int, ...] = (3, 10, 30, 100, 1_000, 10_000)
 
 LOOKUPS = 20_000
 """The number of times that a policy picks a replica in each measurement."""

@@ -133,7 +133,7 @@ def test_bounded_loads_bound_the_load(tmp_path: Path) -> None:
 @pytest.mark.long
 def test_load_aware_policies_avoid_slow_replica(tmp_path: Path) -> None:
     # In a shorter run, the first stall of a busy machine decides the shares.
-    cases = {case["policy"]: case for case in run_analysis(tmp_path, "policies", requests=1_600)["cases"]}
+    cases = {case["policy"]: case for case in run_analysis(tmp_path, "policies", requests=2_000)["cases"]}
     assert cases["round-robin"]["slow_share"] == pytest.approx(0.2, abs=0.02), "one of five"
     for policy in ("least-connections", "power-of-two", "hash, bounded"):
         assert cases[policy]["slow_share"] < 0.16

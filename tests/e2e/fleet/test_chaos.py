@@ -1,12 +1,17 @@
 """A short form of `make chaos`, which also measures times: some faults, with replicas that are processes."""
 
-import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
-from analysis import CHECKOUT
-from analysis.chaos.__main__ import describe_runs, format_row, merge_rows
+from analysis.chaos.__main__ import (
+    describe_method,
+    format_row,
+    format_unfinished_row,
+    merge_rows,
+    update_page,
+)
 from analysis.chaos.faults import (
     ChaosSystem,
     freeze_process,
@@ -60,10 +65,15 @@ async def test_requests_wait_when_all_replicas_are_killed(system: ChaosSystem) -
     assert outcome.recovery is not None
 
 
-def test_the_page_states_its_runs_and_commits() -> None:
-    page = CHECKOUT / "docs/reference/fault-tolerance.md"
-    rows = merge_rows(page, [])
-    assert describe_runs(rows) in page.read_text()
-    new_row = format_row("none", {}, "1234abcd")
-    assert {row.count("|") for row in rows} == {new_row.count("|")}
-    assert all(re.search(r"\| [0-9a-f]{8}(-dirty)? \|$", row) for row in [*rows, new_row])
+def test_the_page_keeps_only_rows_of_the_same_commit_and_number_of_runs(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    baseline, kill = format_row("none", {}), format_unfinished_row("SIGKILL of a replica")
+
+    update_page(page, [kill], describe_method(2))
+    update_page(page, [baseline], describe_method(2))
+    assert merge_rows(page, []) == [baseline, kill]
+    assert baseline.count("|") == kill.count("|")
+
+    update_page(page, [kill], describe_method(3))
+    assert merge_rows(page, []) == [kill]
+    assert "ran 3 times" in " ".join(page.read_text().split())
