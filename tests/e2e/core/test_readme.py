@@ -183,6 +183,5 @@ def test_the_sentences_about_the_chart_match_its_data() -> None:
     counts = {case["label"]: case["counts"] for case in cases}
     readme = (ROOT / "README.md").read_text()
     assert f"send {max(counts['ring classic']) / 10_000:.0%} of them" in readme
-    limits = re.findall(r"within (\d+)%", readme)
-    for label, limit in zip(("ring default", "ring default, bounded"), limits, strict=True):
-        assert max(abs(count * 3 / 10_000 - 1) for count in counts[label]) <= int(limit) / 100
+    (limit,) = re.findall(r"within (\d+)%", readme)
+    assert max(abs(count * 3 / 10_000 - 1) for count in counts["ring default"]) <= int(limit) / 100
