@@ -42,6 +42,7 @@ def has_volume(name: str) -> bool:
     return name in docker("volume", "ls", "--quiet").split()
 
 
+@pytest.mark.long  # `test_compose_differential.py` also keeps a worker's volume and name.
 def test_single_worker_keeps_its_data_and_has_the_name_of_its_service(
     fleet: str, image: str, tmp_path: Path
 ) -> None:

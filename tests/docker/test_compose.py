@@ -55,6 +55,7 @@ def collect_greetings(project: ComposeProject, requests: int = 60) -> set[str]:
     return {project.call("GET", "/home").json["message"] for _ in range(requests)}
 
 
+@pytest.mark.long  # `tests/e2e/core` runs the coursework preset with processes.
 def test_each_variant_has_its_own_state() -> None:
     coursework = ("--env-file", str(ROOT / "server/coursework/fleet.env"))
 
@@ -154,6 +155,7 @@ def test_restart_adopts_live_replicas_and_replaces_dead_one(project: ComposeProj
     eventually(lambda: list_containers(project.name) == [*NAMES], "the dead one is gone")
 
 
+@pytest.mark.long  # The two tests above add containers, and keep them across a restart.
 def test_scaling_up_keeps_running_replicas(project: ComposeProject) -> None:
     before = project.wait_until_up(*NAMES)
     project.run("up", "--detach", LB_REPLICAS="4")

@@ -193,6 +193,7 @@ def test_containers_survive_restarts(plain: ProbeProject, ours: ProbeProject) ->
     assert docker("volume", "ls", "--quiet", f"--filter=name={ours.name}_web") == ""
 
 
+@pytest.mark.long  # `test_compose_healthcheck.py` also deploys with a failing check.
 def test_health_checks_and_a_rollback_leave_the_files_version_serving(
     plain: ProbeProject, ours: ProbeProject
 ) -> None:

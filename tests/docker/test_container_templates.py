@@ -111,6 +111,7 @@ def list_differences(original: dict[str, Any], clone: dict[str, Any]) -> dict[st
     }
 
 
+@pytest.mark.long  # `test_compose_differential.py` also compares with plain Compose.
 def test_a_replica_equals_the_container_of_compose_except_as_documented(project: UserProject) -> None:
     project.write("compose.yaml", WITH_MANY_KEYS)
     project.compose("up", "--detach")

@@ -79,6 +79,7 @@ def test_manual_container_changes_fail_no_request(lb: DockerBalancer) -> None:
     assert set(statuses) == {200}
 
 
+@pytest.mark.long  # The test above also pauses a container.
 def test_paused_replica_resumes_after_apply(fleet: str) -> None:
     """`docker commit` also pauses a container for a moment."""
     with DockerBalancer(fleet) as lb:

@@ -142,6 +142,7 @@ def test_standby_tasks_restart_after_failure(fleet: str, tmp_path: Path) -> None
         assert set(statuses) == {200}
 
 
+@pytest.mark.long  # `test_static_files.py` also deploys with a standby, which then takes over.
 def test_deployment_and_shutdown_fail_no_request(
     fleet: str,
 ) -> None:
@@ -188,7 +189,7 @@ def test_applied_service_survives_failover(fleet: str) -> None:
     remove_fleet_state(f"{fleet}.{name}")
 
 
-@pytest.mark.sampled
+@pytest.mark.long  # `tests/unit/standby/test_fallback_discovery.py` has the rule.
 @pytest.mark.parametrize("options", [(), ("--workers", "2")], ids=["alone", "workers"])
 def test_disconnected_standby_discovers_replicas(
     fleet: str, tmp_path: Path, options: tuple[str, ...]

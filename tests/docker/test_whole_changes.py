@@ -11,6 +11,7 @@ from tests.support.sites import ComposeSite, ProjectSite
 from tests.support.whole_changes import check_whole_changes
 
 
+@pytest.mark.long  # `tests/e2e/deploy/test_whole_changes.py` has this scenario with processes.
 def test_containers_switch_together_with_their_settings(fleet: str, tmp_path: Path) -> None:
     with DockerBalancer(fleet, "--image", BASE_IMAGE, replicas=0) as lb:
         check_whole_changes(ProjectSite(lb, tmp_path, "python", image=BASE_IMAGE))

@@ -39,6 +39,7 @@ def start_run(lb: SwarmLoadBalancer, script: str) -> "subprocess.Popen[bytes]":
     )
 
 
+@pytest.mark.long  # `tests/unit/backends/swarm/test_task_streams.py` has the rule.
 def test_output_is_exact(lb: SwarmLoadBalancer) -> None:
     expected = subprocess.run([sys.executable, "-c", DUMP], capture_output=True, check=True).stdout
     with start_run(lb, DUMP) as run:

@@ -128,6 +128,7 @@ def test_reschedules_replicas_of_lost_node(lb: SwarmLoadBalancer) -> None:
         engines.wait_until(lost, "ready")
 
 
+@pytest.mark.long  # `test_standby.py` also adopts the services of another load balancer.
 @pytest.mark.usefixtures("lb")
 def test_adopts_replicas_after_crash(anchor: OverlayNetwork) -> None:
     engines = anchor.engines
@@ -176,6 +177,7 @@ def test_empty_volume_does_not_replace_one_from_compose(anchor: OverlayNetwork) 
         docker("volume", "rm", old)
 
 
+@pytest.mark.long  # `tests/unit/backends/swarm/test_service_spec.py` has the rule.
 def test_braces_arrive_unchanged(anchor: OverlayNetwork) -> None:
     secret, path = "k9{{x7{{{.Node.ID}}}", "/{{.Task.ID}}"
     with SwarmLoadBalancer(anchor, "--env", f"KEY={secret}", "--tmpfs", path, replicas=1) as lb:

@@ -91,6 +91,7 @@ def test_good_version_survives_failed_change_prune_and_restart(
         assert get_serving() == (b"Server-1 1", good)
 
 
+@pytest.mark.long  # `tests/unit/backends/swarm/test_scheduler.py` has the rule.
 def test_replica_avoids_node_without_its_image(anchor: OverlayNetwork, build: ImageBuilder) -> None:
     build("good")
     options = ("--image", anchor.name, "--pull", "never", "--stop-timeout", "0", "--fresh")

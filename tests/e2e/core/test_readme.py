@@ -150,7 +150,8 @@ def test_examples_work_in_order(tmp_path: Path) -> None:
         assert request(port, "GET", "/lb/").status == 200
         kill_and_compare_log(checkout)
 
-    # `test_coursework_preset.py` checks the distribution, and `test_compose.py` the Compose command.
+    # `test_coursework_preset.py` checks the distribution, and a long test in `test_compose.py` the command
+    # with Compose.
     _, preset = find_commands("docker compose --env-file")
     with checkout.serve(preset, replicas=3):
         assert re.fullmatch(r"Hello from Server: \d", request(port, "GET", "/home").json["message"])

@@ -132,6 +132,7 @@ def test_waits_for_a_deployment_and_refuses_a_second_restart(tmp_path: Path) -> 
         assert lb.state()["Server-1"]["version"] == 2
 
 
+@pytest.mark.long  # `tests/docker/test_server_setup.py` also changes an option by a hot restart.
 def test_rereads_options_that_need_a_restart(tmp_path: Path) -> None:
     file, admin_socket = tmp_path / "lb.toml", tmp_path / "admin"
     file.write_text("")
@@ -222,7 +223,7 @@ async def test_websocket_gets_the_drain_timeout() -> None:
             assert websocket.close_code == 1001
 
 
-@pytest.mark.sampled
+@pytest.mark.long  # The next test has HTTP/3, and `test_reload_during_hot_restart.py` has HTTPS.
 @pytest.mark.parametrize("workers", ["1", "2"])
 async def test_https_and_http3(workers: str) -> None:
     plain_port = free_port()

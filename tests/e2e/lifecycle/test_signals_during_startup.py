@@ -127,6 +127,7 @@ def test_second_signal_forces_stop(trace: LeakDetector) -> None:
         assert lb.process.wait(WAIT_TIMEOUT) == 0
 
 
+@pytest.mark.long  # The other tests send signals during the imports and the start of replicas.
 def test_signal_at_any_time_leaves_nothing(trace: LeakDetector) -> None:
     """Until its handlers are installed, a signal ends the process. Later, the process first cleans up."""
     moments = [
@@ -197,6 +198,7 @@ def test_ctrl_c_during_imports_prints_no_traceback(
     assert process.returncode == status
 
 
+@pytest.mark.long  # `test_workers.py` also shuts down with a faulty proxy process.
 def test_failing_workers_do_not_delay_shutdown(
     trace: LeakDetector, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

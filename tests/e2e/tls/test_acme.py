@@ -99,6 +99,7 @@ def test_falls_back_to_tls_alpn_if_http_port_is_closed(tmp_path: Path) -> None:
         assert https_status(lb.port, "example.com", pebble.client_ssl_context()) == 200
 
 
+@pytest.mark.long  # `test_up_certificates.py` also orders a certificate for a new service.
 def test_issues_certificates_for_added_services(tmp_path: Path) -> None:
     config = tmp_path / "lb.toml"
     table = '[service.{0}]\nhost = "{0}.example.com"\nreplicas = 1\ncommand = {1}\n'
@@ -230,6 +231,7 @@ def test_issues_ip_address_certificate(tmp_path: Path, by_http: bool) -> None:
     lb.assert_not_logged(LogCode.CERTIFICATE_ISSUANCE_FAILED)
 
 
+@pytest.mark.long  # `test_renewal.py` and `test_sni.py` in `tests/unit/tls` have the rules.
 def test_keeps_serving_after_folder_is_removed(tmp_path: Path) -> None:
     with run_with_pebble(tmp_path, "--acme-host", "example.com") as (lb, pebble, _):
         lb.wait_for(LogCode.CERTIFICATE_ISSUED)
