@@ -109,6 +109,7 @@ def record_list_change(
         is_removed = entry.project == project and name in changed and name not in staying
         if is_removed and not (name == DEFAULT_SERVICE and entry.is_sample):
             removed.append(entry)
+    state = state.with_withdrawn({*state.withdrawn} - index_by_name(removed).keys())
 
     # `rollback` addresses a service, so it cannot reach a project that has none left.
     if not wanted or not (added or removed):
@@ -129,6 +130,7 @@ def end_group(
         if rollback is not None and (rollback.removed or rollback.restored):
             change = ServiceListChange(group=group.id, started_at=now, rollback_key=rollback.key)
             state = state.with_list_change(project, change)
+            state = state.with_withdrawn({*state.withdrawn, *index_by_name(rollback.removed)})
         return state.with_group(project, None)
 
     # The group of a failed change stays, because it keeps the services running that the file no longer has.

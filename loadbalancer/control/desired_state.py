@@ -335,6 +335,7 @@ class DesiredServices(StoredState):
             what each fleet has in effect, for the time until that fleet has started.
         groups: The unfinished or failed change of each project that has changed several services at once.
         list_changes: The last change of each project, if it has added or removed services.
+        withdrawn: The names of the services whose latest removal was a rollback of their addition.
         retired: The names of removed services whose versions are still stored.
         retired_projects: The project of each retired service that had one. Its versions hold that project's
             secrets.
@@ -347,6 +348,7 @@ class DesiredServices(StoredState):
     services: tuple[ServiceEntry, ...] = ()
     groups: dict[str, ChangeGroup] = {}  # noqa: RUF012 (pydantic copies it)
     list_changes: dict[str, ServiceListChange] = {}  # noqa: RUF012
+    withdrawn: tuple[str, ...] = ()
     retired: tuple[str, ...] = ()
     retired_projects: dict[str, str] = {}  # noqa: RUF012 (pydantic copies it)
     retired_origins: dict[str, ProjectOrigin] = {}  # noqa: RUF012
@@ -422,6 +424,9 @@ class DesiredServices(StoredState):
             groups[project] = group
         return self.model_copy(update={"groups": groups})
 
+    def with_withdrawn(self, names: Iterable[str]) -> Self:
+        return self.model_copy(update={"withdrawn": tuple(sorted(names))})
+
     def with_list_change(self, project: str, change: ServiceListChange | None) -> Self:
         changes = {other: stored for other, stored in self.list_changes.items() if other != project}
         if change is not None:
@@ -488,7 +493,7 @@ class DesiredServices(StoredState):
 
     def forget_service(self, name: str) -> Self:
         """Return a copy of this state without any trace of a retired service, whose entry holds secrets."""
-        state = self.without_services({name: False})
+        state = self.without_services({name: False}).with_withdrawn({*self.withdrawn} - {name})
         for project, change in self.list_changes.items():
             removed = tuple(entry for entry in change.removed if entry.name != name)
             state = state.with_list_change(project, change.model_copy(update={"removed": removed}))

@@ -72,8 +72,9 @@ class RollbackCommands:
             for other, controller in self._manager.controllers.items()
             if other == name or (controller.project == project and controller.is_open and controller.wanted)
         }
+        list_change = state.list_changes.get(project)
         plan = plan_rollback(
-            name, options, last_changes, state.list_changes.get(project), is_project=bool(project)
+            name, options, last_changes, list_change, state.withdrawn, is_project=bool(project)
         )
         await self._keep_needed_services(plan)
 

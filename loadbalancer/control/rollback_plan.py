@@ -67,6 +67,7 @@ def plan_rollback(
     options: RollbackOptions,
     last_changes: Mapping[str, LastChange],
     list_change: ServiceListChange | None,
+    withdrawn: Collection[str],
     *,
     is_project: bool,
 ) -> RollbackPlan:
@@ -75,6 +76,7 @@ def plan_rollback(
     Args:
         last_changes: The last change of each service that has the same owner.
         list_change: The owner's last change, if it has added or removed services.
+        withdrawn: The services whose latest removal was a rollback.
         is_project: Whether that owner is a project, and not the server's own configuration.
 
     Raises:
@@ -88,7 +90,7 @@ def plan_rollback(
 
     # A change to the list of services may have left no trace in the service that the command addresses.
     if list_change is not None and not _has_changed_since(name, last_changes[name], list_change):
-        plan = _plan_list_change(list_change, last_changes, is_project=is_project)
+        plan = _plan_list_change(list_change, last_changes, withdrawn, is_project=is_project)
     elif group := last_changes[name].group:
         plan = _plan_versions(group, _select_parts(last_changes, group))
     else:
@@ -144,7 +146,11 @@ def _plan_versions(group: str, parts: Mapping[str, LastChange]) -> RollbackPlan:
 
 
 def _plan_list_change(
-    change: ServiceListChange, last_changes: Mapping[str, LastChange], *, is_project: bool
+    change: ServiceListChange,
+    last_changes: Mapping[str, LastChange],
+    withdrawn: Collection[str],
+    *,
+    is_project: bool,
 ) -> RollbackPlan:
     """Like `_plan_versions`, for a change that has also added or removed services."""
     if change.rollback_key:
@@ -166,16 +172,24 @@ def _plan_list_change(
     plan.kept = []
 
     # `down` and `up` only interrupt a service. Nobody who then rolls back wants its database to stop again.
-    # That is different if the service has taken the place of another one.
+    # That is different if the service has taken the place of another one, or if a rollback has removed it
+    # before, because the user has then rejected its earlier versions.
     for name, part in added.items():
         is_old = [since is None or since.timestamp() < change.started_at for since in part.served]
         plan.returning.pop(name, None)
-        if plan.restored or not any(is_old):
+        if plan.restored or name in withdrawn or not any(is_old):
             plan.removed.append(name)
         elif all(is_old):
             plan.kept.append(name)
         else:
             plan.returning[name] = part
+
+    # The last changes of the remaining services are older, and to undo one of them would split it.
+    if not (added or plan.returning or plan.restored):
+        raise BadRequestError(
+            "nothing to roll back: the services that the last change has added or removed no longer exist",
+            code=ErrorCode.NO_PREVIOUS_VERSION,
+        )
 
     # The first change of a project has nothing before it.
     if not plan.restored and len(plan.removed) == len(last_changes):

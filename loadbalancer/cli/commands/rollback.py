@@ -100,7 +100,8 @@ def rollback(
 
     # Every question comes before the first change.
     names = [planned["service"] for planned in plan["services"]]
-    announce_change(client, *names, *(restored["service"] for restored in plan["restored"]))
+    restored_names = [restored["service"] for restored in plan["restored"]]
+    announce_change(client, *names, *restored_names, *plan["removed"])
     _print_plan(plan)
     confirm_discarded_files(client, yes=yes, is_rollback=True, version=version)
     restore_access = restore_access or _ask_about_access(plan)

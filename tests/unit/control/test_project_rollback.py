@@ -252,6 +252,52 @@ async def test_addition_alone_is_the_last_change(world: ControlPlaneRig, source:
     assert (result["removed"], result["services"], list(world.controllers)) == (["api"], [], ["web"])
 
 
+@pytest.mark.parametrize("is_interrupted", [False, True])
+@scenario
+async def test_second_addition_is_undone_like_the_first(world: ControlPlaneRig, is_interrupted: bool) -> None:
+    """The version that the first rollback has withdrawn must not serve again."""
+    async with run_machine(world, "image", ["web"], is_project=True) as machine:
+
+        async def up() -> None:
+            await world.admin_request("PUT", "/lb/projects/shop", machine.writer.make_request(machine.file))
+            await world.settle()
+
+        machine.set_table("api", make_table("api", "image"))
+        await up()
+        await world.call("POST", "/web/rollback", {"scope": "project"})
+        await world.settle()
+        await world.restart("kill", backend="docker")
+
+        machine.build("api")
+        await up()
+        if is_interrupted:
+            await world.admin_request("DELETE", "/lb/projects/shop?services=api")
+            await world.settle()
+            await up()
+        await world.admin_request("POST", "/lb/services/web/rollback", {"scope": "project"})
+        await world.settle()
+
+    assert world.running_images() == {"web": ["web:1"]} | ({"api": ["api:2"]} if is_interrupted else {})
+
+
+@scenario
+async def test_forgetting_a_removed_service_leaves_nothing_to_undo(world: ControlPlaneRig) -> None:
+    async with run_machine(world, "image", ["api", "old", "web"], is_project=True) as machine:
+        machine.build("api")
+        machine.build("web")
+        await machine.change()
+        await world.admin_request("DELETE", "/lb/projects/shop?services=old")
+        await world.settle()
+        await world.admin_request("DELETE", "/lb/retired/old")
+        before = world.running_images()
+
+        status, _ = await world.admin_request("POST", "/lb/services/web/rollback", {"scope": "project"})
+        await world.settle()
+
+    assert (status, world.last_error_code) == (400, ErrorCode.NO_PREVIOUS_VERSION)
+    assert world.running_images() == before
+
+
 @scenario
 async def test_first_change_is_not_undone(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["api", "web"], is_project=True):
