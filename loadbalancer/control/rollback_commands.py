@@ -55,6 +55,8 @@ class RollbackCommands:
             if (earlier := self._find_earlier_rollback(project, options, key)) is not None:
                 result = self._describe_earlier_rollback(project, earlier)
                 key = earlier.key
+                if options.version is None and not options.check:
+                    await self._manager.take_over_rollback(project, options.shared_change)
             else:
                 result = await self._plan_and_start(name, options, key)
 
@@ -195,7 +197,10 @@ class RollbackCommands:
         """Return the project's rollback in progress, or the one that a request with this key has started."""
         state = self._manager.store.desired
         group = state.groups.get(project)
-        undoes_whole_change = options.version is None and options.scope != "service"
+
+        # The load balancer of a Compose service has no other service, so every scope means the same there.
+        is_shared = group is not None and group.remote is not None
+        undoes_whole_change = options.version is None and (options.scope != "service" or is_shared)
         if group is not None and group.rollback is not None and undoes_whole_change:
             return group.rollback
 

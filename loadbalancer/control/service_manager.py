@@ -249,6 +249,19 @@ class ServiceManager:
 
         await self.store.update(change)
 
+    async def take_over_rollback(self, project: str, shared_change: str) -> None:
+        """Let a new command finish a rollback that waits for other load balancers, if there is one."""
+
+        def change(state: DesiredServices) -> DesiredServices:
+            if (group := state.groups.get(project)) is None:
+                return state
+            return state.with_group(
+                project, change_groups.take_over_rollback(group, shared_change, wall_time())
+            )
+
+        if change(self.store.desired) != self.store.desired:
+            await self.store.update(change)
+
     def find_shared_stage(self, project: str, shared_change: str) -> SharedChangeStage:
         """Return how far a change with other load balancers has got. It is ready if it has no part here."""
         group = _find_shared_group(self.store.desired, project, shared_change)

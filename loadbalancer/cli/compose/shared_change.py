@@ -30,6 +30,7 @@ class SharedChange:
         self._noun = noun
         self._id = new_token(4)
         self._undecided: dict[str, AdminClient] = {}
+        self._unreached: dict[str, CommandError] = {}
         self._failure = f"the {noun} of another service has failed"
 
     def run(self, parts: Iterable[AbstractContextManager[None]]) -> None:
@@ -90,6 +91,10 @@ class SharedChange:
             except CommandError as result:
                 raise CommandError(f"{error}\n{result}", code=error.code) from None
             raise
+
+        if (cause := self._unreached.get(name)) is not None:
+            message = f"{name}: the {self._noun} could not be made final: {cause}; run the command again"
+            raise CommandError(message, code=cause.code)
         follow(response)
 
     def check(self) -> None:
@@ -106,7 +111,11 @@ class SharedChange:
         self.check()
         with ignore_signals():
             for name in list(self._undecided):
-                self._decide(name, "")
+                # Another part may be final already, so one error must not keep the rest from finishing.
+                try:
+                    self._decide(name, "")
+                except CommandError as error:
+                    self._unreached[name] = error
 
     def _decide(self, name: str, failure: str) -> None:
         self._undecided.pop(name).decide_shared_change(self._project, self._id, failure)

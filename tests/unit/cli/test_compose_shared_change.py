@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import click
 import pytest
@@ -82,6 +83,14 @@ def test_an_error_after_the_decision_spares_the_other_services(servers: list[Ser
     servers[1].is_serving = False
     with pytest.raises(CommandError, match="admin"):
         change(servers)
+    assert [server.has_ended for server in servers] == [True, False, True]
+
+
+def test_a_lost_decision_does_not_fail_the_later_services(servers: list[Any]) -> None:
+    servers[1].decide_shared_change = Mock(side_effect=CommandError("the connection was lost"))
+    with pytest.raises(CommandError, match=r"admin.*the connection was lost"):
+        change(servers)
+    assert [server.failure for server in servers] == ["", None, ""]
     assert [server.has_ended for server in servers] == [True, False, True]
 
 

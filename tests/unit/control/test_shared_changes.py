@@ -151,6 +151,28 @@ async def test_a_rollback_waits_for_its_decision_too(
     assert (await get_last_change(world))["is_reversible"] is bool(failure)
 
 
+@pytest.mark.parametrize("request_body", [{}, {"scope": "service"}, {"shared_change": "def"}])
+@scenario
+async def test_the_next_rollback_finishes_one_whose_client_has_died(
+    world: ControlPlaneRig, request_body: dict[str, str]
+) -> None:
+    await start(world)
+    await up(world, {"image": "web:2"})
+    await decide(world, "")
+    await world.call("POST", "/web/rollback", {"shared_change": "abc"})
+    assert await is_ready(world)
+
+    await world.call("POST", "/web/rollback", request_body)
+    if "shared_change" in request_body:
+        await advance_time(30)
+        assert world.controllers["web"].fleet.desired.current == 2
+        await world.admin_request("PUT", CHANGE.replace("abc", "def"), {"failure": ""})
+    await world.settle()
+
+    assert world.running_images() == {"web": ["web:1"]}
+    assert world.controllers["web"].fleet.desired.current == 1
+
+
 @pytest.mark.parametrize("shared_change", ["", "def"])
 @scenario
 async def test_the_next_up_finishes_such_a_change(world: ControlPlaneRig, shared_change: str) -> None:
