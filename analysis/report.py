@@ -160,7 +160,10 @@ def _format_command(saved: dict[str, Any]) -> str:
         return f"Command: `python -m analysis {name}`. {commit}"
     backend = " --backend docker" if saved["backend"] == "docker" else ""
     replicas = f"The replicas ran as {_replica_noun(saved['backend'])}."
-    return f"{replicas} Command: `python -m analysis {name}{backend}`. {commit}"
+
+    # The subcommand `load` measures only the one load that its options describe.
+    subcommand = "report load" if name == "load" else name
+    return f"{replicas} Command: `python -m analysis {subcommand}{backend}`. {commit}"
 
 
 def _format_setups(saved: Sequence[dict[str, Any]]) -> list[str]:

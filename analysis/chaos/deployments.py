@@ -272,8 +272,9 @@ DEPLOYMENTS: dict[str, Fault] = {
     "deploy of a version that never gets ready": make_bad_deployment_fault(
         "never-ready", {RollbackCause.START_FAILED}, quotes="503"
     ),
+    # Either the ejection of the canary or the comparison of the error rates may come first.
     "deploy of a version that fails a third of requests with 500": make_bad_deployment_fault(
-        "fails", {RollbackCause.ERROR_RATE}, "500"
+        "fails", {RollbackCause.ERROR_RATE, RollbackCause.REPLICA_EJECTED}, "500"
     ),
     "SIGKILL and restart of the load balancer during a deploy, twice": kill_while_deploying,
 }

@@ -21,7 +21,7 @@ from loadbalancer.routing.upstream import Upstream
 
 TITLE = "Scale: duration of changes, and cost of a pick"
 
-STEPS = (1, 5, 20)
+STEPS = (1, 5, 10)
 """The numbers of replicas to add and remove at once."""
 
 SIZES: tuple[int, ...] = (3, 10, 30, 100, 1_000, 10_000)

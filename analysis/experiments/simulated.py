@@ -45,7 +45,7 @@ POLICIES = {
 async def run(context: ExperimentContext) -> dict[str, Any]:
     """Compare a simulated and a real fleet for each size and policy. The real replicas are always processes."""
     sizes = SIZES[:1] if context.quick else SIZES
-    requests = max(context.requests // 8, 200)
+    requests = max(context.requests // 10, 200)
     cases = [await _compare(context, size, policy, requests) for size in sizes for policy in POLICIES]
     return {"requests": requests, "real_time": _has_real_time_priority(), "cases": cases}
 
