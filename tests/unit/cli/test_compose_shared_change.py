@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
@@ -127,7 +128,11 @@ def test_rollback_undoes_the_projects_last_change(
 
 @pytest.mark.parametrize(("is_deploying", "undone"), [(True, []), (False, ["api", "admin"])])
 def test_rollback_after_a_failed_up_leaves_a_teammates_deployment_alone(
-    monkeypatch, tmp_path, capsys, is_deploying, undone
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
+    is_deploying: bool,
+    undone: list[str],
 ) -> None:
     """The other change began while the failed command ran. It is that command's own only if it has ended."""
     monkeypatch.chdir(tmp_path)
