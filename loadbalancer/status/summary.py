@@ -359,7 +359,7 @@ def _describe_failed_deployment(
     service = error.service
     reason = Reason.from_source(deployment.reason or "")
     name = "" if service == DEFAULT_SERVICE else service
-    title = f"version {deployment.new} of {name or 'the service'} was not deployed"
+    title = f"version {deployment.new} of {name or 'the service'} failed to deploy"
     if error.warning:
         title += f", so {error.warning}"
     hint = Message("read `", Command("logs", ["--version", str(deployment.new)], name), "`, ", hint)
