@@ -253,7 +253,7 @@ def _warn_about_local_code(service: str, *, asks: bool) -> None:
 
 
 def _warn_about_inactive_controls(client: AdminClient) -> None:
-    """After a failed `up`, a user may deploy the mended code alone, and expect its access controls too."""
+    """After a failed `up`, a user may deploy the fixed code alone, and expect its access controls too."""
     with suppress(CommandError):  # The deployment has succeeded regardless.
         status = client.get_status()
         for problem in status["problems"]:
