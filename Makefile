@@ -148,7 +148,7 @@ release: wheels ## build and test the wheels, the source archive and the image o
 bench: $(VENV)/.installed-dev ## benchmark against nginx and HAProxy (needs wrk; for one scenario: ARGS="--only varied")
 	$(BIN)/python -m analysis.bench $(ARGS)
 
-analysis: $(VENV)/.installed-dev ## run the experiments, and write their report (25 minutes; only one: ARGS=a3)
+analysis: $(VENV)/.installed-dev ## run the experiments, and write their report (30 minutes; only one: ARGS=a3)
 	$(BIN)/python -m analysis report $(ARGS)
 
 docs: $(DOCS_VENV)/.installed ## build the manual as a site in build/site; a warning is an error
