@@ -6,7 +6,6 @@ import json
 import os
 import sys
 from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -223,7 +222,6 @@ def deploy(
     if artifact:
         artifact.on_deployed()
     print_deployed(client, (printer.state or initial)["to"]["version"])
-    _warn_about_inactive_controls(client)
     return 0
 
 
@@ -250,18 +248,6 @@ def _warn_about_local_code(service: str, *, asks: bool) -> None:
     is_terminal = sys.stdin is not None and sys.stdin.isatty()
     if asks and is_terminal and not click.confirm("Deploy the server's code again?", err=True):
         raise CommandError("nothing was deployed", code=ErrorCode.CONFIRMATION_REQUIRED)
-
-
-def _warn_about_inactive_controls(client: AdminClient) -> None:
-    """After a failed `up`, a user may deploy the fixed code alone, and expect its access controls too."""
-    with suppress(CommandError):  # The deployment has succeeded regardless.
-        status = client.get_status()
-        for problem in status["problems"]:
-            is_own = status["service"] in problem["services"]
-            if is_own and (warning := problem.get("warning")):
-                print(
-                    f"warning: {warning}, because `deploy` does not apply the configuration", file=sys.stderr
-                )
 
 
 def print_drift(drift: dict[str, list[str]], *, is_project: bool = False) -> None:

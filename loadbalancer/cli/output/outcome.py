@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -16,7 +17,7 @@ from loadbalancer.net.hostnames import is_loopback
 from loadbalancer.util.urls import ANY_HOST, DEFAULT_PORTS, WILDCARD_ADDRESSES, format_url
 
 if TYPE_CHECKING:
-    from loadbalancer.api.status import ServiceSummary
+    from loadbalancer.api.status import ServiceSummary, StatusReport
 
 _SUSPENDED_STATES = {"paused": "is paused", "maintenance": "is in maintenance", "stopped": "is scaled to 0"}
 """States that an operator has chosen. They are no failure, because a script may deploy while they last."""
@@ -48,6 +49,7 @@ def print_deployed(client: AdminClient, version: int) -> None:
     """Print the result of a successful deployment. It says "serving" only if the status confirms that."""
     with suppress(CommandError):  # The deployment has succeeded regardless.
         status = client.get_status()
+        _warn_about_inactive_controls(status)
         for row in status["services"]:
             is_ordering = row["certificate"] is not None and row["certificate"]["state"] == "ordering"
             is_reachable = row["level"] != "bad" and not is_ordering
@@ -55,6 +57,13 @@ def print_deployed(client: AdminClient, version: int) -> None:
                 print_serving(row, client.address)
                 return
     print_result(f"{name_version(version, client.service)} is deployed")
+
+
+def _warn_about_inactive_controls(status: StatusReport) -> None:
+    """After a failed `up`, a user may deploy the fixed code alone, and expect its access controls too."""
+    for problem in status.get("problems", ()):
+        if status["service"] in problem["services"] and (warning := problem.get("warning")):
+            print(f"warning: {warning}, because its own deployment has failed", file=sys.stderr)
 
 
 def complete_url(url: str, address: str) -> str | None:
