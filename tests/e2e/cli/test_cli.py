@@ -96,7 +96,7 @@ def test_rejected_command_prints_server_message(lb: LoadBalancer) -> None:
     assert (rejected.returncode, rejected.stdout) == (1, "")
     assert rejected.error_code is ErrorCode.UNKNOWN_REPLICA
     reply = lb.call("DELETE", "/rm", {"n": 1, "hostnames": ["stranger"]}, {"Authorization": "Bearer sesame"})
-    assert rejected.stderr == reply.json["message"] + "\n"
+    assert f"<Error> {rejected.stderr}" == reply.json["message"] + "\n"
     assert "stranger" in rejected.stderr
     unauthorised = loadbalancer("add", "1", "--token", "wrong", env=env)
     assert (unauthorised.returncode, unauthorised.error_code) == (1, ErrorCode.INVALID_TOKEN)
