@@ -259,8 +259,7 @@ class ServiceManager:
                 project, change_groups.take_over_rollback(group, shared_change, wall_time())
             )
 
-        if change(self.store.desired) != self.store.desired:
-            await self.store.update(change)
+        await self.store.update(change)
 
     def find_shared_stage(self, project: str, shared_change: str) -> SharedChangeStage:
         """Return how far a change with other load balancers has got. It is ready if it has no part here."""
