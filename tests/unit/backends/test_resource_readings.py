@@ -57,4 +57,6 @@ def test_container_memory_excludes_inactive_cache(stats: dict[str, Any], expecte
 def test_cpu_is_averaged_between_recent_readings(
     at: float, cpu_seconds: float, percent: float | None
 ) -> None:
-    assert compute_usage(ResourceReading(0, 1, 5), ResourceReading(at, 1, cpu_seconds)).cpu_percent == percent
+    assert (
+        compute_usage(ResourceReading(0, 1, 5), ResourceReading(at, 1, cpu_seconds))["cpu_percent"] == percent
+    )
