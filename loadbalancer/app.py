@@ -64,7 +64,8 @@ from loadbalancer.status.ready_announcement import PublicUrls, announce_ready
 from loadbalancer.telemetry.log_stream import get_stderr_stream
 from loadbalancer.telemetry.logs import configure as configure_logs
 from loadbalancer.tls.context import CertificateError
-from loadbalancer.tls.setup import create_challenge_reader, open_certificate_manager, run_renewal
+from loadbalancer.tls.selection import create_challenge_reader
+from loadbalancer.tls.setup import open_certificate_manager, run_renewal
 from loadbalancer.util.clock_and_random import new_rng
 from loadbalancer.util.gc_tuning import schedule_gc
 from loadbalancer.util.libc import tune_malloc

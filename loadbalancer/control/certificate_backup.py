@@ -5,7 +5,7 @@ from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.tls.replication import SUBJECT_PATTERN, StorageReplicator, SubjectRecord
-from loadbalancer.tls.setup import get_certificate_storage
+from loadbalancer.tls.selection import get_certificate_storage
 from loadbalancer.tls.storage import CertificateStorage, CertificateStorageError
 from loadbalancer.util.clock_and_random import wall_time
 

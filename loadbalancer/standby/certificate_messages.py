@@ -14,8 +14,8 @@ from typing import Annotated, TypeVar
 from cryptography.fernet import Fernet, InvalidToken
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints
 
+from loadbalancer.tls.certificate import ChallengeType
 from loadbalancer.tls.replication import KeyFile, Subject, SubjectRecord
-from loadbalancer.tls.schedule import ChallengeType
 
 CERTIFICATES_PATH = "/certificates"
 

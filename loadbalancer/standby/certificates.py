@@ -20,10 +20,10 @@ from loadbalancer.standby.certificate_messages import ChallengeResponse
 from loadbalancer.standby.certificate_server import CertificateServer
 from loadbalancer.standby.election import ElectionRole, LeaderElection
 from loadbalancer.standby.peer_server import PeerServer
+from loadbalancer.tls.certificate import ChallengeType
 from loadbalancer.tls.peers import CertificatePeers
 from loadbalancer.tls.renewal import CertificateRenewer
 from loadbalancer.tls.replication import StorageReplicator
-from loadbalancer.tls.schedule import ChallengeType
 from loadbalancer.util.clock_and_random import wall_time
 from loadbalancer.util.tasks import SupervisedTask
 from loadbalancer.util.waiting import wait_for_first

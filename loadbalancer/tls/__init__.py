@@ -6,12 +6,15 @@ share nothing but the storage directory. `standby.certificates` keeps the direct
 The modules, in reading order:
 
 - `context`: key pairs and TLS server contexts.
+- `certificate`: subjects, validity periods and challenge types. No I/O.
+- `order_attempts`: the stored record of failed orders. No I/O.
 - `schedule`: decides when to order a certificate and with which challenge. No I/O.
 - `status`: derives the status of a certificate. No I/O.
 - `pem`: parses and creates certificates and keys.
 - `storage`: the storage directory.
 - `cache`: the last valid certificate from each file.
 - `sni`: selects the certificate for a connection.
+- `selection`: builds the selector from the settings.
 - `peers`: the interface to the other load balancers of the fleet.
 - `renewal`: orders and renews certificates.
 - `acme_client`: obtains certificates through ACME (RFC 8555).

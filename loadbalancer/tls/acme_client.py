@@ -25,14 +25,8 @@ from josepy.jwk import JWK, JWKEC
 from loadbalancer import __version__
 from loadbalancer.net.hostnames import is_ip_address
 from loadbalancer.tls import pem
-from loadbalancer.tls.schedule import (
-    ChallengeType,
-    IssuanceError,
-    IssuanceFailure,
-    RenewalInfo,
-    choose_challenge,
-    split_subject,
-)
+from loadbalancer.tls.certificate import ChallengeType, split_subject
+from loadbalancer.tls.schedule import IssuanceError, IssuanceFailure, RenewalInfo, choose_challenge
 from loadbalancer.util.clock_and_random import WallClock
 
 REQUEST_TIMEOUT_SECONDS = 20

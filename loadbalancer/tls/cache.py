@@ -12,8 +12,8 @@ import structlog
 from loadbalancer.log_codes import LogCode
 from loadbalancer.net.hostnames import covers_host
 from loadbalancer.tls import pem
+from loadbalancer.tls.certificate import ValidityPeriod, split_subject
 from loadbalancer.tls.context import CertificateError, KeyPair, TlsServerContext, create_tls_context
-from loadbalancer.tls.schedule import ValidityPeriod, split_subject
 from loadbalancer.tls.storage import CertificateStorage
 
 log = structlog.get_logger(__name__)

@@ -19,7 +19,8 @@ import structlog
 
 from loadbalancer.config.command_line import mask_program
 from loadbalancer.log_codes import LogCode
-from loadbalancer.tls.schedule import IssuanceError, IssuanceFailure, strip_wildcard
+from loadbalancer.tls.certificate import strip_wildcard
+from loadbalancer.tls.schedule import IssuanceError, IssuanceFailure
 from loadbalancer.tls.storage import CertificateStorage, CertificateStorageError
 from loadbalancer.util.tasks import BackgroundTasks
 

@@ -7,7 +7,8 @@ The root certificate is persisted, so a browser has to trust it only once, even 
 from dataclasses import dataclass
 
 from loadbalancer.tls import pem
-from loadbalancer.tls.schedule import DAY_SECONDS, IssuanceError, RenewalInfo, split_subject
+from loadbalancer.tls.certificate import DAY_SECONDS, split_subject
+from loadbalancer.tls.schedule import IssuanceError, RenewalInfo
 from loadbalancer.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import WallClock
 

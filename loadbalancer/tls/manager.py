@@ -14,9 +14,9 @@ from prometheus_client.registry import Collector
 
 from loadbalancer.log_codes import LogCode
 from loadbalancer.net.hostnames import covers_host
+from loadbalancer.tls.certificate import split_subject
 from loadbalancer.tls.context import CertificateSelector
 from loadbalancer.tls.manual_certificates import ManualCertificates
-from loadbalancer.tls.schedule import split_subject
 from loadbalancer.tls.status import CertificateInfo, CertificateState, CertificateStatus
 from loadbalancer.util.clock_and_random import WallClock, wall_time
 

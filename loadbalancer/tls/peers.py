@@ -3,7 +3,7 @@
 from collections.abc import Collection
 from contextlib import AbstractContextManager, nullcontext
 
-from loadbalancer.tls.schedule import ChallengeType
+from loadbalancer.tls.certificate import ChallengeType
 
 
 class CertificatePeers:

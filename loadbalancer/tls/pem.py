@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID, ObjectIdentifier
 
 from loadbalancer.net.hostnames import is_ip_address
-from loadbalancer.tls.schedule import DAY_SECONDS, ValidityPeriod
+from loadbalancer.tls.certificate import DAY_SECONDS, ValidityPeriod
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
 
 _TEN_YEARS_SECONDS = 3650 * DAY_SECONDS

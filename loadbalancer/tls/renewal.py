@@ -21,19 +21,18 @@ import structlog
 
 from loadbalancer.log_codes import LogCode
 from loadbalancer.tls.cache import CertificateCache, LoadedCertificate, load_certificate
+from loadbalancer.tls.certificate import ValidityPeriod, split_subject
 from loadbalancer.tls.context import CertificateError, KeyPair
 from loadbalancer.tls.dns_hook import DnsHook
+from loadbalancer.tls.order_attempts import OrderAttempts
 from loadbalancer.tls.peers import CertificatePeers
 from loadbalancer.tls.pem import parse_certificate
 from loadbalancer.tls.schedule import (
     MAX_ARI_INTERVAL_SECONDS,
     MIN_ARI_INTERVAL_SECONDS,
     IssuanceError,
-    OrderAttempts,
     RenewalInfo,
-    ValidityPeriod,
     get_next_order_time,
-    split_subject,
 )
 from loadbalancer.tls.status import ISSUANCE_HINT, CertificateInfo, CertificateSource
 from loadbalancer.tls.storage import CertificateStorageError

@@ -20,9 +20,10 @@ from pydantic import BaseModel, ConfigDict, Field, StringConstraints
 from loadbalancer.log_codes import LogCode
 from loadbalancer.tls import pem
 from loadbalancer.tls.cache import load_certificate
+from loadbalancer.tls.certificate import ValidityPeriod
 from loadbalancer.tls.context import CertificateError, KeyPair
 from loadbalancer.tls.local_ca import ROOT_CERT_FILE, ROOT_KEY_FILE
-from loadbalancer.tls.schedule import OrderAttempts, ValidityPeriod
+from loadbalancer.tls.order_attempts import OrderAttempts
 from loadbalancer.tls.storage import IP_FILE_PREFIX, CertificateStorage
 from loadbalancer.util.clock_and_random import WallClock
 

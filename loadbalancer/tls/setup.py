@@ -3,26 +3,29 @@ loads neither `cryptography` nor `acme`.
 """
 
 import shlex
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from functools import cache, partial
-from ipaddress import ip_address
-from pathlib import Path
+from functools import cache
 from typing import TYPE_CHECKING
 
 import structlog
-from yarl import URL
 
 from loadbalancer.config.global_options import GlobalOptions
-from loadbalancer.config.settings import get_state_folder
 from loadbalancer.log_codes import LogCode
-from loadbalancer.net.hostnames import covers_host, is_ip_address, normalize_hostname
-from loadbalancer.tls.context import CertificateError, CertificateSelector, KeyPair
+from loadbalancer.net.hostnames import covers_host, normalize_hostname
+from loadbalancer.tls.certificate import ChallengeType, split_subject
+from loadbalancer.tls.context import CertificateError
 from loadbalancer.tls.dns_hook import DnsHook
 from loadbalancer.tls.manager import CertificateManager
 from loadbalancer.tls.manual_certificates import ManualCertificates
 from loadbalancer.tls.peers import CertificatePeers
-from loadbalancer.tls.schedule import ChallengeType, split_subject
+from loadbalancer.tls.selection import (
+    create_selector,
+    get_certificate_storage,
+    get_ip_subject,
+    is_automatic,
+    watch_certificates,
+)
 from loadbalancer.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import new_rng, wall_time
 from loadbalancer.util.tasks import BackgroundTasks, run_supervised
@@ -52,7 +55,7 @@ async def open_certificate_manager(
         return
     manual = ManualCertificates(settings)
     manual.warn_about_http3()
-    if not _is_automatic(settings):
+    if not is_automatic(settings):
         if not manual.pairs:
             raise CertificateError("; ".join(manual.errors.values()))
         yield CertificateManager(create_selector(settings, manual.pairs), manual)
@@ -62,7 +65,7 @@ async def open_certificate_manager(
     from loadbalancer.tls.sni import SniSelector
 
     certificate_cache, tasks = CertificateCache(get_certificate_storage(settings)), BackgroundTasks()
-    selector = SniSelector(manual.pairs, certificate_cache, _get_ip_subject(settings))
+    selector = SniSelector(manual.pairs, certificate_cache, get_ip_subject(settings))
     dns_hook = _create_dns_hook(settings, certificate_cache.storage)
     requested_hosts: list[str] = []
     renewer: CertificateRenewer = CertificateRenewer(
@@ -101,36 +104,6 @@ async def run_renewal(settings: GlobalOptions, certificates: CertificateManager)
         yield
 
 
-@asynccontextmanager
-async def watch_certificates(certificate: CertificateSelector | None) -> AsyncIterator[None]:
-    """Load new and renewed certificates from the storage directory in the background, for the duration of a
-    `with` block.
-    """
-    if certificate is None:
-        yield
-        return
-    async with run_supervised(certificate.watch, "certificate file watcher"):
-        yield
-
-
-def create_selector(settings: GlobalOptions, pairs: Sequence[KeyPair]) -> CertificateSelector:
-    """Create the object that selects a certificate for each TLS connection. It selects by SNI, unless the
-    only certificate is a single `--tls-cert`.
-
-    Args:
-        pairs: The certificate and key pairs that were loaded from `--tls-cert` and `--tls-key`.
-    """
-    if not _is_automatic(settings) and len(settings.tls_cert) == 1:
-        return CertificateSelector(pairs)
-    from loadbalancer.tls.cache import CertificateCache
-    from loadbalancer.tls.sni import SniSelector
-
-    certificate_cache = (
-        CertificateCache(get_certificate_storage(settings)) if _is_automatic(settings) else None
-    )
-    return SniSelector(pairs, certificate_cache, _get_ip_subject(settings))
-
-
 def create_subject_provider(
     settings: GlobalOptions, hosts: HostsProvider, selector: "SniSelector"
 ) -> Callable[[], list[str]]:
@@ -140,7 +113,7 @@ def create_subject_provider(
     covers. It also omits service hosts that the CA cannot validate, with one warning for each that no other
     certificate covers: IP addresses, and wildcards if there is no DNS hook.
     """
-    addresses = _get_ip_subject(settings)
+    addresses = get_ip_subject(settings)
     fixed_subjects = [
         subject for subject in ("localhost" if settings.tls_local else "", addresses) if subject
     ]
@@ -177,38 +150,6 @@ def create_subject_provider(
         ]
 
     return list_subjects
-
-
-def get_certificate_storage(settings: GlobalOptions) -> CertificateStorage:
-    """Return the certificate storage of the configured CA. Each CA has its own directory, so that
-    certificates from a staging CA are never served in production.
-    """
-    url = URL(settings.acme_directory)
-    authority = url.host or "" if url.is_default_port() else f"{url.host}-{url.port}"
-    base = Path(settings.acme_folder) if settings.acme_folder else get_state_folder() / "certificates"
-    return CertificateStorage(base / ("local" if settings.tls_local else authority))
-
-
-def create_challenge_reader(settings: GlobalOptions) -> Callable[[str], bytes | None]:
-    """Return a function that looks up an HTTP-01 challenge response by its token."""
-    return partial(get_certificate_storage(settings).read_challenge, ChallengeType.HTTP)
-
-
-def _is_automatic(settings: GlobalOptions) -> bool:
-    return bool(settings.acme_email) or settings.tls_local
-
-
-def _get_ip_subject(settings: GlobalOptions) -> str:
-    """Return the comma-separated IP addresses that share one automatic certificate, or an empty string if
-    there are none. They come from `--acme-host` and, with `--tls-local`, from loopback and `--host`.
-    """
-    local_hosts = ("127.0.0.1", "::1", settings.host) if settings.tls_local else ()
-    addresses = {
-        ip_address(host.strip("[]").partition("%")[0])
-        for host in (*local_hosts, *settings.acme_host)
-        if is_ip_address(host)
-    }
-    return ",".join(sorted(str(address) for address in addresses if not address.is_unspecified))
 
 
 def _create_dns_hook(settings: GlobalOptions, storage: CertificateStorage) -> DnsHook | None:

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from loadbalancer.net.hostnames import covers_host, is_ip_address, normalize_hostname
 from loadbalancer.tls import pem
 from loadbalancer.tls.cache import CertificateCache, LoadedCertificate, load_certificate
+from loadbalancer.tls.certificate import ChallengeType, split_subject
 from loadbalancer.tls.context import CertificateSelector, KeyPair, TlsServerContext, create_tls_context
-from loadbalancer.tls.schedule import ChallengeType, split_subject
 from loadbalancer.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import wall_time
 

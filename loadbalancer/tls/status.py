@@ -7,7 +7,7 @@ from enum import StrEnum
 from typing import Literal
 
 from loadbalancer.api.commands import Command, Message
-from loadbalancer.tls.schedule import DAY_SECONDS, ValidityPeriod
+from loadbalancer.tls.certificate import DAY_SECONDS, ValidityPeriod
 from loadbalancer.util.clock_and_random import to_datetime
 
 EXPIRY_WARNING_SECONDS, EXPIRY_WARNING_FRACTION = 14 * DAY_SECONDS, 1 / 4

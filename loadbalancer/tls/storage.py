@@ -33,7 +33,8 @@ from hashlib import sha256
 from pathlib import Path
 
 from loadbalancer.net.hostnames import is_ip_address
-from loadbalancer.tls.schedule import ChallengeType, OrderAttempts, split_subject, strip_wildcard
+from loadbalancer.tls.certificate import ChallengeType, split_subject, strip_wildcard
+from loadbalancer.tls.order_attempts import OrderAttempts
 from loadbalancer.util import private_files
 from loadbalancer.util.clock_and_random import new_token
 

@@ -13,6 +13,7 @@ The modules, in reading order:
 - `replica_set`: the observed state of all replicas, and its observers.
 - `output_feed`: an instance's output, with the time of each line.
 - `dependencies`: waits for the services that a fleet depends on.
+- `version_source`: the interface that chooses the version of a new replica.
 - `version_gate`: the interface that keeps versions with different request settings apart.
 - `group_decision`: what a service must do because of the other services in its change.
 - `update_order`: whether a replica's new instance may run next to its old one.

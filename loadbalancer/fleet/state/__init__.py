@@ -17,5 +17,7 @@ The modules, in reading order:
 - `config_merge`: merges changed options into the running version. No I/O.
 - `shared_replicas`: keeps the replicas when a change does not affect them. No I/O.
 - `start_timeouts`: carries the newest `start-timeout` through a rollback. No I/O.
-- `adoption`: merges the saved state with the instances found at startup. No I/O.
+- `replicas`: the part of the desired state that `/add`, `/rm` and scaling change.
+- `adoption`: matches the instances found at startup with the saved state. No I/O.
+- `recovery`: corrects the saved members and deployments after a restart. No I/O.
 """

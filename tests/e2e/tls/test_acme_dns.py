@@ -13,9 +13,10 @@ import pytest
 from loadbalancer.log_codes import LogCode
 from loadbalancer.tls.acme_client import AcmeClient
 from loadbalancer.tls.cache import CertificateCache
+from loadbalancer.tls.certificate import DAY_SECONDS
 from loadbalancer.tls.dns_hook import DnsHook
 from loadbalancer.tls.renewal import CertificateRenewer
-from loadbalancer.tls.schedule import DAY_SECONDS, IssuanceFailure
+from loadbalancer.tls.schedule import IssuanceFailure
 from loadbalancer.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import wall_time
 from loadbalancer.util.tasks import BackgroundTasks

@@ -19,7 +19,7 @@ from loadbalancer.status.summary import (
 )
 from loadbalancer.telemetry.counters import FailedRequest, UnmatchedRequest
 from loadbalancer.telemetry.rates import TrafficStats
-from loadbalancer.tls.schedule import DAY_SECONDS, ValidityPeriod
+from loadbalancer.tls.certificate import DAY_SECONDS, ValidityPeriod
 from loadbalancer.tls.status import CertificateInfo
 from tests.support.assertions import assert_mentions
 

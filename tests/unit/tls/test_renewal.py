@@ -8,9 +8,10 @@ import pytest
 
 from loadbalancer.config.settings import Settings
 from loadbalancer.log_codes import LogCode
+from loadbalancer.tls.certificate import DAY_SECONDS
 from loadbalancer.tls.manager import CertificateManager
 from loadbalancer.tls.pem import create_self_signed
-from loadbalancer.tls.schedule import DAY_SECONDS, IssuanceError, RenewalInfo
+from loadbalancer.tls.schedule import IssuanceError, RenewalInfo
 from loadbalancer.tls.setup import create_subject_provider
 from loadbalancer.tls.sni import SniSelector
 from loadbalancer.tls.status import CertificateState

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.log_codes import LogCode
+from loadbalancer.tls.certificate import ChallengeType
 from loadbalancer.tls.context import KeyPair
-from loadbalancer.tls.schedule import ChallengeType
 from loadbalancer.tls.sni import ACME_TLS_PROTOCOL
 from tests.support.tls.sni_rig import ADDRESSES, HOST, SniRig
 

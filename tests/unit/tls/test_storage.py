@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.tls.schedule import ChallengeType, OrderAttempts
+from loadbalancer.tls.certificate import ChallengeType
+from loadbalancer.tls.order_attempts import OrderAttempts
 from loadbalancer.tls.storage import CertificateStorage, CertificateStorageError
 
 

@@ -9,7 +9,8 @@ import pytest
 from loadbalancer.config.loader.sources import SettingsError
 from loadbalancer.config.settings import Settings
 from loadbalancer.error_codes import ErrorCode
-from loadbalancer.tls.schedule import ChallengeType, choose_challenge
+from loadbalancer.tls.certificate import ChallengeType
+from loadbalancer.tls.schedule import choose_challenge
 from loadbalancer.tls.setup import create_subject_provider
 from loadbalancer.tls.sni import SniSelector
 from loadbalancer.tls.storage import CertificateStorage
