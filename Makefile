@@ -92,7 +92,7 @@ fuzz-history: $(VENV)/.installed-dev ## compare the version history with its mod
 	$(BIN)/python -m tests.support.control.history_fuzz run $(or $(SEEDS),1 200) build/fuzz-history
 
 fuzz-changes: $(VENV)/.installed-dev ## compare changes and rollbacks with their model (a short run: FUZZ=1)
-	FUZZ=$(or $(FUZZ),10) $(PYTEST_PARALLEL) -m long tests/unit/control/test_change_model.py $(ARGS)
+	FUZZ=$(or $(FUZZ),10) $(PYTEST_PARALLEL) -m long tests/unit/platform/control/test_change_model.py $(ARGS)
 
 fuzz-speedups: $(VENV)/.installed-dev ## fuzz the C extension for 30 minutes with clang (ARGS=-max_total_time=60)
 	$(BIN)/python -m tests.speedups.fuzz -max_total_time=1800 $(ARGS)

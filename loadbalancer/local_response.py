@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from email.utils import formatdate
 from typing import Self
 
-from loadbalancer.error_codes import ERROR_CODE_HEADER, ERROR_PREFIX, ErrorCode
+from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ERROR_PREFIX, ErrorCode
 from loadbalancer.errors import LoadBalancerError
 
 

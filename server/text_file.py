@@ -1,7 +1,7 @@
 """Decodes the text files that users supply to `server` and `analysis`.
 
-`loadbalancer.config.text_file` applies the same rules. The two packages may not import each other, so a test
-keeps them in agreement.
+`loadbalancer.config.values.text_file` applies the same rules. The two packages may not import each other, so
+a test keeps them in agreement.
 """
 
 import codecs

@@ -37,5 +37,5 @@ exec python -m pytest -n 2 --dist loadscope \
   tests/unit/admin \
   tests/unit/backends/docker/test_engine_client.py \
   tests/unit/util/test_fifo_lock.py \
-  tests/unit/standby \
+  tests/unit/platform/standby \
   "$@"

@@ -28,8 +28,8 @@ import uvloop
 from analysis.bench import loop_turns
 from analysis.harness.docker_cli import docker, remove_fleet_state
 from analysis.harness.load_balancer import REPLICA_PROGRAMS, LoadBalancer, quote_path, replica_command
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.procfs import read_stat_fields
-from loadbalancer.log_codes import LogCode
 
 ALWAYS_UPLOADING_CLIENT = """
 from unittest.mock import patch

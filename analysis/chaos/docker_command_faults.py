@@ -3,7 +3,7 @@
 import time
 
 from analysis.chaos.faults import ChaosSystem, Fault, FaultResult, count_failures, docker, run_steady_load
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 
 
 async def find_container(system: ChaosSystem, hostname: str) -> str:

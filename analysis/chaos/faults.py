@@ -16,7 +16,7 @@ from analysis.chaos.faulty_engine_proxy import FaultyEngineProxy
 from analysis.chaos.load import SteadyLoad
 from analysis.harness.docker_cli import remove_fleet_state
 from analysis.harness.load_balancer import LoadBalancer, eventually, request
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 
 REQUESTS_PER_SECOND = 100.0
 """The default request rate. It keeps requests in flight at all times without overloading two shared cores."""

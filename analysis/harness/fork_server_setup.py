@@ -8,7 +8,7 @@ from typing import Any
 from werkzeug.routing import Rule
 
 for module in (
-    "loadbalancer.app",
+    "loadbalancer.app.main",
     "loadbalancer.cli.commands.root",
     "loadbalancer.cli.main",
     "encodings.idna",

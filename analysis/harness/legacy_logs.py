@@ -5,7 +5,7 @@ Upgrade tests and benchmarks run those releases. The messages below are theirs, 
 
 from typing import Any
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 
 LEGACY_LOG_CODES = {
     "serving": LogCode.SERVING,

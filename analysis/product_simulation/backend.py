@@ -8,15 +8,15 @@ import asyncio
 from collections.abc import Sequence
 
 from analysis.product_simulation.engine import HOST, SimulatedContainer, SimulatedEngine
-from loadbalancer.backends.docker.container_names import FORMER_MARKER, NEXT_MARKER, rank_container
+from loadbalancer.backends.docker.containers.names import FORMER_MARKER, NEXT_MARKER, rank_container
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.health.probe import HeartbeatOutcome
 from loadbalancer.fleet.model.backend import Backend
-from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.storage import StateStorage
+from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.util.fifo_lock import FifoReadWriteLock
 

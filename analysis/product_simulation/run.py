@@ -28,14 +28,14 @@ from analysis.product_simulation.engine import SimulatedContainer, SimulatedEngi
 from analysis.product_simulation.invariants import InvariantViolationError, require
 from analysis.product_simulation.schedule import CAPACITY, Schedule
 from analysis.simulation.loop import VirtualTimeLoop
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError, BadRequestError, LoadBalancerError, ShuttingDownError
-from loadbalancer.fleet.deploy.request import DeploymentRequest
 from loadbalancer.fleet.health.probe import HeartbeatNotReady
 from loadbalancer.fleet.model.replica_load import ReportedLoad
-from loadbalancer.fleet.model.timing import FleetTiming
-from loadbalancer.fleet.state.desired import DesiredFleet
-from loadbalancer.log_codes import LogCode
+from loadbalancer.fleet.rules.timing import FleetTiming
+from loadbalancer.platform.deploy.request import DeploymentRequest
+from loadbalancer.platform.state.desired import DesiredFleet
 
 START_TIMEOUT_SECONDS = 5.0
 TIMING = FleetTiming(drain=12.0, stop=2.0, eject=2.0, eject_max=30.0)

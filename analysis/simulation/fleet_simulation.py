@@ -18,7 +18,7 @@ import numpy as np
 from analysis.simulation.calendar_queue import CalendarQueue
 from analysis.simulation.fleet_requests import RequestBatch
 from analysis.simulation.fleet_stats import FleetStats, moved_key_fractions
-from loadbalancer.fleet.model.names import lowest_free_number
+from loadbalancer.fleet.rules.names import lowest_free_number
 from loadbalancer.routing.ring import MAX_NUMBER, RingFullError, capacity
 from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream

@@ -5,4 +5,5 @@ The modules, in reading order:
 - `app`: the application factory and the error handlers.
 - `idempotency`: deduplicates retried requests by their `Idempotency-Key`.
 - `openapi`: generates `/lb/openapi.json`.
+- `server`: Hypercorn on the private admin socket and on the peer port.
 """

@@ -29,43 +29,48 @@ from loadbalancer.admin.common.service_context import (
 )
 from loadbalancer.admin.idempotency import add_idempotency
 from loadbalancer.admin.openapi import AdminOpenApiProvider
-from loadbalancer.admin.routes.apply import ApplyFunction, DescribeChange, add_apply_route, add_change_route
-from loadbalancer.admin.routes.backup import BackupCommands, add_backup_routes
-from loadbalancer.admin.routes.certificates import add_certificate_routes
-from loadbalancer.admin.routes.cron import add_cron_routes
 from loadbalancer.admin.routes.dashboard import add_dashboard_routes
-from loadbalancer.admin.routes.deployments import add_deployment_routes
 from loadbalancer.admin.routes.events import add_event_routes
 from loadbalancer.admin.routes.health import Readiness, add_health_route, get_readiness, get_worker_readiness
-from loadbalancer.admin.routes.jobs import add_job_routes
-from loadbalancer.admin.routes.logs import add_log_routes
 from loadbalancer.admin.routes.pause import add_pause_routes
-from loadbalancer.admin.routes.processes import add_process_routes
-from loadbalancer.admin.routes.projects import ProjectCommands, add_project_routes
 from loadbalancer.admin.routes.replicas import add_replica_routes
 from loadbalancer.admin.routes.ring import add_ring_routes
-from loadbalancer.admin.routes.rollback import RollbackRoutes, add_rollback_route
-from loadbalancer.admin.routes.services import (
+from loadbalancer.api.commands import COMMANDS_HEADER, Message, list_commands
+from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ERROR_PREFIX, ErrorCode
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.api.status import ServiceOwner
+from loadbalancer.config.services import ConfigWarning
+from loadbalancer.errors import LoadBalancerError, UnknownReplicaError
+from loadbalancer.local_response import failure_response, response_for_error
+from loadbalancer.platform.certificates.manager import CertificateManager
+from loadbalancer.platform.routes.apply import (
+    ApplyFunction,
+    DescribeChange,
+    add_apply_route,
+    add_change_route,
+)
+from loadbalancer.platform.routes.backup import BackupCommands, add_backup_routes
+from loadbalancer.platform.routes.certificates import add_certificate_routes
+from loadbalancer.platform.routes.cron import add_cron_routes
+from loadbalancer.platform.routes.deployments import add_deployment_routes
+from loadbalancer.platform.routes.jobs import add_job_routes
+from loadbalancer.platform.routes.logs import add_log_routes
+from loadbalancer.platform.routes.processes import add_process_routes
+from loadbalancer.platform.routes.projects import ProjectCommands, add_project_routes
+from loadbalancer.platform.routes.rollback import RollbackRoutes, add_rollback_route
+from loadbalancer.platform.routes.services import (
     SERVICE_PATH_PREFIX,
     add_owner_hint,
     add_service_check,
     add_service_routes,
     has_service_prefix,
 )
-from loadbalancer.admin.routes.status import StatusInputs, add_status_route
-from loadbalancer.admin.routes.uploads import add_upload_routes
-from loadbalancer.api.commands import COMMANDS_HEADER, Message, list_commands
-from loadbalancer.api.status import ServiceOwner
-from loadbalancer.config.services import ConfigWarning
-from loadbalancer.error_codes import ERROR_CODE_HEADER, ERROR_PREFIX, ErrorCode
-from loadbalancer.errors import LoadBalancerError, UnknownReplicaError
-from loadbalancer.local_response import failure_response, response_for_error
-from loadbalancer.log_codes import LogCode
-from loadbalancer.status.diagnosis import Diagnosis
-from loadbalancer.status.summary import StatusProblem
+from loadbalancer.platform.routes.status import StatusInputs, add_status_route
+from loadbalancer.platform.routes.uploads import add_upload_routes
+from loadbalancer.platform.status.diagnosis import Diagnosis
+from loadbalancer.platform.status.summary import StatusProblem
 from loadbalancer.telemetry.counters import UnmatchedRequest
 from loadbalancer.telemetry.metrics import METRICS_CONTENT_TYPE, MetricFamilies, render_metrics
-from loadbalancer.tls.manager import CertificateManager
 from loadbalancer.util.tasks import collect_gradually
 
 log = structlog.get_logger(__name__)

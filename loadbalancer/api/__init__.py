@@ -17,4 +17,8 @@ The modules, in reading order:
 - `status`: the state of the whole load balancer.
 - `plan`: the plan of a configuration change, and the responses that contain it.
 - `backup`: the result of a restore.
+- `advice`: the commands and remedies that messages suggest.
+- `error_codes`: the stable codes of errors.
+- `log_codes`: the stable codes of log records.
+- `defaults`: the defaults and names that the client commands share with the server.
 """

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from loadbalancer.artifacts.dockerignore import is_in_build_context
-from loadbalancer.config.text_file import read_toml
+from loadbalancer.config.values.text_file import read_toml
 
 _CONFIG_NAME = re.compile(r"lb(\..+)?\.toml")
 

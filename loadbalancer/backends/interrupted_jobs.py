@@ -2,7 +2,7 @@
 
 import structlog
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 
 log = structlog.get_logger(__name__)
 

@@ -4,8 +4,8 @@ import os
 import re
 from collections.abc import Mapping
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.model.shared_secret import TOKEN_ENV_VAR, FleetToken

@@ -12,4 +12,5 @@ The modules, in reading order:
 - `errors`: the errors with which a command fails.
 - `shared_options`: option helpers that several commands share.
 - `deprecated`: the functions of earlier releases.
+- `address`: the kinds of address.
 """

@@ -9,7 +9,7 @@ from loadbalancer.api.plan import read_plan
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.response import AdminResponse
-from loadbalancer.cli.output.change_progress import describe_change
+from loadbalancer.cli.follow.change_progress import describe_change
 from loadbalancer.cli.project.deployment import explain_project_errors
 
 

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import click
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 
 
 class CommandError(click.ClickException):

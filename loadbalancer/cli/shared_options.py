@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from loadbalancer.config.defaults import ENV_PREFIX
+from loadbalancer.api.defaults import ENV_PREFIX
 
 
 def env_option_kwargs(variable: str, help_text: str, **attributes: Any) -> dict[str, Any]:

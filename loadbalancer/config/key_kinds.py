@@ -2,7 +2,8 @@
 
 from enum import StrEnum
 
-from loadbalancer.config.option_traits import (
+from loadbalancer.config.options.service_options import ServiceOptions
+from loadbalancer.config.values.traits import (
     Data,
     HoldsPath,
     Operation,
@@ -11,7 +12,6 @@ from loadbalancer.config.option_traits import (
     collect_traits,
     find_trait,
 )
-from loadbalancer.config.service_options import ServiceOptions
 
 
 class KeyKind(StrEnum):

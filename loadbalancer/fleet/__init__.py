@@ -11,24 +11,16 @@ The modules, in reading order:
 
 - `model`: the types that the fleet and the backends share.
 - `state`: the desired state and its persistence.
-- `fleet`: the commands that other packages call. It wires the parts together and runs the control loop.
-- `view`: the queries that other packages call.
 - `api_views`: the immutable values that describe a fleet to the admin API.
-- `startup`: loads the saved state, or creates the first one.
 - `replica_count`: applies the configured replica count.
 - `replica_manager`: membership changes (`/add`, `/rm`, scaling) and restarts.
 - `resize_log`: logs the outcome of `/add` and `/rm`.
 - `reconcile`: starts and stops instances to match the desired state.
 - `health`: active and passive health checks.
-- `jobs`: runs commands to completion in a version.
-- `static_files`: stores and publishes the static files of the versions.
-- `cron`: starts jobs on a schedule.
-- `deploy`: rolling deployments and rollbacks.
 - `autoscaler`: adjusts the replica count to the load.
 - `pause`: pauses requests and controls maintenance mode.
 - `member_list_announcer`: sends the member list to each replica.
-- `event_recorder`: writes events to the log, the event stream and the metrics.
-- `logs`: stores and reads the output of replicas and jobs.
 - `resource_usage`: measures the memory and CPU of replicas on demand.
 - `adapters`: runs backends and probers that were written against an earlier release.
+- `ring_history`: remembers the latest changes of the hash ring.
 """

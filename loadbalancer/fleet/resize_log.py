@@ -4,8 +4,8 @@ from collections.abc import Sequence
 
 import structlog
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.log_codes import LogCode
 from loadbalancer.routing.arcs import compare_rings
 from loadbalancer.routing.ring import Ring
 from loadbalancer.util.tasks import collect_gradually

@@ -18,7 +18,7 @@ from itertools import chain
 
 import structlog
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.telemetry.line_writer import DropCause, LineWriter, WriterThread
 from loadbalancer.util.clock_and_random import precise_time
 

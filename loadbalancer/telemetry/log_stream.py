@@ -10,7 +10,7 @@ from functools import cache
 
 import structlog
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.telemetry.line_writer import DropCause, LineWriter, WriterThread
 
 MAX_BUFFERED_BYTES = 1 << 20

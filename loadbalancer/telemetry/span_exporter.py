@@ -26,7 +26,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import ResourceSpans, ScopeSpans
 from yarl import URL
 
 from loadbalancer import __version__
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.telemetry.request_record import RequestRecord
 from loadbalancer.telemetry.spans import SpanBuilder, encode_attributes, encode_field
 from loadbalancer.util.backoff import backoff_delays

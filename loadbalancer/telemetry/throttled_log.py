@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from contextvars import Context
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 
 PERIOD_SECONDS = 10.0
 """Length of a throttling period. The number of suppressed lines is logged at its end."""

@@ -10,7 +10,7 @@ from typing import TypeVar
 
 import structlog
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.util.subscribers import Subscribers
 
 SHUTDOWN_SIGNALS = (signal.SIGTERM, signal.SIGINT)
@@ -120,7 +120,7 @@ class ShutdownController:
         self.on_replaced.notify()
 
     def handle_relayed_signal(self, signum: int) -> None:
-        """Handle a signal that the first process has received (see `hot_restart.relay`)."""
+        """Handle a signal that the first process has received (see `app.hot_restart.relay`)."""
         if signum in SHUTDOWN_SIGNALS:
             self._handle_stop_signal(is_relayed=True)
         elif signum in OTHER_SIGNALS:

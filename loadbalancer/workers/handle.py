@@ -15,11 +15,11 @@ from pathlib import Path
 
 import structlog
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.settings import Settings
-from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.services.registry import ServiceRegistry
+from loadbalancer.proxy.tls.context import CertificateSelector
 from loadbalancer.telemetry.logs import is_text_for_samples
-from loadbalancer.tls.context import CertificateSelector
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.workers import messages
 from loadbalancer.workers.messages import MAX_MESSAGE_BYTES, ControlMessage, ServiceMessage, WorkerMessage

@@ -9,7 +9,7 @@ from contextlib import ExitStack, closing, contextmanager
 from loadbalancer.config.settings import Settings
 from loadbalancer.net.udp import UdpPort
 from loadbalancer.proxy.server import ProxyServer
-from loadbalancer.tls.context import CertificateSelector
+from loadbalancer.proxy.tls.context import CertificateSelector
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.workers.datagram_forwarder import WORKER_TAG_BYTES, DatagramForwarder
 

@@ -12,8 +12,8 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 import structlog
 
-from loadbalancer.log_codes import LogCode
-from loadbalancer.tls.context import CertificateSelector
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.proxy.tls.context import CertificateSelector
 from loadbalancer.util.backoff import backoff_delay
 from loadbalancer.util.tasks import SupervisedTask
 from loadbalancer.workers.handle import EXIT_TIMEOUT_SECONDS, WorkerContext, WorkerHandle, WorkerState

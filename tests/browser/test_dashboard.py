@@ -10,7 +10,7 @@ import pytest
 from playwright.async_api import Page, Route, expect
 
 from analysis.harness.chromium import TOLERANT_HEARTBEATS
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.browser.dashboard import (
     action_button,
     confirm_dialog,

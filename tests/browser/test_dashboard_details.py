@@ -11,7 +11,7 @@ import pytest
 from playwright.async_api import Page, expect
 
 from analysis.harness.chromium import TOLERANT_HEARTBEATS
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.browser.dashboard import action_button, open_dashboard, replica_row
 from tests.support.browser.pages import (
     check_layout_and_accessibility,

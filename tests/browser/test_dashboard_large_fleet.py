@@ -14,14 +14,14 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Page, expect
 
+from loadbalancer.admin.server import create_internal_server
 from loadbalancer.config.settings import Settings
-from loadbalancer.fleet.event_recorder import EventRecorder
-from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.options import FleetOptions
-from loadbalancer.fleet.model.timing import FleetTiming
-from loadbalancer.internal_server import create_internal_server
+from loadbalancer.fleet.rules.timing import FleetTiming
+from loadbalancer.platform.service.event_recorder import EventRecorder
+from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.status.traffic_sampler import TrafficSampler, run_samplers
 from loadbalancer.routing.snapshot import snapshot_maker
-from loadbalancer.status.traffic_sampler import TrafficSampler, run_samplers
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin

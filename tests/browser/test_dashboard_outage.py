@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Browser, Page, expect
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.browser.dashboard import confirm_dialog, open_dashboard, replica_row, run_action
 from tests.support.browser.pages import (
     check_layout_and_accessibility,

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.async_api import Page, Route, expect
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.browser.dashboard import confirm_dialog, expect_success, replica_row
 from tests.support.browser.pages import check_layout_and_accessibility, in_order
 from tests.support.harness import LoadBalancer, replica_command

@@ -14,7 +14,7 @@ from playwright.async_api import Browser, BrowserContext, Page, expect
 
 from analysis.harness.chromium import CHROMIUM_ARGUMENTS, TOLERANT_HEARTBEATS
 from analysis.harness.http3_client import write_chromium_certificate
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.replicas.pages import SIZES, checksum
 from tests.support.browser.pages import PAGE_TIMEOUT_MS, check_layout_and_accessibility, new_context
 from tests.support.harness import LoadBalancer, free_port, replica_command, wait_until

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import docker, remove_fleet_state
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
-from loadbalancer.log_codes import LogCode
 from tests.support.docker.backend import open_backend
 from tests.support.docker.engine import SERVER_IMAGE
 from tests.support.harness import LoadBalancer, loadbalancer

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import docker, list_state_volumes
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.client import connect
-from loadbalancer.backends.docker.state_store import VolumeStorage
-from loadbalancer.control.desired_state import DesiredServices
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.backends.docker.state.store import VolumeStorage
 from loadbalancer.fleet.model.storage import StateCorruptedError
+from loadbalancer.platform.plan.desired_state import DesiredServices
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.docker.engine import list_containers
 from tests.support.docker.systemd_server import ACME_OPTIONS, LOGIN, SITE, run_server

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 import pytest
 
 from analysis.harness.docker_cli import docker, remove_fleet_state
-from loadbalancer.backends.docker.log_limits import DEFAULT_LOG_LIMITS
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.backends.docker.containers.log_limits import DEFAULT_LOG_LIMITS
 from tests.support.docker.engine import ROOT, list_containers
 from tests.support.docker.project import ComposeProject
 from tests.support.harness import eventually

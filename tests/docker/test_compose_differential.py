@@ -23,7 +23,7 @@ import pytest
 
 from analysis.harness.docker_cli import docker
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.compose.connection import SERVICE_LABEL, build_container_url
+from loadbalancer.cli.client.containers import SERVICE_LABEL, build_container_url
 from tests.support.docker.probe_project import WAIT_SECONDS, ProbeProject
 from tests.support.harness import eventually, free_port
 

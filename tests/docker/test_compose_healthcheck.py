@@ -1,5 +1,5 @@
 """A failing `healthcheck` and a failing deployment, on a real engine. The rules are tested in memory, in
-`tests/unit/control/test_compose_healthchecks.py`.
+`tests/unit/platform/control/test_compose_healthchecks.py`.
 """
 
 import json

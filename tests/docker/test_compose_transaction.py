@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import docker
-from loadbalancer.backends.docker.container_config import LABEL_VERSION
-from loadbalancer.cli.compose.connection import PENDING_SUFFIX
-from loadbalancer.cli.compose.image import ensure_image
-from loadbalancer.cli.compose.transaction import UNDO_LABEL
+from loadbalancer.backends.docker.containers.config import LABEL_VERSION
+from loadbalancer.cli.client.containers import PENDING_SUFFIX
+from loadbalancer.cli.compose.reading.image import ensure_image
+from loadbalancer.cli.compose.steps.transaction import UNDO_LABEL
 from tests.support.docker.user_project import BASE_IMAGE, UserProject
 from tests.support.harness import eventually, request
 from tests.support.releases import WITH_PROJECTS, Installation

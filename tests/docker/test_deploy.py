@@ -6,7 +6,7 @@ from collections.abc import Callable
 import pytest
 
 from analysis.harness.docker_cli import docker, list_state_volumes
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.deployments import inspect, wait_for_deployment
 from tests.support.docker.engine import list_containers

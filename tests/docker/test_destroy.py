@@ -3,7 +3,7 @@
 import pytest
 
 from analysis.harness.docker_cli import docker
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.engine import list_containers
 from tests.support.harness import loadbalancer

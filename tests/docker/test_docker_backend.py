@@ -14,13 +14,13 @@ from structlog.testing import capture_logs
 
 from analysis.chaos.faulty_engine_proxy import SOCKET, FaultyEngineProxy
 from analysis.harness.docker_cli import docker
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.shared_secret import FleetToken
-from loadbalancer.log_codes import LogCode
+from loadbalancer.fleet.rules.exit_reasons import describe_exit
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.docker.backend import DockerBackendRig, StartTrigger, open_backend, wait_for_exit
 from tests.support.docker.engine import ID_FORMAT, SERVER_IMAGE, list_containers, new_fleet, wait_for_health
 from tests.support.error_assertions import get_reason_code, raises_code

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import docker
-from loadbalancer.cli.compose import connection, image
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.cli.client import containers as connection
+from loadbalancer.cli.compose.reading import image
 from tests.support.assertions import assert_mentions
 from tests.support.harness import loadbalancer
 

@@ -7,7 +7,7 @@ import pytest
 
 from analysis.chaos.strict_load import StrictLoad
 from analysis.harness.docker_cli import docker
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.engine import list_containers
 from tests.support.election import extend_election_timeouts
@@ -74,7 +74,7 @@ def test_deploys_options_changed_during_upgrade(fleet: str, tmp_path: Path) -> N
         deploy(old, "two")
         old.kill()
         lb = DockerBalancer(fleet, "--env", "A=2", "--tmpfs", "/t")
-        lb.change("loadbalancer.fleet.deploy.deployer", DEFAULT_BAKE_SECONDS=0)
+        lb.change("loadbalancer.platform.deploy.deployer", DEFAULT_BAKE_SECONDS=0)
         with lb:
             lb.wait_for(LogCode.DEPLOYMENT_DONE)
             for id in lb.container_ids().values():

@@ -7,8 +7,8 @@ import pytest
 
 from analysis.chaos.faulty_engine_proxy import SOCKET, FaultyEngineProxy
 from analysis.harness.docker_cli import docker
-from loadbalancer.fleet.model.reason_codes import ReasonCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.harness import wait_until
 

@@ -3,7 +3,7 @@
 import asyncio
 from pathlib import Path
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.external_servers import CA_TEXT, run_server
 from tests.support.harness import HEARTBEAT_TIMEOUT, WAIT_TIMEOUT, LoadBalancer, eventually
 

@@ -6,7 +6,7 @@ import pytest
 
 from analysis.chaos.strict_load import StrictLoad
 from analysis.harness.docker_cli import docker
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.engine import list_containers
 from tests.support.harness import eventually

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 import pytest
 
 from analysis.harness.docker_cli import docker, remove_networks
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.model.exit_reasons import UNHEALTHY_REASON
-from loadbalancer.fleet.model.reason_codes import ReasonCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.fleet.rules.exit_reasons import UNHEALTHY_REASON
+from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from tests.support.docker.backend import open_backend, wait_for_exit
 from tests.support.docker.balancer import DockerBalancer, build_replica_options
 from tests.support.docker.engine import SERVER_IMAGE, list_containers, new_fleet, wait_for_health

@@ -3,7 +3,7 @@
 import pytest
 
 from analysis.harness.docker_cli import remove_networks
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.docker.balancer import DockerBalancer
 
 pytestmark = pytest.mark.usefixtures("images")

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from loadbalancer.cli.compose.image import ensure_image
+from loadbalancer.cli.compose.reading.image import ensure_image
 from tests.support.docker.engine import ROOT, SERVER_IMAGE
 
 pytestmark = [

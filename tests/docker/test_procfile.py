@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import docker, remove_fleet_state
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.docker.engine import ID_FORMAT, SERVER_IMAGE, list_containers
 from tests.support.harness import LoadBalancer, loadbalancer
 

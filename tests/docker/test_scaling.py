@@ -3,7 +3,7 @@
 import pytest
 
 from analysis.harness.docker_cli import docker
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.engine import list_containers
 from tests.support.harness import eventually

@@ -10,14 +10,14 @@ import pytest
 import pytest_asyncio
 
 from analysis.harness.docker_cli import docker, remove_networks
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.image_record import ImageOrigin
 from loadbalancer.config.loader.sources import load_settings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.docker.backend import DockerBackendRig, StartTrigger, open_backend, wait_for_exit
 from tests.support.docker.engine import SERVER_IMAGE, new_fleet
 from tests.support.docker.registry import FakeRegistry, build_registry_responses, serve_registry

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import list_state_volumes
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.docker.engine import list_containers
 from tests.support.harness import LoadBalancer
 

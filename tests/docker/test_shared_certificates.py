@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.election import extend_election_timeouts
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, free_port
 from tests.support.pebble import INSTALLED, SKIP_REASON, Pebble
@@ -22,8 +22,8 @@ def make_balancer(fleet: str, folder: Path, *options: str) -> LoadBalancer:
     lb = LoadBalancer(*shared, "--acme-folder", str(folder), *options, replicas=None)
     # A busy machine must cause neither a takeover nor a timeout.
     extend_election_timeouts(lb)
-    lb.change("loadbalancer.standby.certificate_server", CHALLENGE_TIMEOUT_SECONDS=WAIT_TIMEOUT)
-    lb.change("loadbalancer.standby.certificates", ORDER_DELAY_SECONDS=0)
+    lb.change("loadbalancer.platform.standby.certificate_server", CHALLENGE_TIMEOUT_SECONDS=WAIT_TIMEOUT)
+    lb.change("loadbalancer.platform.standby.certificates", ORDER_DELAY_SECONDS=0)
     return lb
 
 

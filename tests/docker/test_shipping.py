@@ -21,14 +21,14 @@ from statistics import median, quantiles
 import pytest
 
 from analysis.harness.docker_cli import docker
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY, ImageLayer, ImageUpload, ImageUploadResult
 from loadbalancer.artifacts.uploads import CorruptedUploadError, UploadStore, compress_chunk, compute_blob
 from loadbalancer.backends.docker import client as engine
-from loadbalancer.backends.docker import image_loader
 from loadbalancer.backends.docker.backend import DockerBackend
+from loadbalancer.backends.docker.images import loader as image_loader
 from loadbalancer.cli.client import upload, waiting
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.backend import resolve_version
 from tests.support.deployments import assert_succeeds, url_of, versions, write_random_file

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import docker, remove_fleet_state
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support import agent
 from tests.support.agent_client import send_command
 from tests.support.docker.balancer import DockerBalancer
@@ -29,7 +29,7 @@ TOKEN = {"Authorization": "Bearer sesame"}
 
 DISCONNECTED_STANDBY_SCRIPT = """
 import os, runpy
-from loadbalancer.standby.leader_client import LeaderClient
+from loadbalancer.platform.standby.leader_client import LeaderClient
 
 async def follow(self, holder, follow=LeaderClient.follow):
     return "no route" if os.path.exists({cut!r}) else await follow(self, holder)
@@ -189,7 +189,7 @@ def test_applied_service_survives_failover(fleet: str) -> None:
     remove_fleet_state(f"{fleet}.{name}")
 
 
-@pytest.mark.long  # `tests/unit/standby/test_fallback_discovery.py` has the rule.
+@pytest.mark.long  # `tests/unit/platform/standby/test_fallback_discovery.py` has the rule.
 @pytest.mark.parametrize("options", [(), ("--workers", "2")], ids=["alone", "workers"])
 def test_disconnected_standby_discovers_replicas(
     fleet: str, tmp_path: Path, options: tuple[str, ...]
@@ -214,7 +214,7 @@ def test_disconnected_standby_discovers_replicas(
 @pytest.mark.long
 def test_standby_options_are_deployed_and_survive_takeover(fleet: str) -> None:
     first = extend_election_timeouts(DockerBalancer(fleet, "--standby", replicas=1))
-    first.change("loadbalancer.fleet.deploy.deployer", DEFAULT_BAKE_SECONDS=0)
+    first.change("loadbalancer.platform.deploy.deployer", DEFAULT_BAKE_SECONDS=0)
     second = extend_election_timeouts(DockerBalancer(fleet, "--standby", "--env", "MARK=two", replicas=0))
     with first, second:
         assert first.wait_for(LogCode.CONFIG_APPLIED)["changes"] == ["default: env"]

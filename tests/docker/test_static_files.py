@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 from analysis.harness.docker_cli import docker
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.docker.engine import SERVER_IMAGE
 from tests.support.docker.standby import run_leader_and_standby

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import docker
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.harness import LoadBalancer, eventually
 from tests.support.log_scenario import CONFIG, FLOOD, check_flood, check_history, run, write_config

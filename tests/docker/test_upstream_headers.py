@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.election import extend_election_timeouts
 from tests.support.releases import WITH_PROCESS_TYPES
 from tests.support.upstream_headers import expect, run, run_site

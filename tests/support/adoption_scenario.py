@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends import procfs
-from loadbalancer.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually, loadbalancer
 
 COUNTER = "for number in $(seq 100000); do echo line $number; sleep 0.02; done"

@@ -5,9 +5,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import LoadBalancerError
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 
 
 def assert_mentions(message: str | None, *values: str) -> None:

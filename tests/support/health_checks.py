@@ -44,7 +44,7 @@ class TimeoutGate:
         weakref.finalize(lb, os.unlink, path)
         self._lb, self._path = lb, Path(path)
         prober: Any = partial(_GatedProber, self._path)
-        lb.change("loadbalancer.control.service_controller", MultiProtocolProber=prober)
+        lb.change("loadbalancer.platform.control.service_controller", MultiProtocolProber=prober)
 
     def open(self, hostname: str) -> None:
         """Count the timeouts of a replica that the test has blocked or suspended."""

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually, loadbalancer
 
 CONFIG = """

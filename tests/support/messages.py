@@ -2,7 +2,7 @@
 
 import re
 
-from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
+from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ErrorCode
 
 
 def parse_error(response: bytes) -> tuple[int, ErrorCode | None]:

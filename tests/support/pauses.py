@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer
 from tests.support.sticky import OPTIONS
 from tests.support.variants import VARIANTS

@@ -12,7 +12,7 @@ from typing import Self
 
 import asyncpg
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually
 from tests.support.log_scenario import run
 

@@ -1,6 +1,6 @@
 """Records of the holder of the leader lock."""
 
-from loadbalancer.backends.docker.leader_lock import LockHolder
+from loadbalancer.backends.docker.state.leader_lock import LockHolder
 
 
 def make_holder(name: int) -> LockHolder:

@@ -6,7 +6,7 @@ import tarfile
 from pathlib import Path
 from typing import IO
 
-from loadbalancer.artifacts.static_manager import StaticFileManager
+from loadbalancer.artifacts.static.manager import StaticFileManager
 from loadbalancer.routing.static_plan import StaticVersion
 
 

@@ -53,7 +53,7 @@ class Site:
         if release:
             lb.wrap("env", "--chdir", str(extract_release(release, self.folder / "release")))
         else:
-            lb.change("loadbalancer.fleet.deploy.deployer", DEFAULT_BAKE_SECONDS=0.2)
+            lb.change("loadbalancer.platform.deploy.deployer", DEFAULT_BAKE_SECONDS=0.2)
         return lb
 
     def apply(self, lb: LoadBalancer, server: str, key: str | None) -> int:

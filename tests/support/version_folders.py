@@ -5,8 +5,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from tempfile import mkdtemp
 
-from loadbalancer.artifacts.data_comparison import DataRules, FolderData
-from loadbalancer.artifacts.folder_manager import FolderManager
+from loadbalancer.artifacts.folders.data_comparison import DataRules, FolderData
+from loadbalancer.artifacts.folders.manager import FolderManager
 from tests.support.folders import write_files
 
 

@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Any
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually, loadbalancer
 
 CONFIG = """

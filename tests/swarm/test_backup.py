@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT, LABEL_ORDER
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.backends.docker.state.store import LABEL_DOCUMENT, LABEL_ORDER
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.harness import loadbalancer
 from tests.support.swarm.engines import OverlayNetwork, SwarmLoadBalancer

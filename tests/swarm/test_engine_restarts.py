@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import HttpResponse, LoadBalancer, eventually
 from tests.support.swarm.engines import IMAGE, LIBC, REPLICA, WAIT_TIMEOUT_SECONDS, SwarmCluster, host_pid
 

@@ -5,8 +5,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from loadbalancer.fleet.model.reason_codes import ReasonCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from tests.support.harness import eventually
 from tests.support.swarm.engines import (
     WAIT_TIMEOUT_SECONDS,

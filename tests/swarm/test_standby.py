@@ -11,7 +11,7 @@ from collections import defaultdict
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import eventually
 from tests.support.swarm.engines import (
     IMAGE,

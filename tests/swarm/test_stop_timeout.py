@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.swarm.engines import OverlayNetwork, SwarmLoadBalancer
 
 IGNORE_SIGTERM_COMMAND = """sh -c 'trap "" TERM; python -m http.server $PORT'"""

@@ -8,9 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.model.reason_codes import ReasonCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from tests.support.error_assertions import assert_mentions
 from tests.support.harness import eventually
 from tests.support.swarm.engines import (

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.cli.commands.root import serve
-from loadbalancer.config.cron_options import CronOptions
 from loadbalancer.config.loader.service_tables import ROUTE_FIELDS, SERVICE_FIELDS
-from loadbalancer.config.process_options import ProcessOptions
+from loadbalancer.config.options.cron import CronOptions
+from loadbalancer.config.options.process import ProcessOptions
 from loadbalancer.config.settings import FLAG_OPTIONS, GLOBAL_OPTIONS, list_env_names, resolve_field
 from tests.support.harness import LoadBalancer, loadbalancer
 from tools import command_reference, key_reference

@@ -6,8 +6,8 @@ from contextlib import closing
 from typing import Any
 from unittest import mock
 
+from loadbalancer.admin.server import create_internal_server
 from loadbalancer.config.settings import Settings
-from loadbalancer.internal_server import create_internal_server
 from tests.support.harness import WAIT_TIMEOUT
 from tests.support.raw import GET
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 import loadbalancer
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer
 
 SOURCES = {path: path.read_text() for path in Path(loadbalancer.__file__).parent.rglob("*.py")}

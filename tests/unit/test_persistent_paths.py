@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from pydantic import ValidationError
 
-from loadbalancer.config.data_options import DataOptions
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.options.data import DataOptions
 from loadbalancer.errors import BackendError
 from tests.support.folders import write_files
 from tests.support.version_folders import VersionFolders, read_files

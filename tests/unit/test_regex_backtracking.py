@@ -10,12 +10,12 @@ import pytest
 
 import loadbalancer
 import server
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.api_errors import explain_api_error
 from loadbalancer.backends.swarm.backend import SwarmBackend
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
-from loadbalancer.fleet.model import exit_reasons
+from loadbalancer.fleet.rules import exit_reasons
 from tests.support.assertions import assert_mentions, expect_error
 
 MAX_CPU_SECONDS = 0.2

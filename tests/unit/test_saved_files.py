@@ -15,7 +15,7 @@ from loadbalancer.cli.client import upload
 from loadbalancer.errors import BadRequestError
 from loadbalancer.local_response import LocalResponse
 from loadbalancer.proxy.message.error_pages import CACHE_SECONDS, ErrorPages, negotiate_error_response
-from loadbalancer.tls.context import CertificateError, KeyPair, create_tls_context
+from loadbalancer.proxy.tls.context import CertificateError, KeyPair, create_tls_context
 
 BROWSER_REQUEST = b"GET / HTTP/1.1\r\nAccept: text/html\r\n\r\n"
 

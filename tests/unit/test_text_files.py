@@ -10,9 +10,9 @@ from click.testing import CliRunner
 from analysis.simulation import algorithm, run
 from analysis.simulation.command import replay_command
 from analysis.simulation.settings import Settings
-from loadbalancer.config.htpasswd import read_htpasswd
 from loadbalancer.config.loader.custom_ring import parse_ring_option
-from loadbalancer.config.text_file import read_toml
+from loadbalancer.config.values.htpasswd import read_htpasswd
+from loadbalancer.config.values.text_file import read_toml
 
 UNICODE_FORMS = [
     *((mark, name) for mark in ("", "\ufeff") for name in ("utf-8", "utf-16-le", "utf-16-be")),
@@ -28,7 +28,7 @@ PYTHON_FORMS = [
 BCRYPT_HASH = "$2y$04$M4.G50q2G0F6e2wyuwhbPupDREvzsyvzyfQM6sunoBjlaTfZPNrVS"
 
 
-@pytest.fixture(params=["loadbalancer.config.text_file", "server.text_file"])
+@pytest.fixture(params=["loadbalancer.config.values.text_file", "server.text_file"])
 def decode(request: pytest.FixtureRequest) -> Callable[..., str]:
     function: Callable[..., str] = import_module(request.param).decode_text
     return function

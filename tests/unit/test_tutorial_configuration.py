@@ -6,8 +6,8 @@ import pytest
 
 from loadbalancer.cli.project.file import read_services
 from loadbalancer.cli.project.lookup import read_project
-from loadbalancer.config.global_options import GlobalOptions
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
+from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.util.time_slicing import run_in_steps
 from tests.support.django_tutorial import find_block, make_project_file
 

@@ -43,7 +43,7 @@ UNSEEDED = "Random"
 EXCEPTIONS: Mapping[str, str] = {
     "loadbalancer/util/clock_and_random.py": "provides the clock and the random source",
     "loadbalancer/backends/process/shim.py": "a script that imports only the standard library",
-    "loadbalancer/cli/output/status.py": "a terminal command that runs in its own process",
+    "loadbalancer/cli/follow/status.py": "a terminal command that runs in its own process",
 }
 """Maps each exempt module to the reason."""
 

@@ -3,8 +3,8 @@
 Only the module that defines `Replica` or `Instance` may assign to its fields. Only `ReplicaSet`, which checks
 the fleet's lock, may change membership and heartbeat counts.
 
-The check goes by names, not types. It covers the modules that import from `loadbalancer.fleet`, and lists the
-variables there that hold another class with a field of the same name.
+The check goes by names, not types. It covers the modules that import from `loadbalancer.fleet` or
+`loadbalancer.platform`, and lists the variables there that hold another class with a field of the same name.
 """
 
 import ast
@@ -42,7 +42,7 @@ def find_violations(root: Path) -> Iterator[str]:
     fields = {field for name, path in OWNERS.items() for field in _list_fields(root / path, name)}
     for path in sorted((root / "loadbalancer").rglob("*.py")):
         source, module = path.read_text(), path.relative_to(root).as_posix()
-        if "loadbalancer.fleet" not in source:
+        if "loadbalancer.fleet" not in source and "loadbalancer.platform" not in source:
             continue
         for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Attribute) and (message := _check_attribute(node, module, fields)):

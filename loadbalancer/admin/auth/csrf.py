@@ -10,7 +10,7 @@ import re
 
 from werkzeug.datastructures import Headers
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import ForbiddenError
 
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})

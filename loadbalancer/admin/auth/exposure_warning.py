@@ -2,8 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 
-from loadbalancer.config.global_options import GlobalOptions
-from loadbalancer.config.option_types import parse_listen
+from loadbalancer.config.options.global_options import GlobalOptions
+from loadbalancer.config.values.types import parse_listen
 from loadbalancer.net.hostnames import is_loopback
 
 STRONG_TOKEN_LENGTH = 16

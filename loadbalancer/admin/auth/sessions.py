@@ -19,9 +19,9 @@ from pathlib import Path
 
 import structlog
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.errors import LoadBalancerError
-from loadbalancer.log_codes import LogCode
 from loadbalancer.net.client_identity import group_address
 from loadbalancer.util.private_files import make_folder
 

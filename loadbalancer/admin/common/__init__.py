@@ -2,14 +2,12 @@
 
 The modules, in reading order:
 
-- `run_session`: relays a command's output to its client.
 - `service_context`: the service that the current request addresses.
 - `json_parsing`: parses JSON bodies.
 - `validation`: converts validation errors into messages and error codes.
 - `add_remove_requests`: the request model and validation errors of `/add` and `/rm`.
 - `body_limits`: size limits for request bodies.
 - `query_parsing`: parses query strings into models.
-- `serializers`: converts values to the types of `api`.
 - `response_schemas`: the response schemas.
 - `responses`: builds JSON responses.
 """

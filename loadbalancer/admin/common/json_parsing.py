@@ -4,8 +4,8 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from loadbalancer.config.text_file import describe_lookalike
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.values.text_file import describe_lookalike
 from loadbalancer.errors import BadRequestError
 
 

@@ -9,13 +9,13 @@ from contextvars import ContextVar
 from typing import Protocol
 
 from loadbalancer.api.commands import Command, Message
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import PlanNote
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import ServiceSettings
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
-from loadbalancer.fleet.fleet import Fleet
-from loadbalancer.status.traffic_sampler import TrafficSampler
+from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 
 NO_SERVICE_MESSAGE = Message("there is no service yet; `", Command("up"), "` adds one")
@@ -29,8 +29,8 @@ class UnknownServiceError(LoadBalancerError):
 
 
 class ManagedService(Protocol):
-    """The parts of a running service that the admin routes use. `control.service_controller` implements this
-    protocol.
+    """The parts of a running service that the admin routes use. `platform.control.service_controller`
+    implements this protocol.
     """
 
     fleet: Fleet

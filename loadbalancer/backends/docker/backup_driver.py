@@ -9,15 +9,15 @@ from contextlib import AsyncExitStack
 from aiodocker import Docker
 from aiodocker.exceptions import DockerError
 
-from loadbalancer.artifacts.backup_format import ExternalData
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.artifacts.backup.format import ExternalData
 from loadbalancer.artifacts.disk import READ_BLOCK_BYTES
-from loadbalancer.backends.docker.anonymous_volumes import AnonymousVolumes
 from loadbalancer.backends.docker.client import engine_call, ignore_not_found
-from loadbalancer.backends.docker.compose_volume_names import ComposeVolumeResolver
-from loadbalancer.backends.docker.images import describe_removed_image, get_image_id, tag_image
-from loadbalancer.config.mounts import list_data_mounts
+from loadbalancer.backends.docker.images.resolver import describe_removed_image, get_image_id, tag_image
+from loadbalancer.backends.docker.volumes.anonymous import AnonymousVolumes
+from loadbalancer.backends.docker.volumes.compose_names import ComposeVolumeResolver
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.config.values.mounts import list_data_mounts
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backup_driver import BackupDriver, DataLookup, look_up_path
 from loadbalancer.fleet.model.instance import ReplicaIdentity

@@ -16,10 +16,10 @@ import structlog
 from aiodocker import Docker
 from aiodocker.exceptions import DockerError
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.errors import BackendError, EngineUnavailableError
-from loadbalancer.fleet.model.reason_codes import Reason
-from loadbalancer.log_codes import LogCode
+from loadbalancer.fleet.rules.reason_codes import Reason
 
 CONNECT_TIMEOUT_SECONDS = 5.0
 

@@ -17,10 +17,10 @@ from weakref import WeakValueDictionary
 import structlog
 from aiodocker import Docker
 
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.docker.client import engine_call, ignore_not_found
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, NotLeaderError
-from loadbalancer.log_codes import LogCode
 
 DEFAULT_BRIDGE = "bridge"
 """Docker's default network, which does not resolve container names."""

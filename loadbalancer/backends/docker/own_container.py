@@ -12,13 +12,13 @@ from typing import Any
 import structlog
 from aiodocker import Docker
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.docker import compose_labels
 from loadbalancer.backends.docker.client import connect, engine_call, ignore_not_found
-from loadbalancer.backends.docker.container_config import get_container_env, get_labels
+from loadbalancer.backends.docker.containers.config import get_container_env, get_labels
 from loadbalancer.backends.docker.network import inspect_own_container
-from loadbalancer.config.global_options import IN_IMAGE_VARIABLE
+from loadbalancer.config.options.global_options import IN_IMAGE_VARIABLE
 from loadbalancer.errors import BackendError
-from loadbalancer.log_codes import LogCode
 
 STALE_SOCKET_SECONDS = 15.0
 """How long the Docker Engine must be unreachable before the load balancer checks whether the mounted socket

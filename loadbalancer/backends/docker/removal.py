@@ -12,14 +12,14 @@ from aiodocker import Docker
 
 from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.backends.docker.client import CALL_TIMEOUT_SECONDS, connect, engine_call, ignore_not_found
-from loadbalancer.backends.docker.compose_volume_names import LABEL_PROJECT, LABEL_USES
-from loadbalancer.backends.docker.container_config import LABEL_FLEET
-from loadbalancer.backends.docker.images import RETAINED_REPOSITORY, get_tags, untag_image
-from loadbalancer.backends.docker.leader_lock import LeaderLock
-from loadbalancer.backends.docker.legacy_state import LABEL_RECORD, LABEL_SLEEP
-from loadbalancer.backends.docker.state_copy import STATE_COPY_FOLDER
-from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT
-from loadbalancer.backends.docker.volume_leader_lock import open_volume_lock
+from loadbalancer.backends.docker.containers.config import LABEL_FLEET
+from loadbalancer.backends.docker.images.resolver import RETAINED_REPOSITORY, get_tags, untag_image
+from loadbalancer.backends.docker.state.copy import STATE_COPY_FOLDER
+from loadbalancer.backends.docker.state.leader_lock import LeaderLock
+from loadbalancer.backends.docker.state.legacy import LABEL_RECORD, LABEL_SLEEP
+from loadbalancer.backends.docker.state.store import LABEL_DOCUMENT
+from loadbalancer.backends.docker.state.volume_leader_lock import open_volume_lock
+from loadbalancer.backends.docker.volumes.compose_names import LABEL_PROJECT, LABEL_USES
 from loadbalancer.backends.fleet_parts import (
     FleetPart,
     belongs_to,

@@ -7,7 +7,7 @@ the load balancer anyway, so exiting loses nothing and shows the reason to the u
 import re
 from collections.abc import Callable
 
-from loadbalancer.fleet.model.exit_reasons import append_log_tail, describe_exit
+from loadbalancer.fleet.rules.exit_reasons import append_log_tail, describe_exit
 
 MAX_STARTUP_FAILURES = 3
 

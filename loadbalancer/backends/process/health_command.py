@@ -7,11 +7,11 @@ import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.process.spawn import ChildProcess
-from loadbalancer.config.command_line import mask_program
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.config.values.command_line import mask_program
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model import exit_reasons
+from loadbalancer.fleet.rules import exit_reasons
 
 MAX_OUTPUT_BYTES = 4096
 """How much of the end of the command's output is read."""

@@ -10,7 +10,7 @@ import sys
 from errno import EADDRNOTAVAIL
 from itertools import chain
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, is_resource_exhaustion
 from loadbalancer.net.hostnames import LOOPBACK, LOOPBACK_V6
 

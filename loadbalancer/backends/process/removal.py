@@ -6,7 +6,7 @@ from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
 
-from loadbalancer.artifacts.persistent_paths import choose_archive_path
+from loadbalancer.artifacts.folders.persistent_paths import choose_archive_path
 from loadbalancer.backends.fleet_parts import (
     FleetPart,
     list_static_caches,

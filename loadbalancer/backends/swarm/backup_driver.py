@@ -2,10 +2,10 @@
 
 from aiodocker import Docker
 
-from loadbalancer.artifacts.backup_format import ExternalData
+from loadbalancer.artifacts.backup.format import ExternalData
 from loadbalancer.backends.docker.backup_driver import EngineBackupDriver
 from loadbalancer.backends.docker.client import ignore_not_found
-from loadbalancer.backends.docker.images import get_image_id
+from loadbalancer.backends.docker.images.resolver import get_image_id
 from loadbalancer.backends.swarm.client import swarm_call
 from loadbalancer.backends.swarm.image_distribution import ImageDistributor
 from loadbalancer.backends.swarm.local_volumes import LocalVolumes

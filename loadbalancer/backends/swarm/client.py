@@ -11,9 +11,9 @@ from typing import Any
 from aiodocker import Docker
 from aiodocker.exceptions import DockerError
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.client import CALL_TIMEOUT_SECONDS, engine_call
-from loadbalancer.backends.docker.registry_auth import build_auth_headers
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.backends.docker.images.registry_auth import build_auth_headers
 from loadbalancer.errors import BackendError, EngineUnavailableError
 
 UNAVAILABLE = 503

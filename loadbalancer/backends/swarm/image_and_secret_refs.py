@@ -7,17 +7,22 @@ from typing import Any
 import structlog
 from aiodocker import Docker
 
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.docker.client import ignore_not_found
-from loadbalancer.backends.docker.images import get_tags, inspect_image, parse_repository, resolve_image
-from loadbalancer.backends.docker.registry_auth import build_auth_headers
+from loadbalancer.backends.docker.images.registry_auth import build_auth_headers
+from loadbalancer.backends.docker.images.resolver import (
+    get_tags,
+    inspect_image,
+    parse_repository,
+    resolve_image,
+)
 from loadbalancer.backends.swarm.client import swarm_call
 from loadbalancer.backends.swarm.placement import Platform
 from loadbalancer.backends.swarm.service_spec import ObjectReferences
 from loadbalancer.config.image_record import ImageOrigin, ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
-from loadbalancer.log_codes import LogCode
 
 DEFAULT_FILE_MODE = 0o444
 """The file mode of secrets and configs, as in `docker service create`."""

@@ -17,12 +17,14 @@ from weakref import WeakSet
 import structlog
 from aiodocker import Docker
 
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.disk import READ_BLOCK_BYTES, run_disk_io
 from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY, ImageReuse, ImageUpload, ImageUploadResult
 from loadbalancer.artifacts.uploads import SharedUploads, UploadStore
 from loadbalancer.backends.docker.client import engine_call
-from loadbalancer.backends.docker.image_loader import ImageLoader
-from loadbalancer.backends.docker.images import (
+from loadbalancer.backends.docker.images.loader import ImageLoader
+from loadbalancer.backends.docker.images.resolver import (
     RETAINED_REPOSITORY,
     ImageRetainer,
     format_image_name,
@@ -36,9 +38,7 @@ from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.task_watcher import get_container_id
 from loadbalancer.config.image_record import ImageOrigin
 from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, LoadBalancerError
-from loadbalancer.log_codes import LogCode
 from loadbalancer.util.backoff import backoff_delay
 from loadbalancer.util.tasks import SupervisedTask
 from loadbalancer.util.waiting import WakeupEvent, wait_for_first

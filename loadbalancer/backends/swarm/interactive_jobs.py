@@ -13,34 +13,34 @@ from typing import Any
 from aiodocker import Docker
 from aiodocker.containers import DockerContainer
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.client import (
     CALL_TIMEOUT_SECONDS,
     engine_call,
     ignore_not_found,
     remove_container,
 )
-from loadbalancer.backends.docker.container_config import (
+from loadbalancer.backends.docker.containers.config import (
     LABEL_FLEET,
     LABEL_HOSTNAME,
     build_container_config,
     build_endpoint,
 )
-from loadbalancer.backends.docker.images import resolve_image
-from loadbalancer.backends.docker.job_streams import ContainerStreams, configure_attachment
+from loadbalancer.backends.docker.images.resolver import resolve_image
 from loadbalancer.backends.docker.network import ReplicaNetwork, connect_container
+from loadbalancer.backends.docker.streams.job_streams import ContainerStreams, configure_attachment
 from loadbalancer.backends.interrupted_jobs import log_interrupted_job
 from loadbalancer.backends.swarm.peer_engines import NodeEngines, explain_unreachable
 from loadbalancer.backends.swarm.placement import SwarmNode
 from loadbalancer.backends.swarm.service_spec import get_mounts
 from loadbalancer.backends.swarm.services import SwarmServiceConfig
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
-from loadbalancer.fleet.model import exit_reasons
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.job_streams import Attachment
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.shared_secret import FleetToken
+from loadbalancer.fleet.rules import exit_reasons
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask
 from loadbalancer.util.waiting import WakeupEvent, wait_for_first

@@ -6,15 +6,15 @@ from typing import Any
 
 from aiodocker import Docker
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker import compose_labels
 from loadbalancer.backends.docker.client import ignore_not_found
-from loadbalancer.backends.docker.compose_volume_names import LABEL_PROJECT
+from loadbalancer.backends.docker.volumes.compose_names import LABEL_PROJECT
 from loadbalancer.backends.swarm import volume_claims
 from loadbalancer.backends.swarm.client import update_node
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.service_spec import is_named_anonymous_volume, select_anonymous_volumes
 from loadbalancer.backends.swarm.volume_claims import LocalMounts, VolumeClaim
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 

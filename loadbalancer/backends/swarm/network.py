@@ -8,8 +8,8 @@ from typing import Any
 
 from aiodocker import Docker
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.network import ReplicaNetwork, find_network
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 
 OVERLAY_HINT = (

@@ -1,7 +1,7 @@
 """Clients for the Docker Engines of other nodes, which the standbys on those nodes make available.
 
 The Swarm API can neither load an image on a node, nor attach to a container there, nor read its statistics.
-`standby.engine_tunnel` provides the connections.
+`platform.standby.engine_tunnel` provides the connections.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from aiodocker import Docker
 from aiohttp.client_proto import ResponseHandler
 
 from loadbalancer.backends.docker.client import EngineClient
-from loadbalancer.backends.docker.stats import read_container_resources
+from loadbalancer.backends.docker.containers.stats import read_container_resources
 from loadbalancer.backends.swarm.placement import SwarmNode
 from loadbalancer.errors import EngineUnavailableError
 from loadbalancer.fleet.model.backend import ResourceReading

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from aiodocker import Docker
 
 from loadbalancer.backends.docker.client import EngineConnectivity, connect
-from loadbalancer.backends.docker.container_config import LABEL_FLEET
+from loadbalancer.backends.docker.containers.config import LABEL_FLEET
 from loadbalancer.backends.swarm.client import swarm_call
 from loadbalancer.backends.swarm.placement import SwarmNode
 from loadbalancer.errors import BackendError

@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Mapping
 
 import structlog
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.swarm.placement import SwarmNode, exclude_nodes, plan_next_move
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.service_spec import SwarmService
@@ -17,8 +18,7 @@ from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import RestartReplica
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.util.backoff import backoff_delay
 
 STABLE_NODES_SECONDS = 10.0

@@ -6,7 +6,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from loadbalancer.backends.docker.container_config import (
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.backends.docker.containers.config import (
     LABEL_SPEC,
     build_aliases,
     build_command,
@@ -16,13 +17,12 @@ from loadbalancer.backends.docker.container_config import (
     parse_env,
     parse_replica_identity,
 )
-from loadbalancer.backends.docker.log_limits import build_log_options
-from loadbalancer.backends.docker.ulimits import build_ulimits
+from loadbalancer.backends.docker.containers.log_limits import build_log_options
+from loadbalancer.backends.docker.containers.ulimits import build_ulimits
 from loadbalancer.backends.replica_env import build_replica_env
 from loadbalancer.backends.swarm.placement import get_constraints
 from loadbalancer.config.service_spec import HEALTH_COMMAND_RETRIES, ServiceSpec, ServiceVersion
-from loadbalancer.config.validators import parse_size
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.config.values.validators import parse_size
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.model.shared_secret import FleetToken

@@ -9,11 +9,11 @@ from typing import Any
 from aiodocker import Docker
 from aiodocker.exceptions import DockerError
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.client import CONFLICT, ignore_not_found
-from loadbalancer.backends.docker.container_config import LABEL_VERSION
+from loadbalancer.backends.docker.containers.config import LABEL_VERSION
 from loadbalancer.backends.swarm.client import create_service, update_service
 from loadbalancer.backends.swarm.service_spec import LABEL_SEQUENCE, SwarmService
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.util.clock_and_random import new_token

@@ -5,9 +5,10 @@ from contextlib import asynccontextmanager
 
 from aiodocker import Docker
 
-from loadbalancer.backends.docker import client, legacy_state
+from loadbalancer.backends.docker import client
 from loadbalancer.backends.docker.network import inspect_own_container
-from loadbalancer.backends.docker.state_store import LABEL_DOCUMENT, EngineStateStore
+from loadbalancer.backends.docker.state import legacy as legacy_state
+from loadbalancer.backends.docker.state.store import LABEL_DOCUMENT, EngineStateStore
 from loadbalancer.backends.swarm.client import swarm_call
 from loadbalancer.backends.swarm.own_task import OwnTask
 from loadbalancer.backends.swarm.state_store import ConfigObjectStore

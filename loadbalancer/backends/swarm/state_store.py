@@ -8,8 +8,8 @@ from hashlib import sha256
 from aiodocker import Docker
 
 from loadbalancer.backends.docker.client import ignore_not_found
-from loadbalancer.backends.docker.legacy_state import LegacyRecord
-from loadbalancer.backends.docker.state_store import (
+from loadbalancer.backends.docker.state.legacy import LegacyRecord
+from loadbalancer.backends.docker.state.store import (
     LABEL_DOCUMENT,
     LABEL_ORDER,
     EngineStateObject,

@@ -16,13 +16,13 @@ from contextlib import suppress
 
 from aiodocker import Docker
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.client import CALL_TIMEOUT_SECONDS
 from loadbalancer.backends.swarm.client import swarm_call
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.job_streams import STDERR, STDOUT, TerminalSize
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.waiting import wait_for_first
 

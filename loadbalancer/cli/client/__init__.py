@@ -7,7 +7,6 @@ The modules, in reading order:
 - `connection`: sends requests, and explains why they got no response.
 - `response`: chooses the error of a response by its code.
 - `earlier_servers`: explains what the server of an earlier release refuses.
-- `address`: the kinds of address.
 - `ssh`: runs commands on a server.
 - `dashboard_proxy`: serves the dashboard of any address on loopback.
 - `relay_connector`: connects to the admin API in a container or on a server.
@@ -16,4 +15,5 @@ The modules, in reading order:
 - `resumable_transfer`: chunked uploads that survive connection failures.
 - `run_client`: connects the terminal to a remote command.
 - `backup`: downloads and uploads a backup.
+- `containers`: finds the load balancer of a project.
 """

@@ -8,10 +8,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
 from loadbalancer.cli.output.hints import format_command
-from loadbalancer.error_codes import ErrorCode
 
 
 @contextmanager

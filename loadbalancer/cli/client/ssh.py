@@ -17,9 +17,9 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Self
 
-from loadbalancer.cli.client.address import SSH_SCHEME
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.cli.address import SSH_SCHEME
 from loadbalancer.cli.errors import AdminUnavailableError, CommandError
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.printable import make_printable
 
 # `ssh` may pass the names on to a shell, in a ProxyCommand, so they must not have special characters.

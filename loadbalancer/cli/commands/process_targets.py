@@ -4,11 +4,11 @@ from dataclasses import dataclass
 
 import click
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import get_scope, select_service
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
 from loadbalancer.cli.output.hints import format_command
-from loadbalancer.error_codes import ErrorCode
 
 
 @dataclass(frozen=True, slots=True)

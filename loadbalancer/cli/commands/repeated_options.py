@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 import click
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 
 EXCLUSIVE_OPTIONS = frozenset(("--service", "--destination", "--image", "--build", "--folder"))
 """Options that select what a command acts on. Repeating one is an error, because the command would act on

@@ -6,13 +6,13 @@ from enum import Enum
 from pathlib import PurePath
 from typing import Any
 
-from loadbalancer.cli.compose import definitions
-from loadbalancer.cli.compose import model as queries
-from loadbalancer.cli.compose.model import Service
-from loadbalancer.cli.compose.plan import Plan, ProcessPlan, WebPlan
-from loadbalancer.cli.compose.selection import suggest_workers
-from loadbalancer.cli.compose.settings import EXTENSION
-from loadbalancer.config.global_options import GlobalOptions
+from loadbalancer.cli.compose.reading import definitions
+from loadbalancer.cli.compose.reading import model as queries
+from loadbalancer.cli.compose.reading.model import Service
+from loadbalancer.cli.compose.reading.plan import Plan, ProcessPlan, WebPlan
+from loadbalancer.cli.compose.reading.selection import suggest_workers
+from loadbalancer.cli.compose.reading.settings import EXTENSION
+from loadbalancer.config.options.global_options import GlobalOptions
 
 _SOURCE_DIRECTORIES = ("app", "lib", "src")
 

@@ -9,40 +9,40 @@ from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, replace
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import PlanNote
-from loadbalancer.backends.docker.container_config import LABEL_HOSTNAME, get_labels
+from loadbalancer.backends.docker.containers.config import LABEL_HOSTNAME, get_labels
+from loadbalancer.cli.client import containers as connection
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.compose import (
-    connection,
-    definitions,
+from loadbalancer.cli.client.containers import run_docker
+from loadbalancer.cli.compose import description
+from loadbalancer.cli.compose.checks import restarts
+from loadbalancer.cli.compose.checks.orphans import Orphan
+from loadbalancer.cli.compose.description import ContainerChange
+from loadbalancer.cli.compose.reading import definitions
+from loadbalancer.cli.compose.reading import model as queries
+from loadbalancer.cli.compose.reading.choices import Choices, write_choices, write_copy
+from loadbalancer.cli.compose.reading.model import Model
+from loadbalancer.cli.compose.reading.observed import ObservedProject, get_name, is_running, observe_project
+from loadbalancer.cli.compose.reading.plan import Plan, WebPlan
+from loadbalancer.cli.compose.reading.project import ComposeProject, Container
+from loadbalancer.cli.compose.steps import (
     dependencies,
-    description,
     fingerprint,
     removal,
     replicas,
-    restarts,
     successor,
     templates,
     transaction,
 )
-from loadbalancer.cli.compose import model as queries
-from loadbalancer.cli.compose.choices import Choices, write_choices, write_copy
-from loadbalancer.cli.compose.connection import run_docker
-from loadbalancer.cli.compose.description import ContainerChange
-from loadbalancer.cli.compose.model import Model
-from loadbalancer.cli.compose.observed import ObservedProject, get_name, is_running, observe_project
-from loadbalancer.cli.compose.orphans import Orphan
-from loadbalancer.cli.compose.plan import Plan, WebPlan
-from loadbalancer.cli.compose.project import ComposeProject, Container
-from loadbalancer.cli.compose.shared_change import SharedChange
-from loadbalancer.cli.compose.shared_ports import PORT_LABEL, SharedPorts
-from loadbalancer.cli.compose.transaction import Transaction, UndoRecord
+from loadbalancer.cli.compose.steps.shared_change import SharedChange
+from loadbalancer.cli.compose.steps.shared_ports import PORT_LABEL, SharedPorts
+from loadbalancer.cli.compose.steps.transaction import Transaction, UndoRecord
 from loadbalancer.cli.errors import CommandError, DetachedError
 from loadbalancer.cli.output.hints import format_command
 from loadbalancer.cli.output.steps import print_step_output
 from loadbalancer.cli.project.deployment import ProjectDeployment
 from loadbalancer.cli.project.file import ServiceTable
-from loadbalancer.error_codes import ErrorCode
 
 
 @dataclass(repr=False)

@@ -7,14 +7,14 @@ The next load balancer would otherwise start the last version first, whatever ha
 import asyncio
 import sys
 
+from loadbalancer.app.control_plane import STATE_SERVICE_NAME
 from loadbalancer.backends.docker.client import connect
 from loadbalancer.backends.docker.removal import check_no_leader
-from loadbalancer.backends.docker.state_store import VolumeStorage
-from loadbalancer.backends.docker.volume_leader_lock import open_volume_lock
-from loadbalancer.control.control_plane import STATE_SERVICE_NAME
-from loadbalancer.control.desired_state import DesiredServices
+from loadbalancer.backends.docker.state.store import VolumeStorage
+from loadbalancer.backends.docker.state.volume_leader_lock import open_volume_lock
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.state.upgrade import SavedFleet
+from loadbalancer.platform.plan.desired_state import DesiredServices
+from loadbalancer.platform.state.upgrade import SavedFleet
 
 
 async def retire_services(fleet: str) -> None:

@@ -5,8 +5,8 @@ import sys
 
 import click
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.errors import CommandError
-from loadbalancer.error_codes import ErrorCode
 
 
 def write_output(data: bytes) -> None:

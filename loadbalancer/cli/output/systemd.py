@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Any
 
-from loadbalancer.cli.client.address import SERVER_SOCKET
+from loadbalancer.cli.address import SERVER_SOCKET
 from loadbalancer.config.services import Configuration
 from loadbalancer.config.settings import (
     ENV_PREFIX,

@@ -3,8 +3,8 @@
 from datetime import date, time
 from pathlib import Path
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.errors import CommandError
-from loadbalancer.error_codes import ErrorCode
 
 
 def reject_dates(value: object, file: Path, keys: tuple[str, ...] = ()) -> None:

@@ -7,10 +7,10 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
+from loadbalancer.api.defaults import DEFAULT_REPLICAS
 from loadbalancer.cli.project import node_rules, python_rules
 from loadbalancer.cli.project.guess import Guess, list_files, read_source
-from loadbalancer.config.defaults import DEFAULT_REPLICAS
-from loadbalancer.config.text_file import read_text
+from loadbalancer.config.values.text_file import read_text
 
 _GO_BUILD = "go build -o bin/"
 

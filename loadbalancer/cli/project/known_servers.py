@@ -10,10 +10,10 @@ from pathlib import Path
 
 import click
 
-from loadbalancer.cli.client.address import redact_url
+from loadbalancer.api.defaults import get_state_folder
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.cli.address import redact_url
 from loadbalancer.cli.errors import CommandError
-from loadbalancer.config.defaults import get_state_folder
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.util.private_files import write_atomically
 
 

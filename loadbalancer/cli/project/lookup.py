@@ -11,11 +11,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from loadbalancer.cli.client.address import SERVICES_PREFIX
-from loadbalancer.cli.compose.connection import COMPOSE_FILES, read_remembered_projects
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.cli.address import SERVICES_PREFIX
+from loadbalancer.cli.client.containers import COMPOSE_FILES, read_remembered_projects
 from loadbalancer.cli.errors import CommandError
-from loadbalancer.config.text_file import read_toml
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.config.values.text_file import read_toml
 
 PROJECT_FILE = "lb.toml"
 

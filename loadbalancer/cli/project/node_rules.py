@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from loadbalancer.cli.project.guess import COMMAND_STEP, Guess, find_installer, list_files, read_source
-from loadbalancer.config.text_file import read_text
+from loadbalancer.config.values.text_file import read_text
 
 _INSTALLERS = {
     "package-lock.json": "npm ci --include=dev",

@@ -3,9 +3,9 @@
 import re
 from typing import Any
 
-from loadbalancer.config.cron_options import CronOptions
 from loadbalancer.config.loader.named_tables import DescribeError, iter_tables, validate_table
 from loadbalancer.config.loader.option_origins import SettingsError
+from loadbalancer.config.options.cron import CronOptions
 
 MAX_CRON_JOBS = 64
 """How many cron jobs a service may have."""

@@ -6,7 +6,7 @@ from itertools import product
 from pathlib import Path
 from typing import Any
 
-from loadbalancer.config.text_file import read_text
+from loadbalancer.config.values.text_file import read_text
 from loadbalancer.routing.own_ring import FUNCTIONS, OwnRing
 from loadbalancer.routing.ring import PRESETS, Ring, RingPreset, preset_of
 

@@ -7,13 +7,13 @@ from dataclasses import replace
 
 from yarl import URL
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.access_controls import ACCESS_CONTROLS
-from loadbalancer.config.htpasswd import read_htpasswd
 from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError
-from loadbalancer.config.middleware_options import SERVICE_URL_SCHEME
+from loadbalancer.config.options.middleware import SERVICE_URL_SCHEME
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.config.values.htpasswd import read_htpasswd
 
 
 def resolve_middleware_options(

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Mapping
 from difflib import get_close_matches
 from typing import Any
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.settings import RENAMED_OPTIONS, resolve_field
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 
 DescribeOrigin = Callable[[str], str]

@@ -4,21 +4,17 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.named_tables import DescribeError, TableLocation, iter_tables, validate_table
 from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError, normalize_keys
 from loadbalancer.config.loader.service_tables import ROUTE_FIELDS
 from loadbalancer.config.loader.tolerated_errors import check_env_file
-from loadbalancer.config.option_traits import (
-    NeedsBackend,
-    NeedsOption,
-    collect_traits,
-)
-from loadbalancer.config.process_options import ProcessOptions
+from loadbalancer.config.options.process import ProcessOptions
 from loadbalancer.config.procfile import MAX_TYPE_NAME_LENGTH, PROCESS_NAME_PATTERN
 from loadbalancer.config.service_spec import MAX_WORKER_PREFIX_LENGTH, WEB, format_worker_prefix
 from loadbalancer.config.services import DEFAULT_SERVICE, ConfigWarning, ServiceSettings
 from loadbalancer.config.settings import Settings
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.config.values.traits import NeedsBackend, NeedsOption, collect_traits
 
 MAX_PROCESS_TYPES = 20
 

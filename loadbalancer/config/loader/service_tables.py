@@ -9,6 +9,7 @@ from typing import Annotated, Any
 from pydantic.fields import FieldInfo
 from yarl import URL
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.admin_paths import is_admin_target
 from loadbalancer.config.loader.option_origins import (
     DescribeOrigin,
@@ -17,9 +18,7 @@ from loadbalancer.config.loader.option_origins import (
     normalize_keys,
     suggest_name,
 )
-from loadbalancer.config.option_traits import Inheritance
-from loadbalancer.config.option_types import split_lines
-from loadbalancer.config.service_options import ServiceOptions
+from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import (
     FILE_ONLY_OPTIONS,
@@ -30,7 +29,8 @@ from loadbalancer.config.settings import (
     Settings,
     resolve_field,
 )
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.config.values.traits import Inheritance
+from loadbalancer.config.values.types import split_lines
 
 SERVICE_NAME_PATTERN = re.compile(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?")
 """Matches a valid service name. The syntax is restricted, because the name becomes a prefix of container

@@ -2,11 +2,11 @@
 
 from pydantic import BaseModel
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.named_tables import TableLocation
 from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError
-from loadbalancer.config.option_traits import NEEDS_CONTAINERS
 from loadbalancer.config.settings import BACKEND_OPTIONS, Settings
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.config.values.traits import NEEDS_CONTAINERS
 
 _DECIDED_BY_TEMPLATE = frozenset(
     {name for name, needed in BACKEND_OPTIONS.items() if needed is NEEDS_CONTAINERS}

@@ -7,7 +7,6 @@ The modules, in reading order:
 - `probe_http1`: a minimal HTTP/1.1 client for heartbeats.
 - `probe_http2`: heartbeats over HTTP/2, and gRPC health checks.
 - `probe_keep_alive`: finds out whether a server keeps connections open.
-- `page_request`: requests one of the `check-paths` from a replica.
 - `worker`: the health checks of workers, which have no port.
 - `readiness`: waits for the readiness check that a backend gives a new instance.
 - `container_healthcheck`: decides when a new instance waits for the `healthcheck` of its Compose service.

@@ -17,15 +17,15 @@ from functools import lru_cache
 
 import structlog
 
-from loadbalancer.config.option_types import parse_statuses
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.config.values.types import parse_statuses
 from loadbalancer.errors import is_resource_exhaustion
 from loadbalancer.fleet.health.probe_http1 import HeartbeatProtocol
 from loadbalancer.fleet.health.probe_keep_alive import KeepAliveProbe
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica_load import ReportedLoad
-from loadbalancer.log_codes import LogCode
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.net.loop_detection import LOOP_HEADER, format_heartbeat_markers
 from loadbalancer.net.upstream_tls import NoRouteToServerError, connect, describe_tls_error
 from loadbalancer.routing.origin import Origin

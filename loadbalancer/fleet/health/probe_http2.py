@@ -32,7 +32,7 @@ from loadbalancer.fleet.health.probe import (
     make_tls_miss,
     report_unsent,
 )
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.net.upstream_tls import connect
 from loadbalancer.routing.origin import Origin
 from loadbalancer.routing.upstream import authority

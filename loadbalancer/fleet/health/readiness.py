@@ -2,10 +2,10 @@
 
 import asyncio
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.fleet.model.reason_codes import Reason
+from loadbalancer.fleet.rules.reason_codes import Reason
 
 RETRY_SECONDS = 0.5
 

@@ -2,13 +2,13 @@
 
 import asyncio
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.service_spec import HEALTH_COMMAND_RETRIES, ProcessSpec
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.health.container_healthcheck import wait_for_healthcheck
 from loadbalancer.fleet.health.readiness import wait_for_readiness_check
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 
 STARTUP_INTERVAL_SECONDS = 1.0
 """The longest pause between two runs of the health command while a worker starts."""

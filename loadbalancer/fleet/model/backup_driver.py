@@ -4,9 +4,9 @@ import os
 from collections.abc import AsyncGenerator, Sequence
 from typing import NamedTuple
 
-from loadbalancer.artifacts.backup_format import ExternalData
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.artifacts.backup.format import ExternalData
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 
 

@@ -1,4 +1,4 @@
-"""How a fleet waits for the services that it depends on. `control.dependencies` observes them."""
+"""How a fleet waits for the services that it depends on. `platform.control.dependencies` observes them."""
 
 import asyncio
 import math
@@ -7,10 +7,10 @@ from dataclasses import dataclass
 
 import structlog
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.reason_codes import Reason
-from loadbalancer.log_codes import LogCode
+from loadbalancer.fleet.rules.reason_codes import Reason
 
 POLL_SECONDS = 0.1
 

@@ -4,9 +4,9 @@ Such a version has one replica for each URL, and an instance is one address of t
 rollouts and routing therefore work as for any other version.
 """
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.settings import OWN_REPLICA_OPTIONS, VERSION_OPTIONS
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 
 

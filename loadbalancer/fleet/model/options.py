@@ -8,12 +8,12 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from loadbalancer.config.defaults import DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
+from loadbalancer.api.defaults import DEFAULT_BATCH_SIZE, DEFAULT_CANARY_PERCENT
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions
-from loadbalancer.fleet.model.page_check import PageRequest
-from loadbalancer.fleet.model.timing import FleetTiming
+from loadbalancer.fleet.rules.autoscale_policy import AutoscaleOptions
+from loadbalancer.fleet.rules.page_check import PageRequest
+from loadbalancer.fleet.rules.timing import FleetTiming
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.routing.upstream import Upstream
 

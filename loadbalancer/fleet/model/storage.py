@@ -2,7 +2,7 @@
 
 from typing import Protocol
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 
 

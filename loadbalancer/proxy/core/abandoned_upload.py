@@ -11,8 +11,8 @@ import asyncio
 
 import structlog
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.errors import LoadBalancerError, UpstreamTimeoutError
-from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.core.context import ProxyContext
 from loadbalancer.proxy.core.session import DownstreamSession, forward_spooled
 from loadbalancer.proxy.message.raw_head import Header

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.net.fd_limit import peek_next_fd
 from loadbalancer.net.listeners import MAX_UNSENT_BYTES

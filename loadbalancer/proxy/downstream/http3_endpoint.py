@@ -16,7 +16,7 @@ from aioquic.buffer import Buffer
 from aioquic.quic import packet
 from aioquic.quic.retry import QuicRetryTokenHandler
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.net.udp import CONNECTION_ID_BYTES, Datagram, NetworkPath, UdpPort, parse_connection_id
 from loadbalancer.proxy.core.context import ProxyContext
 from loadbalancer.proxy.downstream.http3 import Http3DownstreamConnection
@@ -30,8 +30,8 @@ from loadbalancer.proxy.http3.quic import (
 )
 from loadbalancer.proxy.message.peer import DownstreamPeer
 from loadbalancer.proxy.message.trusted_proxies import normalize_ip
+from loadbalancer.proxy.tls.context import CertificateSelector, TlsServerContext
 from loadbalancer.telemetry.throttled_log import ThrottledLog
-from loadbalancer.tls.context import CertificateSelector, TlsServerContext
 from loadbalancer.util.clock_and_random import new_token, precise_time
 
 RETRY_THRESHOLD, MAX_HANDSHAKES = 64, 512

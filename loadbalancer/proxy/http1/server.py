@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import httptools
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import (
     BadRequestError,
     BodyTooLargeError,

@@ -8,7 +8,7 @@ from collections.abc import Collection
 
 from loadbalancer.errors import MisdirectedRequestError
 from loadbalancer.net.hostnames import covers_host, parse_host_header
-from loadbalancer.tls.context import TlsServerContext
+from loadbalancer.proxy.tls.context import TlsServerContext
 
 _DEFAULT_PORTS = {b"http": b":80", b"https": b":443"}
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import structlog
 
-from loadbalancer.config.text_file import detect_encoding
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.config.values.text_file import detect_encoding
 from loadbalancer.local_response import LocalResponse
-from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.message.raw_head import get_header_values, parse_qualities
 from loadbalancer.telemetry.throttled_log import ThrottledLog
 

@@ -2,7 +2,7 @@
 
 import json
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.local_response import LocalResponse, failure_response
 from loadbalancer.proxy.message.raw_head import get_header, remove_headers
 

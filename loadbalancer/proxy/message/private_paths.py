@@ -8,8 +8,8 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Self
 
-from loadbalancer.config.access_rules import get_members_prefix
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.options.access_rules import get_members_prefix
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.message.path_normalization import is_plain_path, normalize_path, split_path
 from loadbalancer.proxy.message.strip_prefix import StripPrefix

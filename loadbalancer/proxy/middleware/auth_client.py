@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from yarl import URL
 
-from loadbalancer.config.middleware_options import SERVICE_URL_SCHEME
+from loadbalancer.config.options.middleware import SERVICE_URL_SCHEME
 from loadbalancer.errors import MaintenanceError, NoReplicaError
 from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
 from loadbalancer.proxy.dispatch.retry_state import RetryState

@@ -12,10 +12,10 @@ from functools import partial
 
 import structlog
 
-from loadbalancer.config.htpasswd import MAX_PASSWORD_BYTES, verify_password
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.config.values.htpasswd import MAX_PASSWORD_BYTES, verify_password
 from loadbalancer.local_response import LocalResponse, failure_response
-from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.message.raw_head import get_header_values
 from loadbalancer.proxy.middleware.base import (
     REMOTE_USER_HEADER,

@@ -12,9 +12,9 @@ from functools import partial
 import structlog
 from yarl import URL
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.local_response import LocalResponse, failure_response, response_for_error
-from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.message.header_forwarding import HOP_BY_HOP, TRAILER, get_connection_headers
 from loadbalancer.proxy.message.path_normalization import (
     AmbiguousPathError,

@@ -4,7 +4,7 @@ import fnmatch
 import re
 from collections.abc import Iterable
 
-from loadbalancer.config.middleware_options import RESERVED_REQUEST_HEADERS
+from loadbalancer.config.options.middleware import RESERVED_REQUEST_HEADERS
 from loadbalancer.proxy.message.trusted_proxies import build_name_pattern, canonicalize_name
 from loadbalancer.proxy.middleware.base import HeaderNameSet
 

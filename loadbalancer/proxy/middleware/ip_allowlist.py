@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.local_response import LocalResponse, failure_response
 from loadbalancer.proxy.message.trusted_proxies import NetworkSet
 from loadbalancer.proxy.middleware.base import MiddlewareContext, RequestMiddleware

@@ -15,7 +15,7 @@ from contextlib import suppress
 
 import structlog
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 
 Credentials = tuple[bytes, bytes]
 

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from loadbalancer.config.service_options import ServiceOptions
+from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_certificate_hosts
 from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
 from loadbalancer.proxy.message.strip_prefix import StripPrefix

@@ -5,8 +5,8 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
-from loadbalancer.config.global_options import GlobalOptions
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.proxy.services.request_recorder import RequestRecorder
 from loadbalancer.telemetry.access_log import AccessLog
 from loadbalancer.telemetry.access_log_file import STANDARD_OUTPUT, AccessLogFile

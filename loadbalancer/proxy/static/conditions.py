@@ -8,7 +8,7 @@ then be told that its copy of the bad version is current. Without a date, `If-Mo
 import re
 from typing import Final
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 from loadbalancer.proxy.message.raw_head import get_header_values
 

@@ -1,6 +1,6 @@
 """Tells a deployment's page check which pages a version's static files provide. No I/O."""
 
-from loadbalancer.artifacts.static_store import StaticManifest
+from loadbalancer.artifacts.static.store import StaticManifest
 from loadbalancer.proxy.message.path_normalization import resolve_file_path
 from loadbalancer.proxy.static.site import StaticSite
 from loadbalancer.routing.static_plan import StaticPlan

@@ -5,9 +5,9 @@ from typing import cast
 
 import structlog
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.local_response import failure_response
-from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.message.response import encode_closing_response
 from loadbalancer.proxy.transport.lingering_close import LINGER_SECONDS
 

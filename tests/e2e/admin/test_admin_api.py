@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.admin.common.body_limits import MAX_CONFIG_BYTES
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.admin.credentials import BEARER, TOKEN, sign_in
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, loadbalancer, replica_command
 from tests.support.raw import connect

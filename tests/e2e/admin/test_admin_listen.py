@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.net.listeners import ListenError, open_admin_listener
 from tests.support.admin.credentials import BEARER, TOKEN
 from tests.support.harness import LoadBalancer, free_port, loadbalancer, request

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.harness import LoadBalancer
 
 TOKEN = "sesame"

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode, parse_error_code
+from loadbalancer.api.error_codes import ErrorCode, parse_error_code
 from tests.support.harness import LoadBalancer, free_port, loadbalancer
 
 

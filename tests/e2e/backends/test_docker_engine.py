@@ -10,10 +10,10 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.docker.client import NEWEST_TESTED_API_VERSION, EngineClient, EngineConnectivity
-from loadbalancer.backends.docker.engine_defaults import EngineDefaultsDetector
-from loadbalancer.fleet.model.reason_codes import ReasonCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.backends.docker.containers.engine_defaults import EngineDefaultsDetector
+from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from tests.support.fake_engine import FakeEngine
 from tests.support.harness import eventually, free_port
 

@@ -8,7 +8,7 @@ from tests.support.harness import eventually
 
 SIGTERM_DURING_TAKEOVER = """
 import asyncio, os, runpy, signal
-from loadbalancer.backends.docker.volume_leader_lock import VolumeLeaderLock
+from loadbalancer.backends.docker.state.volume_leader_lock import VolumeLeaderLock
 
 async def try_acquire(self, expected, original=VolumeLeaderLock.try_acquire):
     won = await original(self, expected)

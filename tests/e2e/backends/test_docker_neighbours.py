@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.fake_compose import compose_up
 from tests.support.fake_engine import Container, FakeEngine
 from tests.support.harness import LoadBalancer, eventually

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.docker import compose_labels
-from loadbalancer.backends.docker.compose_volume_names import LABEL_PROJECT, Labels, resolve_volume_name
-from loadbalancer.log_codes import LogCode
+from loadbalancer.backends.docker.volumes.compose_names import LABEL_PROJECT, Labels, resolve_volume_name
 from tests.support.fake_compose import compose_up
 from tests.support.fake_engine import FakeEngine
 from tests.support.harness import LoadBalancer

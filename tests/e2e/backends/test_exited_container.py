@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.fake_engine import Container, FakeEngine
 from tests.support.harness import loadbalancer
 

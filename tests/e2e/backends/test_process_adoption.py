@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends import procfs
-from loadbalancer.log_codes import LogCode
 from tests.support.adoption_scenario import (
     build_gated_job,
     check_counter,

@@ -17,17 +17,17 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends import procfs
 from loadbalancer.backends.process import spawn
 from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.backends.process.ports import PORT_RANGE, PortAllocator, _can_bind, _reserve_port
 from loadbalancer.backends.process.spawn import ChildProcess
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.harness import PYTHON, WAIT_TIMEOUT, LoadBalancer, eventually, wait_until
 
 IDENTITY = ReplicaIdentity("Server-1", 1)

@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 import pytest
 import trustme
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, free_port, loadbalancer
 from tests.support.messages import find_numbers
 
@@ -26,7 +26,7 @@ def lb() -> Iterator[LoadBalancer]:
 @pytest.fixture(autouse=True)
 def starts_nothing() -> Iterator[None]:
     """Fail a test in which `serve` accepts its options."""
-    with mock.patch("loadbalancer.app.run", side_effect=AssertionError("the options are accepted")):
+    with mock.patch("loadbalancer.app.main.run", side_effect=AssertionError("the options are accepted")):
         yield
 
 

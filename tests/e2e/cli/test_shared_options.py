@@ -1,7 +1,7 @@
 """Each global option takes effect when it is set to a non-default value.
 
 A new name in `settings.SHARED` needs a row in `ROWS` here. The options of one service have their table in
-`tests/unit/control/test_options.py`.
+`tests/unit/platform/control/test_options.py`.
 """
 
 import asyncio
@@ -21,8 +21,8 @@ import pytest
 import trustme
 
 from analysis.harness.http3_client import connect_http3
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.settings import GLOBAL_OPTIONS, to_option_name
-from loadbalancer.log_codes import LogCode
 from tests.support import pebble
 from tests.support.fake_engine import FakeEngine
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, free_port, replica_command, request

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.cli.responses import render_status
 from tests.support.harness import (
     PYTHON,

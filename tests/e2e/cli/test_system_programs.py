@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.config.htpasswd import check_htpasswd_line, verify_password
+from loadbalancer.config.values.htpasswd import check_htpasswd_line, verify_password
 from tests.support.cli.systemd import OPTIONS
 from tests.support.harness import loadbalancer
 

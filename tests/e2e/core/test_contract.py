@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import HttpResponse, LoadBalancer, replica_command
 
 pytestmark = [pytest.mark.smoke, pytest.mark.conformance]

@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from urllib.parse import quote
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.adoption_scenario import is_running
 from tests.support.harness import LoadBalancer, eventually, replica_command
 

@@ -18,9 +18,9 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.model.reason_codes import ReasonCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from tests.support.harness import (
     PYTHON,
     WAIT_TIMEOUT,

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.advice import EDITED_FOLDER
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.advice import EDITED_FOLDER
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.folders import write_files
 from tests.support.harness import CommandResult, LoadBalancer, loadbalancer

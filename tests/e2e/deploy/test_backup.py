@@ -5,9 +5,9 @@ import shutil
 import ssl
 from pathlib import Path
 
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.log_codes import LogCode
 from tests.support.certificates import https_status
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.folders import write_files

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.adoption_scenario import is_running, list_ids, run_application, start_backup
 from tests.support.harness import LoadBalancer, loadbalancer
 

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import assert_succeeds
 from tests.support.fake_engine import FakeEngine
 from tests.support.harness import LoadBalancer, eventually

@@ -12,8 +12,8 @@ from threading import Event
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.folders import write_files
 from tests.support.harness import (

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.backends.procfs import is_group_alive
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.fleet.jobs import Job, JobKind, JobRequest, JobRunner, JobStatus
-from loadbalancer.fleet.model.reason_codes import ReasonCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.fleet.rules.reason_codes import ReasonCode
+from loadbalancer.platform.jobs.runner import Job, JobKind, JobRequest, JobRunner, JobStatus
 from loadbalancer.util.clock_and_random import wall_time
 from tests.support.deployments import run_cli
 from tests.support.harness import (

@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.fake_engine import FakeEngine

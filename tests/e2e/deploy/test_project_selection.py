@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.status import ProjectOrigin
 from loadbalancer.cli.project.origin import is_related
-from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.folders import write_files

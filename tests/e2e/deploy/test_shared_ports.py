@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.cli.compose import definitions, shared_ports
-from loadbalancer.cli.compose.plan import Plan, build_plan
-from loadbalancer.cli.compose.shared_ports import PORT_LABEL, Server, SharedPorts, choose_port
+from loadbalancer.cli.compose.reading import definitions
+from loadbalancer.cli.compose.reading.plan import Plan, build_plan
+from loadbalancer.cli.compose.steps import shared_ports
+from loadbalancer.cli.compose.steps.shared_ports import PORT_LABEL, Server, SharedPorts, choose_port
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.server.plan import ServerFacts
 from tests.support.harness import LoadBalancer, eventually, free_port, request

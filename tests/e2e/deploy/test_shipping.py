@@ -13,13 +13,13 @@ from unittest import mock
 import aiohttp
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.disk import MIN_FREE_BYTES
 from loadbalancer.artifacts.uploads import compress_chunk, compute_blob
 from loadbalancer.cli.client import resumable_transfer, waiting
 from loadbalancer.cli.client.response import _ERRORS_BY_CODE
 from loadbalancer.cli.errors import UploadRejectedError
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.log_codes import LogCode
 from tests.support.deployments import (
     FILE_SERVER,
     assert_succeeds,
@@ -195,7 +195,7 @@ def test_keeps_folders_until_service_is_forgotten(tmp_path: Path, site: Path) ->
         return str(write_files(tmp_path, {"lb.toml": "".join(tables)}) / "lb.toml")
 
     lb = LoadBalancer("--config", file(a=site, b=site), replicas=None)
-    lb.change("loadbalancer.fleet.deploy.deployer", DEFAULT_BAKE_SECONDS=0)
+    lb.change("loadbalancer.platform.deploy.deployer", DEFAULT_BAKE_SECONDS=0)
     with lb:
         lb.wait_for(LogCode.REPLICA_UP, 2)
         assert_succeeds(deploy(url_of(lb), write_files(site, {"page": "2"}), "--service", "b"))

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from analysis.harness.http3_client import connect_http3
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually, replica_command
 
 

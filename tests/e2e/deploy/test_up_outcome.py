@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.folders import write_files
 from tests.support.harness import PYTHON, CommandResult, LoadBalancer, eventually, loadbalancer

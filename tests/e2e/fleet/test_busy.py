@@ -11,7 +11,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, replica_command, request
 from tests.support.health_checks import TimeoutGate
 

@@ -13,10 +13,10 @@ from loadbalancer.fleet.health.probe import HeartbeatConfig, HeartbeatProber
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.output_tail import read_instance_tail
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.reconcile.instance_runner import InstanceRunner
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.fleet.fakes import FakeEventRecorder, make_snapshot
 from tests.support.harness import PYTHON, WAIT_TIMEOUT, LoadBalancer, free_port, has_ipv6_loopback, wait_until
 

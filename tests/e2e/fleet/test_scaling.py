@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from websockets.asyncio.client import connect
 
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.model.autoscale_policy import ScalingCause
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.fleet.rules.autoscale_policy import ScalingCause
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, replica_command
 from tests.support.variants import VARIANTS
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions
 from tests.support.deployments import url_of
 from tests.support.folders import write_files

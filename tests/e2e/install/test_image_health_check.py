@@ -5,7 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from loadbalancer.app import URL_FILE_VARIABLE
+from loadbalancer.app.main import URL_FILE_VARIABLE
 from loadbalancer.config.container_template import COMPOSE_VARIABLE
 from tests.support.harness import LoadBalancer
 

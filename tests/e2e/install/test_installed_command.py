@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import HEARTBEAT_TIMEOUT, LoadBalancer
 
 COMMAND = Path(sys.executable).with_name("loadbalancer")

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import url_of
 from tests.support.harness import LoadBalancer
 from tests.support.releases import (

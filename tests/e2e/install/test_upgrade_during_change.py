@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import url_of
 from tests.support.harness import PYTHON, LoadBalancer, eventually, request
 from tests.support.hot_restart import hot_restart

@@ -16,8 +16,8 @@ from click.testing import CliRunner
 
 from analysis.chaos.strict_load import StrictLoad
 from analysis.simulation import command
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.loader.last_good import load_with_fallback
-from loadbalancer.log_codes import LogCode
 from tests.support.adoption_scenario import (
     check_counter,
     describe_job,

@@ -3,7 +3,7 @@
 The test imitates those differences on Linux. It does not show that the load balancer works on macOS.
 """
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer
 
 IMITATE_MACOS = """

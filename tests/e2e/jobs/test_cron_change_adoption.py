@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.adoption_scenario import list_ids, run_application, write_config
 from tests.support.harness import LoadBalancer, loadbalancer
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support import run_checks
 from tests.support.deployments import url_of
 from tests.support.harness import LoadBalancer, loadbalancer

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, loadbalancer, replica_command
 from tests.support.worker_scenario import check_worker, write_config
 

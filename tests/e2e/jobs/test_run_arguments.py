@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.deployments import url_of
 from tests.support.harness import CommandResult, LoadBalancer, loadbalancer
 

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.process.state_storage import FileStorage
-from loadbalancer.control.desired_state import DesiredServices
 from loadbalancer.fleet.model.storage import StateCorruptedError
-from loadbalancer.log_codes import LogCode
+from loadbalancer.platform.plan.desired_state import DesiredServices
 from tests.support.deployments import assert_succeeds
 from tests.support.harness import LoadBalancer
 from tests.support.shop_project import assert_shop_serves, describe, run_in, write_shop

@@ -14,8 +14,8 @@ from websockets.exceptions import ConnectionClosed
 
 from analysis.chaos.strict_load import StrictLoad
 from analysis.harness.http3_client import connect_http3
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.adoption_scenario import (
     check_counter,
     describe_job,

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.fake_engine import FakeEngine
 from tests.support.harness import LoadBalancer, eventually, request
 from tests.support.load import background_load

@@ -4,7 +4,7 @@ import json
 import signal
 from pathlib import Path
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually
 from tests.support.tls.clients import CertificateFiles, get_over_http1, request_over_http2
 

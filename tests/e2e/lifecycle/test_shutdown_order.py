@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.app.stop_timeout import compute_stop_seconds
 from loadbalancer.config.loader.sources import load_configuration
-from loadbalancer.control.stop_timeout import compute_stop_seconds
-from loadbalancer.log_codes import LogCode
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, loadbalancer
 
 

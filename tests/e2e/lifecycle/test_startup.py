@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.services import MAX_SERVICES
-from loadbalancer.log_codes import LogCode
 from tests.support.harness import WAIT_TIMEOUT, free_port
 
 BLOCKED_IMPORT_PROGRAM = """\
@@ -20,7 +20,7 @@ import sys
 from importlib.machinery import PathFinder
 class Finder:
     def find_spec(name, path, target=None):
-        if name == "loadbalancer.app":
+        if name == "loadbalancer.app.main":
             print("importing", file=sys.stderr, flush=True)
             sys.stdin.read()
             spec = PathFinder.find_spec(name, path)

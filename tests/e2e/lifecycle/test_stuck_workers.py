@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually
 from tests.support.workers import WORKER_OPTIONS, get_request_count, get_worker_pids
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.util.tasks import TaskCancelledError
 from tests.support import agent
 from tests.support.agent_client import RESPONSE_TIMEOUT, send_command

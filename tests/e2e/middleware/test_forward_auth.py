@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.middleware_rig import MultiServiceLoadBalancer, get_header_values, get_received_header
 from tests.support.raw import send_and_read_all
 from tests.support.variants import VARIANTS

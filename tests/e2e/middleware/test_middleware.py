@@ -10,8 +10,8 @@ import grpc
 import pytest
 from websockets.sync.client import connect as websocket
 
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, free_port, replica_command
 from tests.support.http2_client import Http2TestClient as Http2Client
 from tests.support.messages import find_numbers

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.replicas.shop import PROSE
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, free_port, replica_command
 from tests.support.middleware_rig import ANN_CREDENTIALS, ANN_ENTRY

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.proxy.middleware.password_checks import MAX_PENDING_CHECKS
 from tests.support.harness import eventually
 from tests.support.middleware_rig import MultiServiceLoadBalancer, make_basic_auth_header

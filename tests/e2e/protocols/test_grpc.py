@@ -10,8 +10,8 @@ from pathlib import Path
 import grpc
 import pytest
 
-from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.clock import ManualClock
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually
 from tests.support.raw import send_and_read_all

@@ -12,6 +12,7 @@ import h2.errors
 import h2.events
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.health import probe_http2
 from loadbalancer.fleet.health.probe import (
     HeartbeatConfig,
@@ -19,7 +20,6 @@ from loadbalancer.fleet.health.probe import (
     HeartbeatNotReady,
     HeartbeatOutcome,
 )
-from loadbalancer.log_codes import LogCode
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, replica_command
 
 

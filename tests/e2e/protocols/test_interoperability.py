@@ -9,9 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.settings import Settings
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.log_codes import LogCode
 from tests.support.harness import LoadBalancer, replica_command
 from tests.support.messages import parse_error
 from tests.support.raw import connect, parse_statuses, read_until, scripted_request, send_and_read_all

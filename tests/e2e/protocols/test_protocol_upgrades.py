@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.clock import ManualClock
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, replica_command
 from tests.support.raw import (

@@ -9,7 +9,7 @@ from websockets.asyncio.client import ClientConnection, connect
 from websockets.exceptions import ConnectionClosed
 from wsproto.events import CloseConnection, TextMessage
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, replica_command
 from tests.support.http2_client import Http2TestClient, WebSocket
 

@@ -16,7 +16,7 @@ import pytest
 from rich.console import Console
 
 from analysis.harness.http3_client import connect_http3
-from loadbalancer.cli.output.status_render import render_status
+from loadbalancer.cli.follow.status_render import render_status
 from tests.replicas.transfers import reset
 from tests.support.harness import PYTHON, REPLICA_PROGRAMS, LoadBalancer, eventually, quote_path
 from tests.support.hot_restart import run_command

@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.proxy.downstream.admission import MAX_ADMIN_OVERFLOW
 from tests.support.harness import LoadBalancer, eventually, loadbalancer, replica_command
 from tests.support.http2_client import REQUEST, Http2TestClient

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.proxy.message.error_pages import prefers_html
 from tests.support.harness import LoadBalancer
 

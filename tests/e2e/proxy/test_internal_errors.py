@@ -12,17 +12,17 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.health.probe import HeartbeatConfig, HeartbeatProber, HeartbeatUnsent
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
-from loadbalancer.log_codes import LogCode
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, replica_command
 
 FAIL_ON_SIGUSR2 = """\
 import asyncio, signal
-import loadbalancer.app as app
+import loadbalancer.app.main as app
 from loadbalancer.cli.main import main
 
 def kill(task):

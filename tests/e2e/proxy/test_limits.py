@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, replica_command
 from tests.support.messages import find_numbers, parse_error
 

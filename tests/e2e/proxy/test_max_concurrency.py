@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually, replica_command
 from tests.support.variants import VARIANTS
 

@@ -3,7 +3,7 @@
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.harness import eventually
 from tests.support.pauses import in_flight, paused, started
 

@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 import pytest
 from websockets.asyncio.client import connect
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.pause import ResumeCause
-from loadbalancer.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually, loadbalancer
 from tests.support.pauses import in_flight, metric, paused, started
 from tests.support.raw import connect as connect_raw

@@ -11,10 +11,10 @@ from http.cookies import SimpleCookie
 import pytest
 from websockets.asyncio.client import connect
 
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.loader.sources import load_settings
-from loadbalancer.control.service_settings import describe_affinity_risk
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.log_codes import LogCode
+from loadbalancer.platform.control.service_settings import describe_affinity_risk
 from loadbalancer.proxy.dispatch.sticky import compute_cookie_value
 from tests.support.harness import WAIT_TIMEOUT, HttpResponse, LoadBalancer
 from tests.support.messages import parse_error

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import HttpResponse, LoadBalancer, replica_command
 from tests.support.http2_client import POST, Http2TestClient
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.model.replica_load import ReportedLoad
-from loadbalancer.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually, replica_command
 from tests.support.health_checks import TimeoutGate
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.http3_client import connect_http3
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import FILE_SERVER, assert_succeeds, deploy, url_of, versions
 from tests.support.folders import write_files
 from tests.support.harness import LoadBalancer, eventually, free_port, loadbalancer, request

@@ -4,7 +4,7 @@ import os
 import shutil
 from pathlib import Path
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import assert_succeeds, deploy, url_of, versions
 from tests.support.folders import write_files
 from tests.support.harness import LoadBalancer, eventually, loadbalancer, request

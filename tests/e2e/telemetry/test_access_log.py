@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually, replica_command
 from tests.support.workers import get_worker_pids
 

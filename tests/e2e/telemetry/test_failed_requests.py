@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, replica_command
 
 VARIANTS = {"fast": (), "asgi": ("--lane", "asgi"), "workers": ("--workers", "2")}

@@ -11,11 +11,11 @@ from http.client import HTTPConnection
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.process import output_buffer as output_module
 from loadbalancer.backends.process.output_buffer import OutputBuffer
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.logs.reader import MAX_FOLLOWERS
-from loadbalancer.log_codes import LogCode
+from loadbalancer.platform.logs.reader import MAX_FOLLOWERS
 from tests.support.harness import PYTHON, WAIT_TIMEOUT, LoadBalancer, eventually, loadbalancer, request
 from tests.support.messages import find_numbers
 

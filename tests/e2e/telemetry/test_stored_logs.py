@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually
 from tests.support.log_scenario import CONFIG, FLOOD, check_flood, check_history, run, write_config
 from tests.support.messages import find_numbers

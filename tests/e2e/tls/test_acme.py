@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 import trustme
 
-from loadbalancer.log_codes import LogCode
-from loadbalancer.tls.acme_client import AcmeClient
-from loadbalancer.tls.cache import CertificateCache
-from loadbalancer.tls.renewal import CertificateRenewer
-from loadbalancer.tls.storage import CertificateStorage
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.platform.certificates.acme_client import AcmeClient
+from loadbalancer.platform.certificates.renewal import CertificateRenewer
+from loadbalancer.proxy.tls.cache import CertificateCache
+from loadbalancer.proxy.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import wall_time
 from loadbalancer.util.tasks import BackgroundTasks
 from tests.support.certificates import https_status, list_certificates

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.certificates import list_certificates, send_unverified
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually
 from tests.support.raw import connect_tls

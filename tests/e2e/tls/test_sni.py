@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from loadbalancer.tls.storage import write_storage_file
+from loadbalancer.proxy.tls.storage import write_storage_file
 from tests.support.harness import LoadBalancer, eventually, replica_command
 from tests.support.raw import connect, connect_tls
 from tests.support.tls.clients import get_over_http1, request_over_http2

@@ -12,11 +12,11 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.health.probe import HeartbeatConfig, HeartbeatMiss, HeartbeatOutcome, HeartbeatUnsent
 from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
 from loadbalancer.fleet.reconcile import external_servers
-from loadbalancer.log_codes import LogCode
 from loadbalancer.net import sockets
 from tests.support.harness import HEARTBEAT_TIMEOUT, WAIT_TIMEOUT, LoadBalancer, free_port
 

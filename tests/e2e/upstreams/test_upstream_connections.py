@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.proxy.dispatch.dispatcher import UPSTREAM_IDLE_SECONDS
 from tests.support.harness import HEARTBEAT_TIMEOUT, LoadBalancer
 

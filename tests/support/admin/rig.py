@@ -13,11 +13,11 @@ from loadbalancer.admin.auth.token_auth import AdminAuth, IdentifySender
 from loadbalancer.admin.common.service_context import bind_service
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import Settings
-from loadbalancer.fleet.fleet import Fleet
-from loadbalancer.status.traffic_sampler import TrafficSampler
+from loadbalancer.platform.certificates.manager import CertificateManager
+from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from loadbalancer.tls.manager import CertificateManager
 
 
 @dataclass(frozen=True, slots=True)

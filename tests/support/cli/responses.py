@@ -4,7 +4,7 @@ from typing import Any
 
 from rich.console import Console
 
-from loadbalancer.cli.output.status_render import render_status as picture
+from loadbalancer.cli.follow.status_render import render_status as picture
 
 
 def make_deployment(stage: str, replaced: int = 0, reason: str | None = None) -> Any:

@@ -16,7 +16,7 @@ import trustme
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import load_configuration
-from loadbalancer.config.service_options import ServiceOptions
+from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import DEPENDENT_OPTIONS, Settings
 from tests.support.container_templates import make_inspect_data

@@ -10,7 +10,7 @@ from loadbalancer.config.key_kinds import REQUEST_OPTIONS, UNVERSIONED_OPTIONS
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.config.services import RouteKey, ServiceSettings
-from loadbalancer.control.service_settings import build_fleet_options
+from loadbalancer.platform.control.service_settings import build_fleet_options
 from loadbalancer.routing.upstream import Upstream
 from tests.support.control.change_keys import TableWriter
 from tests.support.control.change_model import WORKER_COUNT, File, Table

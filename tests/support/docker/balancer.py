@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.docker.engine import ROOT
 from tests.support.harness import LoadBalancer, request
 

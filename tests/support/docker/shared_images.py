@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from loadbalancer.cli.compose.image import ensure_image
+from loadbalancer.cli.compose.reading.image import ensure_image
 from tests.support.docker.engine import ROOT
 
 

@@ -2,7 +2,7 @@
 
 from unittest import mock
 
-from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.platform.service.service import Fleet
 from tests.support.fleet.fakes import FakeBackend, now
 
 

@@ -3,8 +3,8 @@
 from datetime import UTC, datetime
 from typing import Any
 
-from loadbalancer.fleet.deploy.rollout import RolloutStateMachine
-from loadbalancer.fleet.state.desired import Deployment, DeploymentStage, RollbackCause
+from loadbalancer.platform.deploy.rollout import RolloutStateMachine
+from loadbalancer.platform.state.desired import Deployment, DeploymentStage, RollbackCause
 
 
 def make_deployment(

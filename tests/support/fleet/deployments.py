@@ -1,7 +1,7 @@
 """Follows a deployment of a simulated fleet."""
 
-from loadbalancer.fleet.deploy.request import DeploymentRequest
-from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.platform.deploy.request import DeploymentRequest
+from loadbalancer.platform.service.service import Fleet
 from tests.support.fleet.fakes import wait_until
 
 QUICK_DEPLOYMENT = DeploymentRequest(bake=1.0)

@@ -14,8 +14,8 @@ from typing import Any
 
 from structlog.testing import capture_logs
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.settings import Settings
-from loadbalancer.log_codes import LogCode
 from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
 from loadbalancer.proxy.downstream.asgi.connection import HypercornConnection
 from loadbalancer.proxy.downstream.http1 import Http1DownstreamConnection

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from loadbalancer.artifacts.static_store import StaticStore
+from loadbalancer.artifacts.static.store import StaticStore
 from loadbalancer.routing.static_plan import StaticPlan, StaticVersion
 from tests.support.harness import WAIT_TIMEOUT, HttpResponse
 from tests.support.proxy.rig import FakeTransport, ProxyRig, proxy_rig

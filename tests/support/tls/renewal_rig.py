@@ -4,11 +4,11 @@ import random
 import threading
 from pathlib import Path
 
-from loadbalancer.tls.cache import CertificateCache
-from loadbalancer.tls.pem import create_self_signed
-from loadbalancer.tls.renewal import CertificateRenewer
-from loadbalancer.tls.schedule import IssuanceError, RenewalInfo
-from loadbalancer.tls.storage import CertificateStorage
+from loadbalancer.platform.certificates.renewal import CertificateRenewer
+from loadbalancer.platform.certificates.schedule import IssuanceError, RenewalInfo
+from loadbalancer.proxy.tls.cache import CertificateCache
+from loadbalancer.proxy.tls.pem import create_self_signed
+from loadbalancer.proxy.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import wall_time
 from loadbalancer.util.tasks import BackgroundTasks
 from tests.support.harness import WAIT_TIMEOUT

@@ -7,10 +7,10 @@ from typing import Any
 
 import trustme
 
-from loadbalancer.tls.cache import CertificateCache
-from loadbalancer.tls.context import ALPN_PROTOCOLS, KeyPair
-from loadbalancer.tls.sni import ACME_TLS_PROTOCOL, SniSelector
-from loadbalancer.tls.storage import CertificateStorage
+from loadbalancer.proxy.tls.cache import CertificateCache
+from loadbalancer.proxy.tls.context import ALPN_PROTOCOLS, KeyPair
+from loadbalancer.proxy.tls.sni import ACME_TLS_PROTOCOL, SniSelector
+from loadbalancer.proxy.tls.storage import CertificateStorage
 
 HOST = "a.example.com"
 ADDRESSES = "192.0.2.1,2001:db8::1"

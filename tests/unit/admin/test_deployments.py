@@ -3,10 +3,10 @@
 import pytest
 from pydantic import SecretStr
 
-from loadbalancer.admin.routes.deployments import parse_deploy_request
-from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
+from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.errors import BadRequestError
-from loadbalancer.fleet.deploy.request import DeploymentRequest
+from loadbalancer.platform.deploy.request import DeploymentRequest
+from loadbalancer.platform.routes.deployments import parse_deploy_request
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from quart import Quart
 
-from loadbalancer.status.traffic_sampler import TrafficSampler
+from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin

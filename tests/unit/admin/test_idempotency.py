@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from loadbalancer.admin.idempotency import MAX_CACHED_RESPONSES, IdempotencyCache
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 from tests.support.assertions import expect_error
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.admin.common.add_remove_requests import AddRemoveReplicasRequest, parse_membership_request
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 from loadbalancer.local_response import response_for_error
 from loadbalancer.telemetry.event_stream import EventStream

@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 from quart import Quart
 
-from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
-from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ErrorCode
+from loadbalancer.fleet import ring_history
 from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.platform.service.service import Fleet
 from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
-from loadbalancer.status import ring_history
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin

@@ -17,8 +17,8 @@ from loadbalancer.admin.auth.sessions import (
     LoginThrottle,
     SessionStore,
 )
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.settings import get_state_folder
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.telemetry.event_stream import EventStream

@@ -6,12 +6,12 @@ from pathlib import Path, PurePath
 
 import pytest
 
-from loadbalancer.artifacts.backup_file import BackupReader, BackupWriter
-from loadbalancer.artifacts.backup_format import BackupManifest, InvalidBackupError
-from loadbalancer.artifacts.data_merge import DataMerge
-from loadbalancer.artifacts.folder_archive import check_complete, pack_folder, unpack_folder
-from loadbalancer.artifacts.folder_store import FolderStore
-from loadbalancer.artifacts.persistent_paths import PersistentPaths
+from loadbalancer.artifacts.backup.file import BackupReader, BackupWriter
+from loadbalancer.artifacts.backup.folder_archive import check_complete, pack_folder, unpack_folder
+from loadbalancer.artifacts.backup.format import BackupManifest, InvalidBackupError
+from loadbalancer.artifacts.folders.data_merge import DataMerge
+from loadbalancer.artifacts.folders.persistent_paths import PersistentPaths
+from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.artifacts.uploads import compute_blob
 
 NAME = "20260101-000000-00000000"

@@ -6,7 +6,7 @@ from pathlib import Path, PurePath
 
 import pytest
 
-from loadbalancer.artifacts.build_isolation import BuildReport
+from loadbalancer.artifacts.folders.build_isolation import BuildReport
 from tests.support.version_folders import VersionFolders, read_files
 
 ENTRIES = ["var/", "app.db", "conf/key.txt"]

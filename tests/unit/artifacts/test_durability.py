@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.artifacts.file_selection import build_manifest
-from loadbalancer.artifacts.folder_store import FolderStore
+from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.artifacts.manifest import ManifestEntry
 
 NAMES = ("a", "b")

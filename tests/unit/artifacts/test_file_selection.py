@@ -7,10 +7,10 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.file_selection import find_commit, find_missing_submodules, select_files
-from loadbalancer.artifacts.folder_manager import FolderManager
+from loadbalancer.artifacts.folders.manager import FolderManager
 from loadbalancer.backends.process.backend import ProcessBackend
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.state.store import save_with_artifacts
 from loadbalancer.util import private_files

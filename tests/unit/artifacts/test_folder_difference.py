@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.artifacts.file_selection import build_manifest
-from loadbalancer.artifacts.folder_index import FolderIndex, make_stamp
-from loadbalancer.artifacts.folder_manager import FolderManager
-from loadbalancer.artifacts.folder_store import FolderStore
+from loadbalancer.artifacts.folders.index import FolderIndex, make_stamp
+from loadbalancer.artifacts.folders.manager import FolderManager
+from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.errors import BackendError
 from tests.support.folders import write_files
 

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.file_selection import build_manifest
-from loadbalancer.artifacts.folder_manager import FolderManager, FolderUpload, FolderUploadResult
-from loadbalancer.artifacts.folder_store import FolderStore
+from loadbalancer.artifacts.folders.manager import FolderManager, FolderUpload, FolderUploadResult
+from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.artifacts.manifest import ManifestEntry, validate_manifest
 from loadbalancer.artifacts.uploads import CorruptedUploadError, UploadStore, compress_chunk, compute_blob
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError, BadRequestError
 from tests.support.assertions import expect_error
 from tests.support.folders import git, uploaded_paths, write_files

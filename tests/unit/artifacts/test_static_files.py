@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.artifacts import static_store, static_tree
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.disk import DiskFullError
-from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.artifacts.static import store as static_store
+from loadbalancer.artifacts.static import tree as static_tree
+from loadbalancer.artifacts.static.manager import StaticCache, StaticFileManager
 from loadbalancer.errors import BackendError
 from loadbalancer.routing.static_plan import StaticPlan, StaticVersion
 from tests.support.folders import write_files

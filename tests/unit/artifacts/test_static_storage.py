@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.artifacts.folder_manager import FolderManager
-from loadbalancer.artifacts.folder_store import FolderStore
-from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager
-from loadbalancer.artifacts.static_store import OWN_CHARSET_MARK, STALE_MARK
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.artifacts.folders.manager import FolderManager
+from loadbalancer.artifacts.folders.store import FolderStore
+from loadbalancer.artifacts.static.manager import StaticCache, StaticFileManager
+from loadbalancer.artifacts.static.store import OWN_CHARSET_MARK, STALE_MARK
 from loadbalancer.errors import BackendError
 from loadbalancer.routing.static_plan import StaticVersion
 from tests.support.assertions import expect_error

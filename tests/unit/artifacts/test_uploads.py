@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.disk import DiskFullError
 from loadbalancer.artifacts.uploads import (
     MAX_CHUNK_BYTES,
@@ -14,7 +15,6 @@ from loadbalancer.artifacts.uploads import (
     compress_chunk,
     compute_blob,
 )
-from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import expect_error
 
 BLOB = compute_blob([b"abcdef"])

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.artifacts.file_selection import select_files
-from loadbalancer.artifacts.static_tree import read_archive, read_directory
+from loadbalancer.artifacts.static.tree import read_archive, read_directory
 from loadbalancer.artifacts.withheld_files import WithheldFiles
 from loadbalancer.cli.client import upload
 from tests.support.assertions import assert_mentions

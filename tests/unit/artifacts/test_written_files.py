@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.artifacts.data_comparison import DataRules
-from loadbalancer.config.data_options import check_persistent_paths
+from loadbalancer.artifacts.folders.data_comparison import DataRules
+from loadbalancer.config.options.data import check_persistent_paths
 from tests.support.version_folders import VersionFolders
 
 CODE = {"static/site.css": "", "static/uploads/sample.png": "", "static/img/logo.png": "", "seed.db": "seed"}

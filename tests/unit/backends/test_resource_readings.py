@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.backends import procfs
-from loadbalancer.backends.docker.stats import parse_stats
+from loadbalancer.backends.docker.containers.stats import parse_stats
 from loadbalancer.fleet.model.backend import ResourceReading
 from loadbalancer.fleet.resource_usage import MAX_AGE_SECONDS, compute_usage
 

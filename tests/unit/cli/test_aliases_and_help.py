@@ -5,10 +5,10 @@ import re
 import click
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.commands.root import commands
 from loadbalancer.cli.commands.serve_options import COMMON_OPTIONS
 from loadbalancer.config.settings import FLAG_OPTIONS, Settings, to_option_name
-from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions
 from tests.support.harness import free_port, loadbalancer
 

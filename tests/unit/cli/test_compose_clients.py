@@ -2,7 +2,7 @@
 
 import subprocess
 
-from loadbalancer.cli.compose.transaction import ClientProcess
+from loadbalancer.cli.compose.steps.transaction import ClientProcess
 
 
 def test_only_a_dead_or_old_client_has_abandoned_its_transaction() -> None:

@@ -17,13 +17,14 @@ from pathlib import Path
 import click
 import pytest
 
-from loadbalancer.cli.client import address, relay_connector
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.cli import address
+from loadbalancer.cli.client import containers as connection
+from loadbalancer.cli.client import relay_connector
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.connection import AdminConnection
 from loadbalancer.cli.commands.connection_options import add_load_balancer_options, add_service_options
-from loadbalancer.cli.compose import connection
 from loadbalancer.cli.errors import AdminUnavailableError, CommandError, NotRunningError
-from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions, expect_error
 
 DEFAULT_URL = "http://127.0.0.1:5000"

@@ -6,14 +6,14 @@ from unittest.mock import Mock
 import pytest
 from click.testing import CliRunner
 
-from loadbalancer.backends.docker.container_config import LABEL_VERSION
+from loadbalancer.backends.docker.containers.config import LABEL_VERSION
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.deploy import deploy
 from loadbalancer.cli.commands.rollback import rollback
-from loadbalancer.cli.compose import discarded_files
+from loadbalancer.cli.compose.checks import discarded_files
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.fleet.state.desired import Deployment, DeploymentStage, DesiredFleet
+from loadbalancer.platform.state.desired import Deployment, DeploymentStage, DesiredFleet
 from tests.support.cli.responses import make_rollback
 
 SINCE = datetime(2020, 1, 1, tzinfo=UTC)

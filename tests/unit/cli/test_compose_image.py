@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.cli.compose import image
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.cli.compose.reading import image
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.server import release
-from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import expect_error
 from tests.support.releases import ROOT
 
@@ -77,7 +77,7 @@ def test_context_exposes_no_port_and_can_carry_the_compiled_modules(package: Pat
     install_module(package, FITTING)
     files = read_context()
     assert b"EXPOSE" not in files["Dockerfile"]
-    assert "loadbalancer/app.py" in files
+    assert "loadbalancer/app/main.py" in files
     assert read_context(with_modules=True).keys() - files.keys() == {f"compiled/{FITTING}"}
 
 

@@ -4,10 +4,11 @@ import signal
 
 import pytest
 
-from loadbalancer.cli.compose import connection, removal, transaction
-from loadbalancer.cli.compose.choices import Choices, ComposeOptions
-from loadbalancer.cli.compose.project import ComposeProject
-from loadbalancer.cli.compose.transaction import Transaction, UndoRecord, UpInterruptedError
+from loadbalancer.cli.client import containers as connection
+from loadbalancer.cli.compose.reading.choices import Choices, ComposeOptions
+from loadbalancer.cli.compose.reading.project import ComposeProject
+from loadbalancer.cli.compose.steps import removal, transaction
+from loadbalancer.cli.compose.steps.transaction import Transaction, UndoRecord, UpInterruptedError
 from loadbalancer.cli.errors import DetachedError
 
 PENDING = f"shop-web-1{connection.PENDING_SUFFIX}"

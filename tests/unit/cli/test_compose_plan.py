@@ -6,14 +6,15 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.cli.compose import definitions, description, tables
-from loadbalancer.cli.compose.choices import Choices, ComposeOptions
-from loadbalancer.cli.compose.connection import SERVICE_LABEL
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.cli.client.containers import SERVICE_LABEL
+from loadbalancer.cli.compose import description
 from loadbalancer.cli.compose.description import ContainerChange
-from loadbalancer.cli.compose.model import Model, ProjectRefusedError, Service, repair_model
-from loadbalancer.cli.compose.plan import ImageDefaults, Plan, build_plan, get_fleet
-from loadbalancer.cli.compose.selection import select_webs, suggest_workers
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.cli.compose.reading import definitions, tables
+from loadbalancer.cli.compose.reading.choices import Choices, ComposeOptions
+from loadbalancer.cli.compose.reading.model import Model, ProjectRefusedError, Service, repair_model
+from loadbalancer.cli.compose.reading.plan import ImageDefaults, Plan, build_plan, get_fleet
+from loadbalancer.cli.compose.reading.selection import select_webs, suggest_workers
 
 DATA = {"type": "volume", "source": "data", "target": "/data"}
 STARTED = {"condition": "service_started", "required": True}

@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.cli.compose import definitions, tables
-from loadbalancer.cli.compose.model import ProjectRefusedError, Service
-from loadbalancer.cli.compose.plan import ImageDefaults, Plan, build_plan
+from loadbalancer.cli.compose.reading import definitions, tables
+from loadbalancer.cli.compose.reading.model import ProjectRefusedError, Service
+from loadbalancer.cli.compose.reading.plan import ImageDefaults, Plan, build_plan
 from loadbalancer.net.relay import PORTS_VARIABLE
 
 

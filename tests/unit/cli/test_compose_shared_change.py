@@ -14,8 +14,8 @@ from loadbalancer.api.deployments import LastChangeSummary
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.failed_commands import remember_failure
 from loadbalancer.cli.commands.rollback import _connect_to_last_changed, _select_last_change
-from loadbalancer.cli.compose.shared_change import SharedChange
-from loadbalancer.cli.compose.transaction import UpInterruptedError
+from loadbalancer.cli.compose.steps.shared_change import SharedChange
+from loadbalancer.cli.compose.steps.transaction import UpInterruptedError
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.util import clock_and_random
 

@@ -10,12 +10,13 @@ from unittest import mock
 import click
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.deploy import _parse_env_options
 from loadbalancer.cli.commands.root import commands
 from loadbalancer.cli.errors import CommandError, DetachedError, EndpointNotFoundError, NotRunningError
-from loadbalancer.cli.output.change_progress import follow_changes, make_printers
-from loadbalancer.cli.output.deploy_progress import (
+from loadbalancer.cli.follow.change_progress import follow_changes, make_printers
+from loadbalancer.cli.follow.deploy_progress import (
     FINAL_POLL_SECONDS,
     MAX_FINAL_POLLS,
     POLL_SECONDS,
@@ -25,7 +26,6 @@ from loadbalancer.cli.output.deploy_progress import (
     follow_deployment,
     wait_for_deployment,
 )
-from loadbalancer.error_codes import ErrorCode
 from tests.support.cli.responses import make_deployment, make_rollback
 
 

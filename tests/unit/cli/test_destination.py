@@ -9,14 +9,14 @@ from typing import Any
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project.destination import check_destination, get_inheritance, list_plain_variables
 from loadbalancer.cli.project.file import read_tables
 from loadbalancer.cli.project.lookup import Project, read_project
 from loadbalancer.config.loader.service_tables import ROUTE_FIELDS, SERVICE_FIELDS
-from loadbalancer.config.option_traits import Inheritance, NamesSecrets, collect_traits
 from loadbalancer.config.settings import SECRET_OPTIONS, Settings
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.config.values.traits import Inheritance, NamesSecrets, collect_traits
 from tests.support.assertions import assert_mentions, expect_error
 from tests.support.folders import write_files
 

@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.manifest import ManifestEntry
 from loadbalancer.cli.client import upload
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project.file import read_services
 from loadbalancer.cli.project.lookup import read_project
-from loadbalancer.error_codes import ErrorCode
 from tests.support.error_assertions import assert_mentions
 from tests.support.folders import write_files
 

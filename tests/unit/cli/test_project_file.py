@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project.file import ServiceTable, read_services
 from loadbalancer.cli.project.lookup import read_project
 from loadbalancer.config.loader.project_tables import list_option_errors
-from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions, expect_error
 from tests.support.folders import write_files
 

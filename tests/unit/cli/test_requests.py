@@ -8,6 +8,7 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.connection import AdminConnection
@@ -18,7 +19,6 @@ from loadbalancer.cli.errors import (
     NotRunningError,
     OperationInProgressError,
 )
-from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions
 from tests.support.cli.responses import make_deployment, make_rollback
 from tests.support.harness import loadbalancer

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.client.response import AdminResponse, extract_message
 from loadbalancer.cli.errors import (
     AdminUnavailableError,
@@ -11,7 +12,6 @@ from loadbalancer.cli.errors import (
     EndpointNotFoundError,
     OperationInProgressError,
 )
-from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import expect_error
 
 URL = "http://127.0.0.1:5000"

@@ -6,11 +6,11 @@ from typing import Any
 import click
 import pytest
 
-from loadbalancer.advice import format_keys
+from loadbalancer.api.advice import format_keys
 from loadbalancer.cli.commands.serve_options import ServeOptionsCommand
 from loadbalancer.config.loader.sources import SettingsError, load_configuration, load_settings
 from loadbalancer.config.settings import FLAG_OPTIONS, strip_option_variables, to_option_name
-from loadbalancer.control.desired_state import SERVICE_FIELDS, ServiceEntry
+from loadbalancer.platform.plan.desired_state import SERVICE_FIELDS, ServiceEntry
 
 both_names = pytest.mark.parametrize("name", ["response-header", "answer-header"])
 

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.cli.client import address, ssh, waiting
+from loadbalancer.cli import address
+from loadbalancer.cli.client import ssh, waiting
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.ssh import SshDestination
 from loadbalancer.cli.errors import CommandError, NotRunningError

@@ -10,9 +10,9 @@ from rich.live import Live
 
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands import inspect
-from loadbalancer.cli.output import status
-from loadbalancer.cli.output.status import RateMeter, build_replica_rows
-from loadbalancer.cli.output.status_render import describe_scaling
+from loadbalancer.cli.follow import status
+from loadbalancer.cli.follow.status import RateMeter, build_replica_rows
+from loadbalancer.cli.follow.status_render import describe_scaling
 from tests.support.cli.responses import make_row
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.harness import loadbalancer

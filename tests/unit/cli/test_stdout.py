@@ -6,9 +6,9 @@ from contextlib import redirect_stdout
 import click
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.stdout import write_output
-from loadbalancer.error_codes import ErrorCode
 
 
 def test_full_disk_is_a_storage_error() -> None:

@@ -7,7 +7,8 @@ from contextlib import redirect_stderr, suppress
 import pytest
 
 from loadbalancer.cli.errors import CommandError
-from loadbalancer.cli.output import outcome, steps
+from loadbalancer.cli.follow import outcome
+from loadbalancer.cli.output import steps
 from tests.support.harness import eventually
 
 

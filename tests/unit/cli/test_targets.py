@@ -5,10 +5,10 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.client import upload
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError, NotRunningError
-from loadbalancer.error_codes import ErrorCode
 from tests.support.folders import add_missing_submodule, write_files
 from tests.support.harness import loadbalancer
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from loadbalancer.cli.output.versions import find_unserved, print_versions, render_versions
+from loadbalancer.cli.follow.versions import find_unserved, print_versions, render_versions
 
 COMMIT = "0123456789abcdef" * 2 + "01234567"
 

@@ -13,9 +13,9 @@ from loadbalancer.config.access_controls import (
     select_access,
     select_dropped_access,
 )
-from loadbalancer.config.access_rules import NO_CLIENT_ADDRESS
-from loadbalancer.config.htpasswd import LOCKED_ENTRY
+from loadbalancer.config.options.access_rules import NO_CLIENT_ADDRESS
 from loadbalancer.config.settings import Settings
+from loadbalancer.config.values.htpasswd import LOCKED_ENTRY
 
 Options = dict[str, Any]
 

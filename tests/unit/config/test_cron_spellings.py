@@ -5,8 +5,8 @@ from itertools import islice
 
 import pytest
 
-from loadbalancer.config.cron_options import CronOptions
-from loadbalancer.config.cron_schedule import iter_times
+from loadbalancer.config.options.cron import CronOptions
+from loadbalancer.config.values.cron_schedule import iter_times
 
 SUNDAY_NOON = datetime(2026, 1, 4, 12, tzinfo=UTC)
 

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.config.env_file import parse_env_file
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.sources import SettingsError, load_settings
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.config.values.env_file import parse_env_file
 from tests.support.assertions import assert_mentions, expect_error
 
 ENVIRON = {"OURS": "from outside"}

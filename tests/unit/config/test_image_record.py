@@ -4,7 +4,7 @@ import pytest
 
 from loadbalancer.config.image_record import ImageOrigin, ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.fleet.state.config_merge import inherit_commit
+from loadbalancer.platform.state.config_merge import inherit_commit
 
 UNRESOLVED = ServiceVersion(spec=ServiceSpec(image="shop"))
 

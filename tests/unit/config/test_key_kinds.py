@@ -4,7 +4,7 @@ import pytest
 
 from loadbalancer.config.access_controls import ACCESS_CONTROLS
 from loadbalancer.config.key_kinds import REQUEST_OPTIONS, UNVERSIONED_OPTIONS, KeyKind, get_kind
-from loadbalancer.config.service_options import ServiceOptions
+from loadbalancer.config.options.service_options import ServiceOptions
 
 
 @pytest.mark.parametrize("name", ServiceOptions.model_fields)

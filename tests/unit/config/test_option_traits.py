@@ -6,13 +6,13 @@ from typing import Annotated
 import pytest
 from pydantic import BaseModel
 
-from loadbalancer.config.access_rules import AccessControl, Exemption, NotAccessControl
-from loadbalancer.config.middleware_options import MiddlewareOptions
-from loadbalancer.config.option_traits import HoldsCommand, Versioned, collect_traits, find_trait
-from loadbalancer.config.option_types import StrictCommandLine
-from loadbalancer.config.replica_options import ReplicaOptions
+from loadbalancer.config.options.access_rules import AccessControl, Exemption, NotAccessControl
+from loadbalancer.config.options.middleware import MiddlewareOptions
+from loadbalancer.config.options.replica import ReplicaOptions
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.settings import DEPENDENT_OPTIONS, PATH_OPTIONS, VERSION_OPTIONS, Settings
+from loadbalancer.config.values.traits import HoldsCommand, Versioned, collect_traits, find_trait
+from loadbalancer.config.values.types import StrictCommandLine
 from loadbalancer.config.version_options import VersionOptions
 from tools.compose_variables import COMPOSE_FILE, add_missing_variables
 

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.sources import SettingsError, load_configuration
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import ServiceSettings
-from loadbalancer.control.desired_state import ServiceEntry
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.platform.plan.desired_state import ServiceEntry
+from loadbalancer.platform.state.desired import DesiredFleet
 
 WORKER = '[service.shop.process.worker]\ncommand = "work"\n'
 

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.sources import SettingsError, load_configuration
 from loadbalancer.config.services import Configuration
-from loadbalancer.control.process_context import reload_configuration
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.platform.control.process_context import reload_configuration
 from tests.support.assertions import assert_mentions, expect_error
 
 TWO_SERVICES = """

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.sources import SettingsError
 from loadbalancer.config.loader.sources import load_settings as load
 from loadbalancer.config.settings import SECRET_OPTIONS, Settings
-from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions, expect_error
 from tests.support.settings import load_settings
 

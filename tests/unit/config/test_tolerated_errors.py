@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.procfile import wrap_in_shell
 from loadbalancer.config.services import Configuration
-from loadbalancer.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions
 
 SHOP = '[service.shop]\ncommand = "serve"\nhost = "shop.test"\n'

@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 import trustme
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.settings import Settings
 from loadbalancer.config.upstream_options import make_origin
-from loadbalancer.error_codes import ErrorCode
 
 
 def load(**options: Any) -> Settings:

@@ -9,13 +9,13 @@ import pytest
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.adapters import adapt_backend, adapt_probe
-from loadbalancer.fleet.deploy.request import DeploymentRequest
-from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.health.monitor import HealthProbe
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.storage import StateStorage
+from loadbalancer.platform.deploy.request import DeploymentRequest
+from loadbalancer.platform.service.service import Fleet
 from loadbalancer.routing.server_kind import ServerKind
 from tests.support.fleet.fakes import (
     FakeEventRecorder,

@@ -2,13 +2,13 @@
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.autoscaler import RequestDemand
-from loadbalancer.fleet.deploy.request import DeploymentRequest
-from loadbalancer.fleet.model.autoscale_policy import AutoscaleOptions, ScalingCause
-from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.fleet.rules.autoscale_policy import AutoscaleOptions, ScalingCause
+from loadbalancer.platform.deploy.request import DeploymentRequest
+from loadbalancer.platform.state.desired import DesiredFleet
 from tests.support.error_assertions import raises_code
 from tests.support.fleet.fakes import (
     FakeBackend,

@@ -5,12 +5,12 @@ import random
 from collections.abc import Sequence
 
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.health.probe import HeartbeatOutcome
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.options import FleetOptions
-from loadbalancer.fleet.model.reason_codes import Reason
+from loadbalancer.fleet.rules.reason_codes import Reason
+from loadbalancer.platform.service.service import Fleet
 from loadbalancer.routing.server_kind import ServerKind
 from tests.support.fleet.fakes import FakeEventRecorder, make_snapshot, scenario, upstream_names, wait_until
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from loadbalancer.fleet.deploy.request import DeploymentRequest
-from loadbalancer.fleet.state.desired import RollbackCause
+from loadbalancer.platform.deploy.request import DeploymentRequest
+from loadbalancer.platform.state.desired import RollbackCause
 from tests.support.fleet.blocking_request import BlockingRequest
 from tests.support.fleet.fakes import FakeBackend, advance_time, run, running_fleet, wait_until
 

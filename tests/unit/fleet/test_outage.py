@@ -3,13 +3,13 @@
 import pytest
 from structlog.testing import capture_logs
 
-from loadbalancer.fleet.deploy.request import DeploymentRequest
-from loadbalancer.fleet.event_recorder import EventRecorder
-from loadbalancer.fleet.model.exit_reasons import describe_exit
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.model.instance import ReplicaIdentity
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.log_codes import LogCode
+from loadbalancer.fleet.rules.exit_reasons import describe_exit
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from loadbalancer.platform.deploy.request import DeploymentRequest
+from loadbalancer.platform.service.event_recorder import EventRecorder
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.error_assertions import assert_mentions, get_reason_code

@@ -6,17 +6,17 @@ from typing import Any
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.deploy.rollout import RolloutStateMachine
-from loadbalancer.fleet.model import exit_reasons
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
-from loadbalancer.fleet.state.desired import Deployment, DesiredFleet, RollbackCause
-from loadbalancer.fleet.state.upgrade import SavedFleet
-from loadbalancer.status.diagnosis import Diagnosis, ServiceStatus
-from loadbalancer.status.summary import ServiceConfigProblem, list_problems
+from loadbalancer.fleet.rules import exit_reasons
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from loadbalancer.platform.deploy.rollout import RolloutStateMachine
+from loadbalancer.platform.state.desired import Deployment, DesiredFleet, RollbackCause
+from loadbalancer.platform.state.upgrade import SavedFleet
+from loadbalancer.platform.status.diagnosis import Diagnosis, ServiceStatus
+from loadbalancer.platform.status.summary import ServiceConfigProblem, list_problems
 from tests.support.fleet.deployment_records import make_deployment
 
 STORED_BY_DEA37D5 = {

@@ -7,8 +7,8 @@ import pytest
 
 from loadbalancer.admin.routes.health import get_readiness
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.fleet import static_files
-from loadbalancer.fleet.state.desired import DesiredFleet
+from loadbalancer.platform.deploy import static_files
+from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from tests.support.fleet.fakes import make_snapshot
 

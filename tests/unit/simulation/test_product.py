@@ -23,13 +23,13 @@ from analysis.product_simulation.schedule import (
 )
 from analysis.product_simulation.search import search, shrink
 from loadbalancer.fleet.member_list_announcer import MemberListAnnouncer
-from loadbalancer.fleet.model.autoscale_policy import AutoscalePolicy
 from loadbalancer.fleet.model.replica import MembershipState, Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.model.timing import RestartBackoff
 from loadbalancer.fleet.reconcile import reconciler
 from loadbalancer.fleet.reconcile.instance_runner import InstanceRunner
 from loadbalancer.fleet.replica_manager import ReplicaManager
+from loadbalancer.fleet.rules.autoscale_policy import AutoscalePolicy
+from loadbalancer.fleet.rules.timing import RestartBackoff
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.proxy.core import attempt
 from loadbalancer.routing.policies import ConsistentHash

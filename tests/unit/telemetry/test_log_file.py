@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.telemetry import access_log_file
 from loadbalancer.telemetry.access_log_file import AccessLogFile
 from loadbalancer.telemetry.line_writer import DropCause, LineWriter

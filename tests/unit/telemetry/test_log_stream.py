@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.telemetry import log_stream
 from loadbalancer.telemetry.line_writer import DropCause
 from loadbalancer.telemetry.log_stream import MAX_BUFFERED_BYTES, LogStream

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import is_sample_or_variant
-from loadbalancer.log_codes import LogCode
 from loadbalancer.telemetry.logs import COMPOSE_COLUMNS, TEXT_FOR_SAMPLES_VARIABLE
 from loadbalancer.telemetry.text_log import TextStyle, format_record
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.telemetry.throttled_log import ThrottledLog
 
 

@@ -14,9 +14,9 @@ import trustme
 from acme.client import _renewal_info_path_component
 from cryptography import x509
 
-from loadbalancer.tls.acme_client import AcmeClient
-from loadbalancer.tls.schedule import IssuanceError, IssuanceFailure
-from loadbalancer.tls.storage import CertificateStorage
+from loadbalancer.platform.certificates.acme_client import AcmeClient
+from loadbalancer.platform.certificates.schedule import IssuanceError, IssuanceFailure
+from loadbalancer.proxy.tls.storage import CertificateStorage
 from loadbalancer.util.clock_and_random import wall_time
 from tests.support.assertions import assert_mentions
 from tests.support.harness import free_port

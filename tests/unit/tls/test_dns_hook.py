@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
-from loadbalancer.tls import dns_hook
-from loadbalancer.tls.dns_hook import MAX_OUTPUT_BYTES, DnsHook
-from loadbalancer.tls.schedule import IssuanceError, IssuanceFailure
-from loadbalancer.tls.storage import CertificateStorage
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.platform.certificates import dns_hook
+from loadbalancer.platform.certificates.dns_hook import MAX_OUTPUT_BYTES, DnsHook
+from loadbalancer.platform.certificates.schedule import IssuanceError, IssuanceFailure
+from loadbalancer.proxy.tls.storage import CertificateStorage
 from tests.support.harness import WAIT_TIMEOUT, wait_until
 
 WILDCARD = "*.shop.example"

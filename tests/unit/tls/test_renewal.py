@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.settings import Settings
-from loadbalancer.log_codes import LogCode
-from loadbalancer.tls.certificate import DAY_SECONDS
-from loadbalancer.tls.manager import CertificateManager
-from loadbalancer.tls.pem import create_self_signed
-from loadbalancer.tls.schedule import IssuanceError, RenewalInfo
-from loadbalancer.tls.setup import create_subject_provider
-from loadbalancer.tls.sni import SniSelector
-from loadbalancer.tls.status import CertificateState
+from loadbalancer.platform.certificates.manager import CertificateManager
+from loadbalancer.platform.certificates.schedule import IssuanceError, RenewalInfo
+from loadbalancer.platform.certificates.setup import create_subject_provider
+from loadbalancer.platform.certificates.status import CertificateState
+from loadbalancer.proxy.tls.certificate import DAY_SECONDS
+from loadbalancer.proxy.tls.pem import create_self_signed
+from loadbalancer.proxy.tls.sni import SniSelector
 from loadbalancer.util.clock_and_random import wall_time
 from tests.support.harness import wait_until
 from tests.support.tls.renewal_rig import RenewalRig

@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.tls.certificate import ChallengeType, ValidityPeriod
-from loadbalancer.tls.order_attempts import INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS, OrderAttempts
-from loadbalancer.tls.schedule import choose_challenge, get_next_order_time
+from loadbalancer.platform.certificates.schedule import choose_challenge, get_next_order_time
+from loadbalancer.proxy.tls.certificate import ChallengeType, ValidityPeriod
+from loadbalancer.proxy.tls.order_attempts import INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS, OrderAttempts
 
 DAY = 86400.0
 NOW = 1000 * DAY

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.log_codes import LogCode
-from loadbalancer.tls.certificate import ChallengeType
-from loadbalancer.tls.context import KeyPair
-from loadbalancer.tls.sni import ACME_TLS_PROTOCOL
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.proxy.tls.certificate import ChallengeType
+from loadbalancer.proxy.tls.context import KeyPair
+from loadbalancer.proxy.tls.sni import ACME_TLS_PROTOCOL
 from tests.support.tls.sni_rig import ADDRESSES, HOST, SniRig
 
 

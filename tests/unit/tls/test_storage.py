@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.tls.certificate import ChallengeType
-from loadbalancer.tls.order_attempts import OrderAttempts
-from loadbalancer.tls.storage import CertificateStorage, CertificateStorageError
+from loadbalancer.proxy.tls.certificate import ChallengeType
+from loadbalancer.proxy.tls.order_attempts import OrderAttempts
+from loadbalancer.proxy.tls.storage import CertificateStorage, CertificateStorageError
 
 
 def test_files_are_owner_only(tmp_path: Path) -> None:

@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.sources import SettingsError
 from loadbalancer.config.settings import Settings
-from loadbalancer.error_codes import ErrorCode
-from loadbalancer.tls.certificate import ChallengeType
-from loadbalancer.tls.schedule import choose_challenge
-from loadbalancer.tls.setup import create_subject_provider
-from loadbalancer.tls.sni import SniSelector
-from loadbalancer.tls.storage import CertificateStorage
+from loadbalancer.platform.certificates.schedule import choose_challenge
+from loadbalancer.platform.certificates.setup import create_subject_provider
+from loadbalancer.proxy.tls.certificate import ChallengeType
+from loadbalancer.proxy.tls.sni import SniSelector
+from loadbalancer.proxy.tls.storage import CertificateStorage
 from tests.support.assertions import expect_error
 from tests.support.settings import load_settings
 from tests.support.tls.renewal_rig import RenewalRig

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.backends.docker.anonymous_volumes import list_anonymous_targets
-from loadbalancer.backends.docker.container_config import build_aliases, needs_init
+from loadbalancer.backends.docker.containers.config import build_aliases, needs_init
+from loadbalancer.backends.docker.volumes.anonymous import list_anonymous_targets
 from loadbalancer.backends.swarm import service_spec as swarm
 from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.instance import ReplicaIdentity

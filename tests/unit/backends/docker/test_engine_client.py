@@ -6,7 +6,7 @@ from unittest import mock
 import aiohttp
 
 from loadbalancer.backends.docker.client import EngineClient
-from loadbalancer.backends.docker.images import retain_images
+from loadbalancer.backends.docker.images.resolver import retain_images
 
 
 async def test_has_no_connection_limit(tmp_path: Path) -> None:

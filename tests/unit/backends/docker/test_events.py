@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.backends.docker.events import (
+from loadbalancer.backends.docker.containers.events import (
     ContainerEvent,
     ContainerEventKind,
     get_stop_signals,

@@ -1,6 +1,6 @@
 """Which containers are replaced when Docker health checks fail."""
 
-from loadbalancer.backends.docker.healthcheck import (
+from loadbalancer.backends.docker.containers.healthcheck import (
     SUSPECT_TIMEOUT_SECONDS,
     ContainerHealth,
     HealthcheckEvaluator,

@@ -4,7 +4,7 @@ import struct
 
 import pytest
 
-from loadbalancer.backends.docker.log_feed import LogDecoder
+from loadbalancer.backends.docker.streams.log_feed import LogDecoder
 
 
 def frame(stream: int, nanoseconds: int, text: bytes) -> bytes:

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.backends.docker.log_limits import build_log_options
+from loadbalancer.backends.docker.containers.log_limits import build_log_options
 
 DEFAULT: dict[str, Any] = {"Type": "json-file", "Config": {}}
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from loadbalancer.backends.docker import registry_auth
 from loadbalancer.backends.docker.client import connect
-from loadbalancer.backends.docker.images import resolve_image
-from loadbalancer.backends.docker.registry_auth import load_credentials
+from loadbalancer.backends.docker.images import registry_auth
+from loadbalancer.backends.docker.images.registry_auth import load_credentials
+from loadbalancer.backends.docker.images.resolver import resolve_image
 from loadbalancer.backends.swarm.client import create_service, update_service
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.task_watcher import TaskWatcher

@@ -4,12 +4,12 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.backends.docker.container_config import build_container_config
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.backends.docker.containers.config import build_container_config
+from loadbalancer.backends.docker.containers.template_config import add_binds
 from loadbalancer.backends.docker.network import ReplicaNetwork
-from loadbalancer.backends.docker.template_config import add_binds
 from loadbalancer.config.container_template import CONTENT_DIGEST_KEY, ContainerTemplate
 from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from tests.support.container_templates import SECRET, make_inspect_data

@@ -10,12 +10,12 @@ import pytest
 import trustme
 from aiodocker.containers import DockerContainer
 
-from loadbalancer.backends.docker import template_readiness
-from loadbalancer.backends.docker.template_readiness import TemplateReadinessCheck, run_healthcheck
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.backends.docker.containers import template_readiness
+from loadbalancer.backends.docker.containers.template_readiness import TemplateReadinessCheck, run_healthcheck
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
-from loadbalancer.fleet.model.reason_codes import Reason, ReasonCode
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.assertions import assert_mentions
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"

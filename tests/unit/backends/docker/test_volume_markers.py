@@ -1,6 +1,6 @@
 """Which image may take over the anonymous volumes of one of several replicas."""
 
-from loadbalancer.backends.docker.anonymous_volumes import VolumeMarker
+from loadbalancer.backends.docker.volumes.anonymous import VolumeMarker
 from loadbalancer.config.image_record import ImageRecord
 
 

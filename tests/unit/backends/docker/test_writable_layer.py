@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadbalancer.backends.docker.writable_layer import ChangeKind, runs_same_program, select_paths
+from loadbalancer.backends.docker.volumes.writable_layer import ChangeKind, runs_same_program, select_paths
 
 KINDS = {"A": ChangeKind.ADDED, "C": ChangeKind.MODIFIED, "D": ChangeKind.DELETED}
 

@@ -3,8 +3,8 @@
 import pytest
 
 from loadbalancer.backends.process.fail_fast import StartupFailureDetector
-from loadbalancer.fleet.model.exit_reasons import describe_exit
-from loadbalancer.fleet.model.reason_codes import Reason
+from loadbalancer.fleet.rules.exit_reasons import describe_exit
+from loadbalancer.fleet.rules.reason_codes import Reason
 
 MISSING_MODULE_OUTPUT = "Traceback … | ModuleNotFoundError: No module named 'quart'"
 

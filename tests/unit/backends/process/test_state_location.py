@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.process.state_location import claim_state
-from loadbalancer.log_codes import LogCode
 
 
 def start(folder: Path, port: int, config: Path | None = None, host: str = "127.0.0.1") -> Path:

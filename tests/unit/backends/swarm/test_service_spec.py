@@ -4,7 +4,8 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.backends.docker.container_config import build_labels
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.backends.docker.containers.config import build_labels
 from loadbalancer.backends.swarm.placement import SwarmNode
 from loadbalancer.backends.swarm.service_spec import (
     LABEL_SEQUENCE,
@@ -16,10 +17,9 @@ from loadbalancer.backends.swarm.service_spec import build_service_config as con
 from loadbalancer.backends.swarm.state_store import shorten_fleet_name
 from loadbalancer.backends.swarm.task_watcher import describe_task_exit
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
-from loadbalancer.fleet.model.reason_codes import ReasonCode
+from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from tests.support.error_assertions import get_reason_code
 
 IDENTITY = ReplicaIdentity("S1", 1)

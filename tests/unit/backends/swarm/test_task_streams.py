@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from loadbalancer.backends.swarm.task_streams import LINE_PART_BYTES, TaskStreams
-from loadbalancer.fleet.model.exit_reasons import describe_exit
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.job_streams import STDERR, STDOUT
-from loadbalancer.fleet.model.reason_codes import Reason
+from loadbalancer.fleet.rules.exit_reasons import describe_exit
+from loadbalancer.fleet.rules.reason_codes import Reason
 
 PART = b"x" * LINE_PART_BYTES
 OLD_ENGINE, NEW_ENGINE = "20.10.24", "28.0.1"

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.fleet.model.autoscale_policy import (
+from loadbalancer.fleet.rules.autoscale_policy import (
     AutoscaleMode,
     AutoscaleOptions,
     AutoscalePolicy,

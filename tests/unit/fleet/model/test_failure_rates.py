@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from loadbalancer.fleet.deploy import rollout
-from loadbalancer.fleet.model import outlier_detection
-from loadbalancer.fleet.model.failure_rates import RequestOutcomes, has_higher_failure_rate
+from loadbalancer.fleet.rules import outlier_detection
+from loadbalancer.fleet.rules.failure_rates import RequestOutcomes, has_higher_failure_rate
+from loadbalancer.platform.deploy import rollout
 
 RUNS = 200
 

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from loadbalancer.fleet.health.log_filter import HeartbeatLogFilter
-from loadbalancer.fleet.model.exit_reasons import MAX_QUOTED_CHARS, extract_log_tail
+from loadbalancer.fleet.rules.exit_reasons import MAX_QUOTED_CHARS, extract_log_tail
 
 NODE = """node:internal/modules/cjs/loader:1143
   throw err;

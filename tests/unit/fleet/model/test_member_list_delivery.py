@@ -5,7 +5,7 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.fleet.model.member_list_delivery import (
+from loadbalancer.fleet.rules.member_list_delivery import (
     MAX_BACKOFF_SECONDS,
     MemberListEntry,
     MemberListTracker,

@@ -4,7 +4,7 @@ import re
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.fleet.model.names import HostnameGenerator, lowest_free_number
+from loadbalancer.fleet.rules.names import HostnameGenerator, lowest_free_number
 
 
 def test_generated_name_format() -> None:

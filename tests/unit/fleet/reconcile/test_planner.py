@@ -6,11 +6,11 @@ import pytest
 
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.busy_detection import ProbeHistory
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
 from loadbalancer.fleet.model.replica import MembershipState, Replica
-from loadbalancer.fleet.model.timing import FleetTiming, RestartBackoff
 from loadbalancer.fleet.reconcile.planner import MAX_CONCURRENT_STARTS, ActionKind, plan_actions
+from loadbalancer.fleet.rules.busy_detection import ProbeHistory
+from loadbalancer.fleet.rules.timing import FleetTiming, RestartBackoff
 from tests.support.error_assertions import assert_mentions
 from tests.support.fleet.fakes import run
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.proxy.rig import FakeTransport, ProxyRig, unchecked_proxy_rig
 
 GET = b"GET /x HTTP/1.1\r\nHost: x\r\n\r\n"

@@ -3,7 +3,7 @@
 import asyncio
 import re
 
-from loadbalancer.error_codes import ERROR_CODE_HEADER, ErrorCode
+from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.net.poller import get_poller
 from loadbalancer.proxy.dispatch.concurrency_queue import CallbackWaiter
 from loadbalancer.proxy.dispatch.retry_state import RetryState

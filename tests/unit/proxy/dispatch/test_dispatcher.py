@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import (
     NoReplicaError,
     UpstreamClosedError,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import UpstreamProtocolError
 from loadbalancer.local_response import failure_response
 from loadbalancer.proxy.http1.response_writer import ResponseWriter

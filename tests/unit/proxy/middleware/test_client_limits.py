@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.admin.auth.sessions import MAX_LOGIN_BURST, LoginThrottle
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.proxy.middleware import basic_auth, rate_limit
 from loadbalancer.proxy.middleware.password_checks import MAX_CACHE_MISSES, MAX_PENDING_CHECKS
 from tests.support.middleware_rig import (

@@ -11,8 +11,8 @@ from urllib.parse import quote
 import pytest
 from structlog.testing import capture_logs
 
-from loadbalancer.artifacts.static_manager import StaticCache, StaticFileManager
-from loadbalancer.log_codes import LogCode
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.artifacts.static.manager import StaticCache, StaticFileManager
 from loadbalancer.proxy.middleware.encoders import ENCODERS
 from tests.support.proxy.rig import proxy_rig
 from tests.support.proxy.static_rig import StaticRig

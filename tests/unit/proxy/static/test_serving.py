@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.settings import Settings
-from loadbalancer.error_codes import ErrorCode
 from loadbalancer.proxy.core.file_channel import BLOCK_BYTES
 from loadbalancer.proxy.message.path_normalization import normalize_path, resolve_file_path, split_path
 from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable, ServiceRoute

@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.net.fd_limit import FdBudget
 from loadbalancer.proxy.transport import spool as spool_module

@@ -10,7 +10,7 @@ import h2.errors
 import h2.events
 import pytest
 
-from loadbalancer.error_codes import ErrorCode
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.assertions import assert_mentions
 from tests.support.proxy.rig import FakeTransport, ProxyRig, proxy_rig
 

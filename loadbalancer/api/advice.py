@@ -1,0 +1,82 @@
+"""Advice to operators that the server and the command line word alike. No I/O."""
+
+from collections.abc import Iterable, Sequence
+
+from loadbalancer.api.commands import Command, Message
+from loadbalancer.api.defaults import DEFAULT_SERVICE
+
+MOVED_TAG = "image-id"
+"""A pseudo field name in the list of differences between a version and the configuration. It means that the
+version's image tag now points to another image.
+"""
+
+EDITED_FOLDER = "folder-contents"
+"""A pseudo field name like `MOVED_TAG`. The directory that `folder` names differs from the version's copy."""
+
+
+_KEY_LABELS = {"answer-header": "response-header", "container-template": "image or Compose settings"}
+
+
+def cli_hint(arguments: str, service: str) -> str:
+    """Return a `loadbalancer` command line for the log or for a stored reason. A message that reaches the
+    command line takes a `Command` instead, so that the client can add its options.
+
+    Args:
+        arguments: The subcommand and its arguments.
+        service: The service name, or an empty string for the unnamed service.
+    """
+    return f"loadbalancer {arguments} --service {service}" if service else f"loadbalancer {arguments}"
+
+
+def format_keys(keys: Iterable[str]) -> str:
+    """List keys by the names that users know. The admin API keeps its own, because clients depend on them."""
+    return ", ".join(_KEY_LABELS.get(key, key) for key in keys)
+
+
+def explain_held_controls(
+    controls: Sequence[str], version: int = 0, service: str = ""
+) -> tuple[str, Message]:
+    """Return why these access controls apply although the version lacks them, and the remedy."""
+    command = Command("rollback", [str(version or "VERSION"), "--restore-access"], service)
+    return (
+        f"a rollback has kept {format_keys(controls)}, because the version's own settings admit more clients",
+        Message("to restore those settings too, run `", command, "`"),
+    )
+
+
+def advise_on_drift(service: str, fields: Sequence[str], *, is_project: bool) -> list[Message]:
+    """Return one sentence for each way in which a version differs from its configuration, with the command
+    that resolves it in backticks.
+
+    Args:
+        service: The name of the service, or an empty string for the unnamed one.
+        fields: The names of the fields that differ, including pseudo fields.
+        is_project: Whether `up` has configured the service.
+    """
+    sentences = []
+    if differing := [field for field in fields if field not in (MOVED_TAG, EDITED_FOLDER)]:
+        advice = Message("to match the configuration, run: `", Command("apply", ["--force", "FILE"]), "`")
+        if is_project or "code" in differing:
+            advice = Message("to match the project's directory, run there: `", Command("up"), "`")
+        elif any(field.startswith("env.") for field in differing):
+            # `apply --force` would delete the variables that only `deploy` has set, which are often secrets.
+            advice = Message(
+                "to see where each variable came from, run: `", Command("env", service=service), "`"
+            )
+        sentences.append(
+            Message(
+                f"the running version differs from the configuration in {format_keys(differing)}; ", advice
+            )
+        )
+    if MOVED_TAG in fields:
+        command = Command("up") if is_project else Command("deploy", service=service)
+        sentences.append(
+            Message("the image tag now points to another build; to deploy it, run: `", command, "`")
+        )
+    if EDITED_FOLDER in fields:
+        # `up` takes only named services.
+        is_named = service not in ("", DEFAULT_SERVICE)
+        command = Command("up") if is_named else Command("deploy", ["--folder", "FOLDER"])
+        problem = "the files in the folder have changed, and the service still runs the earlier copy"
+        sentences.append(Message(f"{problem}; to deploy them, run: `", command, "`"))
+    return sentences

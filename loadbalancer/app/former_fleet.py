@@ -1,0 +1,71 @@
+"""Finds the state that a sample service saved before it had a fleet name of its own.
+
+Up to release 1.1.0, the sample services shared the fleet `default`. Under Docker Compose, they shared the
+project's fleet up to 1.2.0. That state cannot be moved to the new fleet, because folders, images and running
+containers are named after the old one. The user is therefore told how to resume it.
+"""
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.storage import StateStorage
+from loadbalancer.platform.plan.desired_state import DesiredServices, LoadedConfig
+
+_SAMPLE_FLEETS = ("bookings", "bookings-sqlite", "likes", "ratings")
+"""The values of `fleet` and `FLEET_SUFFIX` in the files of `server/` that earlier releases also had."""
+
+_PROGRAM_OPTIONS = ("image", "command", "env")
+"""The options that tell the sample services apart."""
+
+
+@dataclass(frozen=True, slots=True)
+class FormerFleet:
+    """The fleet in which an earlier release ran a sample service, and how to start in that fleet again."""
+
+    name: str
+    remedy: str
+
+
+def get_former_fleet(fleet: str) -> FormerFleet | None:
+    """Return the fleet that the sample service of `fleet` used to share, or None for any other fleet."""
+    for sample in _SAMPLE_FLEETS:
+        if fleet == sample:
+            return FormerFleet("default", "to resume it, start again with --fleet default")
+        if fleet.endswith(f"-{sample}"):
+            return FormerFleet(
+                fleet.removesuffix(f"-{sample}"),
+                "to resume it, start again with an empty suffix: FLEET_SUFFIX= docker compose …",
+            )
+    return None
+
+
+async def find_former_fleet(
+    fleet: str,
+    loaded: LoadedConfig,
+    open_service_list: Callable[[str], AbstractAsyncContextManager[StateStorage]],
+) -> FormerFleet | None:
+    """Return the former fleet of `fleet` if it last ran the programs that `loaded` configures.
+
+    Args:
+        open_service_list: Opens the storage with the list of services of the named fleet.
+    """
+    former = get_former_fleet(fleet)
+    if former is None:
+        return None
+
+    try:
+        async with open_service_list(former.name) as storage:
+            saved = await DesiredServices.load(storage)
+    except BackendError:
+        # The state of another fleet must not keep this one from starting.
+        return None
+
+    if saved is None or _list_programs(saved.given) != _list_programs(loaded):
+        return None
+    return former
+
+
+def _list_programs(config: LoadedConfig) -> list[list[object]]:
+    return [[entry.options.get(name) for name in _PROGRAM_OPTIONS] for entry in config.services]

@@ -1,0 +1,142 @@
+"""The new process's side of a hot restart."""
+
+import asyncio
+import os
+import signal
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+
+from hypercorn.typing import ASGIFramework
+
+from loadbalancer import __version__
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.app.hot_restart.inheritance import Inheritance
+from loadbalancer.app.hot_restart.messages import Committed, Prepared, Released, Serving, receive_message
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.autoscaler import RequestDemand
+from loadbalancer.net.listeners import listen_for_peers
+from loadbalancer.platform.control.process_context import BalancerProcessContext
+from loadbalancer.platform.standby.leader_server import LeaderServer
+from loadbalancer.platform.standby.peer_server import PeerServer
+from loadbalancer.routing.upstream import Upstream, authority
+from loadbalancer.util.clock_and_random import new_token
+from loadbalancer.util.tasks import BackgroundTasks
+from loadbalancer.workers.messages import MAX_MESSAGE_BYTES, encode_message
+
+
+class Predecessor:
+    """The connection to the process that this one replaces. Create it with `connect_to_predecessor`."""
+
+    def __init__(
+        self,
+        context: BalancerProcessContext,
+        inheritance: Inheritance,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+    ) -> None:
+        self._context = context
+        self._inheritance = inheritance
+        self._reader = reader
+        self._writer = writer
+        # It must exist before the control plane sets the services, in order to send those.
+        self._leader_server = LeaderServer(context.registry, is_leader=lambda: True)
+        self._tasks = BackgroundTasks()
+        self._leased: list[Upstream] = []
+
+    def get_demand(self, service: str) -> RequestDemand:
+        """Return the load that the old process still sends to a service. It wakes one that is asleep."""
+        return self._leader_server.get_demand(service)
+
+    async def request_release(self) -> Released:
+        """Ask the old process to close its control plane, and wait until it has. May raise `BackendError`."""
+        settings = self._context.configuration.settings
+        prepared = Prepared(release=__version__, fleet=settings.fleet, backend=settings.effective_backend())
+        self._writer.write(encode_message(prepared))
+        if (released := await receive_message(self._reader, Released)) is None:
+            raise _make_abandoned_error()
+        self._context.is_handing_over = True
+        return released
+
+    def lease_upstreams(self) -> None:
+        """Keep the adopted replicas from being stopped while the old process may have requests at them."""
+        services = self._context.registry.services.values()
+        self._leased = [upstream for service in services for upstream in service.switch.snapshot.upstreams]
+        for upstream in self._leased:
+            upstream.leases += 1
+
+    async def commit(self, admin: ASGIFramework) -> None:
+        """Tell the old process that this one serves, and wait for its consent. May raise `BackendError`.
+
+        Args:
+            admin: Handles the admin requests that the old process forwards.
+        """
+        key = new_token()
+        server = PeerServer(key, lambda: admin)
+        self._leader_server.register(server)
+        async with AsyncExitStack() as stack:
+            listener = stack.enter_context(listen_for_peers(in_container=False))
+            await stack.enter_async_context(server.serve(listener, self._context.settings))
+            self._writer.write(encode_message(Serving(address=authority(*listener.getsockname()), key=key)))
+            if await receive_message(self._reader, Committed) is None:
+                raise _make_abandoned_error()
+            self._tasks.start(self._serve_until_exit(stack.pop_all()), "previous process")
+        asyncio.get_running_loop().add_reader(self._inheritance.relay, self._read_signals)
+
+    def stop_reading_signals(self) -> None:
+        """Leave the relay's signals to the process that has replaced this one."""
+        asyncio.get_running_loop().remove_reader(self._inheritance.relay)
+
+    async def wait_until_gone(self) -> None:
+        """Wait until the old process has finished its requests."""
+        await self._tasks.join()
+
+    async def close(self) -> None:
+        """Disconnect, which makes the old process cut off its remaining requests."""
+        await self._tasks.cancel()
+        self._end_leases()
+
+    async def _serve_until_exit(self, server_stack: AsyncExitStack) -> None:
+        try:
+            with suppress(ConnectionError):
+                await self._reader.read()
+        finally:
+            self._end_leases()
+            await server_stack.aclose()
+            self._writer.close()
+
+    def _end_leases(self) -> None:
+        while self._leased:
+            self._leased.pop().end_lease(0)
+
+    def _read_signals(self) -> None:
+        try:
+            signums = self._inheritance.relay.recv(1)
+        except ConnectionError:
+            signums = b""
+        if not signums:  # Whoever has killed the first process meant the load balancer.
+            os.kill(os.getpid(), signal.SIGKILL)
+        self._context.shutdown.handle_relayed_signal(signums[0])
+
+
+@asynccontextmanager
+async def connect_to_predecessor(
+    context: BalancerProcessContext, inheritance: Inheritance | None
+) -> AsyncIterator[Predecessor | None]:
+    """Yield the connection to the process that this one replaces, or None after a normal start."""
+    if inheritance is None:
+        yield None
+        return
+    # The original stays open, so that the old process sees a failure only after it has been reported.
+    reader, writer = await asyncio.open_connection(sock=inheritance.channel.dup(), limit=MAX_MESSAGE_BYTES)
+    predecessor = Predecessor(context, inheritance, reader, writer)
+    with closing(writer):
+        try:
+            yield predecessor
+        finally:
+            await predecessor.close()
+
+
+def _make_abandoned_error() -> BackendError:
+    return BackendError(
+        "the previous process has given up the hot restart", code=ErrorCode.HOT_RESTART_FAILED
+    )

@@ -1,0 +1,8 @@
+"""The file format of a backup.
+
+The modules, in reading order:
+
+- `format`: the manifest of a backup.
+- `file`: writes and verifies a backup file.
+- `folder_archive`: packs and unpacks a version folder for a backup.
+"""

@@ -1,0 +1,15 @@
+"""Version folders: the code of process replicas, and the data that outlives a version.
+
+The modules, in reading order:
+
+- `index`: tells without reading them which files of a version folder are unchanged.
+- `store`: the on-disk layout of version folders.
+- `file_kinds`: tells databases and uploads from generated files.
+- `persistent_paths`: links the paths of `persist` in each version folder to the data.
+- `written_files`: finds the files that an application has written into its folder.
+- `build_isolation`: keeps the data out of the reach of a build.
+- `data_merge`: adds the files of earlier folders, or of a renamed service, to the data.
+- `data_comparison`: finds what a switch to another folder does to the data.
+- `manager`: creates, deduplicates and removes version folders.
+- `procfile_reader`: reads a version's Procfile from its folder or image.
+"""

@@ -1,0 +1,9 @@
+"""Resolves, pulls, loads and reads images.
+
+The modules, in reading order:
+
+- `resolver`: resolves, pulls and retains images.
+- `files`: copies files out of an image.
+- `loader`: loads uploaded images into the engine.
+- `registry_auth`: registry credentials from `docker login`.
+"""

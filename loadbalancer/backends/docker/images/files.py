@@ -1,0 +1,107 @@
+"""Copies files out of an image, as `docker create` and `docker cp` do. Nothing in the image is executed."""
+
+import asyncio
+import base64
+import json
+import posixpath
+from collections.abc import Mapping
+from typing import IO, Any
+
+from aiodocker import Docker
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.artifacts.disk import READ_BLOCK_BYTES
+from loadbalancer.backends.docker.client import (
+    CALL_TIMEOUT_SECONDS,
+    engine_call,
+    ignore_not_found,
+    remove_container,
+)
+from loadbalancer.backends.docker.images.resolver import (
+    describe_missing_image,
+    get_image_id,
+    parse_repository,
+    resolve_image,
+)
+from loadbalancer.config.image_record import ImageOrigin, ImageRecord
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.errors import BackendError
+from loadbalancer.util.clock_and_random import wall_time
+
+LABEL_COPY = "loadbalancer.copy"
+"""Marks the temporary containers from which files are copied. They are never started."""
+
+ABANDONED_AFTER_SECONDS = 3600.0
+"""The age at which such a container is assumed to be left over from a load balancer that was killed."""
+
+
+async def copy_from_image(
+    docker: Docker, image: str, record: ImageRecord | None, path: str, archive: IO[bytes]
+) -> str | None:
+    """Write a file or directory of an image to `archive` in tar format. See `Backend.copy_from_image`.
+
+    Args:
+        image: The image's name.
+        record: What that name was resolved to.
+    """
+    reference = await _find_image(docker, image, record)
+    async with engine_call(f"read the image '{image}'"):
+        for stale in await docker.containers.list(all=True, filters={"label": [LABEL_COPY]}):
+            if stale["Created"] < wall_time() - ABANDONED_AFTER_SECONDS:
+                await remove_container(docker, stale.id)
+        working_directory = (await docker.images.inspect(reference))["Config"].get("WorkingDir") or "/"
+        config: dict[str, Any] = {
+            "Image": reference,
+            "Entrypoint": ["none"],  # An image that only holds files has no command.
+            "Labels": {LABEL_COPY: image},
+            "HostConfig": {"NetworkMode": "none"},
+        }
+        container = await docker.containers.create(config)
+    try:
+        source = posixpath.normpath(posixpath.join(working_directory, path))
+        async with engine_call(f"copy {source} from the image '{image}'", timeout=None):
+            with ignore_not_found():
+                return await _download(docker, container.id, source, archive)
+        return None
+    finally:
+        await asyncio.shield(remove_container(docker, container.id))
+
+
+async def _find_image(docker: Docker, image: str, record: ImageRecord | None) -> str:
+    """Return the local ID of a version's image. A Swarm node may first have to pull it by digest."""
+    if (found := await get_image_id(docker, record.id if record else image)) is not None:
+        return found
+    if record is None or record.origin in (ImageOrigin.LOCAL, ImageOrigin.UPLOADED):
+        raise BackendError(describe_missing_image(image), code=ErrorCode.IMAGE_NOT_FOUND)
+    pulled = await resolve_image(docker, ServiceSpec(image=f"{parse_repository(image)}@{record.id}"))
+    return pulled.id
+
+
+def parse_path_status(headers: Mapping[str, str]) -> dict[str, Any]:
+    """Return the mode, the size and the link target of a path, given the response headers of its archive."""
+    return dict(json.loads(base64.b64decode(headers["X-Docker-Container-Path-Stat"])))
+
+
+async def _download(docker: Docker, container_id: str, source: str, archive: IO[bytes]) -> str:
+    """Write the archive of `source`, or of its target if it is a symlink, and return the path read."""
+    endpoint = f"containers/{container_id}/archive"
+    async with (
+        asyncio.timeout(CALL_TIMEOUT_SECONDS),
+        docker._query(endpoint, params={"path": source}) as response,
+    ):  # Only the header is read. HEAD would do, but aiodocker fails on an error response without a body.
+        status = parse_path_status(response.headers)
+    source = status.get("linkTarget") or source
+    loop = asyncio.get_running_loop()
+    async with (
+        asyncio.timeout(CALL_TIMEOUT_SECONDS) as timeout,
+        docker._query(endpoint, params={"path": source}, headers={"Accept-Encoding": "identity"}) as response,
+    ):
+        async for block in response.content.iter_chunked(READ_BLOCK_BYTES):
+            try:
+                await asyncio.to_thread(archive.write, block)
+            except OSError as error:  # `engine_call` would blame the connection to the engine.
+                raise BackendError(
+                    f"cannot store a copy of {source}: {error.strerror}", code=ErrorCode.STORAGE_ERROR
+                ) from None
+            timeout.reschedule(loop.time() + CALL_TIMEOUT_SECONDS)
+    return source

@@ -1,0 +1,9 @@
+"""Keeps the volumes and the written files of containers.
+
+The modules, in reading order:
+
+- `compose_names`: resolves volume names in a Compose project.
+- `anonymous`: passes a replica's anonymous volumes to its next container.
+- `copy`: copies anonymous volumes to the container that replaces the load balancer.
+- `writable_layer`: copies a replica's other files to that container.
+"""

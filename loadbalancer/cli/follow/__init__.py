@@ -1,0 +1,15 @@
+"""Follows deployments, jobs and the status through the admin API, and prints their progress.
+
+The modules, in reading order:
+
+- `change_progress`: follows the changes that `apply` and `up` have started.
+- `interruption`: says what continues after Ctrl-C, and how to abort it.
+- `job_output`: prints the output of jobs as it arrives.
+- `deploy_progress`: follows a deployment, and describes how it has ended.
+- `deployment_steps`: turns the states of a deployment into steps.
+- `certificates`: waits for the certificates of a service, and says why one is missing.
+- `outcome`: says which version serves, and at which URLs.
+- `status`: prints the status, once or live.
+- `status_render`: renders the status for a terminal.
+- `versions`: prints the versions of a service.
+"""

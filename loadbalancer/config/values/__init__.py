@@ -1,0 +1,16 @@
+"""Parses and validates the values of options.
+
+The modules, in reading order:
+
+- `types`: validated types for option values.
+- `traits`: the traits with which a declaration says how its option is treated.
+- `data_paths`: the syntax of `persist`, `disposable` and `renamed-from`.
+- `mounts`: tells which data a volume mount refers to.
+- `command_line`: finds what a command line expects of a shell.
+- `cron_schedule`: evaluates cron schedules.
+- `htpasswd`: parses and generates htpasswd entries for basic auth.
+- `validators`: validates values in the syntax of `docker run`.
+- `ulimits`: parses the values of `--ulimit`.
+- `env_file`: parses environment files as Docker Compose does.
+- `text_file`: decodes user-supplied text files.
+"""

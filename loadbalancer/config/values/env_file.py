@@ -1,0 +1,267 @@
+"""Parses environment files in the syntax of Docker Compose's `env_file`, which most such files use.
+
+A value may be quoted, and a quoted value may span lines. An inline comment starts with a space and `#`.
+`$NAME` and `${NAME}` are interpolated except in single quotes, and `$$` is a literal `$`. The parser follows
+"Syntax for environment files" in the Compose documentation, and Compose 2.26 where the documentation is
+silent.
+
+Some files are written for `docker run --env-file`, which takes `pa$word` literally. A `$word` without braces
+is therefore preserved if no such variable is set, whereas Compose removes it. An unset `${NAME}` is empty, as
+in Compose. Both cases produce a warning.
+
+Text after a closing quote is an error, even where Compose drops it or takes it for another variable. Earlier
+releases dropped it, so the parser still returns their values and lets the caller decide.
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from loadbalancer.config.values.validators import RESERVED_VARIABLES, is_variable_name
+
+_IGNORED = re.compile(r"(?:\s|#[^\n]*)*")
+_NAME = re.compile(r"(?:export[^\S\n]+(?=[^\s=:]))?(?P<name>[^=:\n]*)(?P<sign>[=:]?)[^\S\n]*")
+_QUOTED = {quote: re.compile(rf"{quote}((?:[^{quote}\\]|\\.)*){quote}", re.DOTALL) for quote in "'\""}
+_COMMENT = re.compile(r" #.*")
+_COMPOSE_NAME = re.compile(r"[\w.\[\]-]+")
+_ASSIGNMENT_LINE = re.compile(r"\n(?:export )?[A-Z_][A-Z0-9_]*=[^=\n]")
+"""Matches a line of a value that looks like a variable. The padded last line of Base64 data does not."""
+
+_REFERENCE = r"""
+    \$(?:
+        (?P<dollar>\$)
+        | (?P<plain>[A-Za-z_]\w*)
+        | \{(?P<name>[A-Za-z_]\w*) (?:(?P<sign>:?[-+?]) (?P<other>(?:[^{}]|\$\{[^{}]*\})*))?\}
+    )"""
+_REFERENCES = re.compile(_REFERENCE, re.VERBOSE | re.ASCII)
+_REFERENCES_AND_ESCAPES = re.compile(
+    rf"""\\(?P<escape>[abfnrtv\\"$]|0[0-7]{{1,3}}) | {_REFERENCE}""", re.VERBOSE | re.ASCII
+)
+_ESCAPES = dict(zip("abfnrtv", "\a\b\f\n\r\t\v", strict=True))
+
+
+@dataclass
+class ParsedEnvFile:
+    """The variables parsed from an environment file, and the names of those that the user should be warned
+    about.
+
+    Args:
+        values: The variables, in file order.
+        changed: Variables whose parsed value differs from the text in the file.
+        only_unquoted: Those of `changed` that have lost nothing but their enclosing quotes.
+        unset_lines: The numbers of the lines that have only the name of an unset variable.
+        reserved: Variables that were ignored because the load balancer sets them.
+        unset_braced: Variables whose value refers to an unset `${NAME}`, which was replaced with an empty
+            string.
+        unset_bare: Variables whose value refers to an unset `$NAME`, which was kept as text.
+        enclosing: Variables whose quoted value has a line that looks like another variable.
+        errors: A message for each line of which a part was dropped or misread. It never has a value.
+    """
+
+    values: dict[str, str] = field(default_factory=dict)
+    changed: list[str] = field(default_factory=list)
+    only_unquoted: list[str] = field(default_factory=list)
+    unset_lines: list[int] = field(default_factory=list)
+    reserved: list[str] = field(default_factory=list)
+    unset_braced: list[str] = field(default_factory=list)
+    unset_bare: list[str] = field(default_factory=list)
+    enclosing: list[str] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
+
+    def list_warnings(self, file: str, *, warn_about_quotes: bool = True) -> list[str]:
+        """Return warnings about values that parsing changed, references to unset variables, and reserved
+        names. Each warning starts with `file`.
+        """
+        warnings = []
+        if changed := [name for name in self.changed if warn_about_quotes or name not in self.only_unquoted]:
+            warnings.append(
+                f"{file}: {', '.join(changed)}: comments (#), references ($), escapes (\\) and quotes "
+                "are interpreted as in Docker Compose; use single quotes for a literal value"
+            )
+        # The references are not quoted, because they may be part of a password.
+        if self.unset_braced:
+            warnings.append(
+                f"{file}: {', '.join(self.unset_braced)}: a ${{NAME}} refers to an unset variable and is "
+                "replaced with an empty string; set the variable, or write ${NAME:-} if that is intended"
+            )
+        if self.unset_bare:
+            warnings.append(
+                f"{file}: {', '.join(self.unset_bare)}: a $NAME refers to an unset variable and is kept as "
+                "text, whereas Docker Compose removes it; write $$ for a literal $, or ${NAME:-} for a "
+                "variable that may be unset"
+            )
+        # The name is not quoted either, because it may be the rest of a secret that lacks its quotes.
+        warnings += (
+            f"{file}: line {line}: ignored, because it names a variable that is not set; set the variable, "
+            "or write NAME=VALUE"
+            for line in self.unset_lines
+        )
+        if self.enclosing:
+            warnings.append(
+                f"{file}: {', '.join(self.enclosing)}: the value includes a line of the form NAME=VALUE; "
+                "if that line is meant to be a variable, close the quote before it"
+            )
+        if self.reserved:
+            warning = f"{file}: {', '.join(self.reserved)}: ignored, because the load balancer sets it"
+            if "PORT" in self.reserved:
+                warning += "; use --replica-port to set a container's port"
+            if "HOSTNAME" in self.reserved:
+                warning += "; use --env to override HOSTNAME"
+            warnings.append(warning)
+        return warnings
+
+
+@dataclass
+class _Scope:
+    """The variables available for interpolating one value. It also records whether the value referred to an
+    unset `${NAME}` or `$NAME`.
+    """
+
+    variables: Mapping[str, str]
+    has_unset_braced: bool = False
+    has_unset_bare: bool = False
+
+
+def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
+    """Parse the contents of an environment file.
+
+    Args:
+        text: The contents, with LF line endings.
+        environ: The load balancer's environment, for interpolation and for names that have no value.
+
+    Raises:
+        ValueError: A line cannot be parsed at all. The message has the line number but never the value.
+    """
+    parsed = ParsedEnvFile()
+    position = _skip(_IGNORED, text, 0)
+    while position < len(text) and (head := _NAME.match(text, position)) is not None:
+        line = text.count("\n", 0, position) + 1
+        name = head["name"].strip()
+        if not is_variable_name(name):
+            shown = repr(name) if head["sign"] else "the text"  # Without a sign, it may be part of a secret.
+            raise ValueError(f"line {line}: {shown} is not a valid variable name; use a name without spaces")
+        scope = _Scope({**parsed.values, **environ})
+        try:
+            value, raw, position = _parse_value(text, head.end(), scope)
+        except ValueError as error:
+            raise ValueError(f"line {line}: the value of {name} {error}") from None
+        if _is_stray_text(name, has_value=bool(head["sign"])):
+            parsed.errors.append(
+                f"line {line}: is not of the form NAME=VALUE; put quotes around a value that spans "
+                "lines, and none around a name"
+            )
+        elif problem := _find_quote_problem(raw, text[head.end() + len(raw) : position], line):
+            parsed.errors.append(f"line {line}: the value of {name} {problem}")
+        elif _ASSIGNMENT_LINE.search(raw):
+            parsed.enclosing.append(name)
+        # A file that `env` has written has the HOSTNAME of its machine, which no replica must get.
+        if name in RESERVED_VARIABLES or name == "HOSTNAME":
+            parsed.reserved.append(name)
+        elif head["sign"]:
+            parsed.values.pop(name, None)
+            parsed.values[name] = value
+            if value != raw:
+                parsed.changed.append(name)
+            if raw in (f'"{value}"', f"'{value}'"):
+                parsed.only_unquoted.append(name)
+            if scope.has_unset_braced:
+                parsed.unset_braced.append(name)
+            if scope.has_unset_bare:
+                parsed.unset_bare.append(name)
+        elif name in environ:
+            parsed.values[name] = environ[name]
+        elif name not in parsed.values:
+            parsed.unset_lines.append(line)
+        position = _skip(_IGNORED, text, position)
+    return parsed
+
+
+def _is_stray_text(name: str, *, has_value: bool) -> bool:
+    """Return whether what stands in the place of a name is rather a piece of some value.
+
+    Unlike Compose, `docker run` accepts names such as `a/b`, so they are fine if they have a value.
+    """
+    if has_value:
+        return any(character in name for character in "\"'{}")
+    return not _COMPOSE_NAME.fullmatch(name)
+
+
+def _find_quote_problem(raw: str, rest: str, line: int) -> str:
+    """Return what is wrong if a value's closing quote is followed by more than a comment, or else "".
+
+    Args:
+        raw: The text of the value, with its quotes.
+        rest: What follows it on its last line.
+        line: The number of its first line.
+    """
+    is_multiline = "\n" in raw
+    # After several lines, a quote with `#` directly behind it more likely opens a value such as "#fff".
+    is_comment = rest.lstrip().startswith("#") and not (is_multiline and rest.startswith("#"))
+    if is_comment or not rest.strip():
+        return ""
+    quote = raw[0]
+    if is_multiline:
+        last_line = line + raw.count("\n")
+        return f"runs up to a {quote} in the middle of line {last_line}; close its quote, or escape that one"
+    other = "'" if quote == '"' else '"'
+    return f"has text after its closing {quote}; put {other} around the whole value"
+
+
+def _skip(pattern: re.Pattern[str], text: str, position: int) -> int:
+    match = pattern.match(text, position)
+    return position if match is None else match.end()
+
+
+def _parse_value(text: str, position: int, scope: _Scope) -> tuple[str, str, int]:
+    """Parse the variable value that starts at `position`. Return the parsed value, the raw text, and the
+    offset at which the value's last line ends.
+    """
+    quote = text[position : position + 1]
+    if quote in _QUOTED:
+        quoted = _QUOTED[quote].match(text, position)
+        if quoted is None:
+            other = "'" if quote == '"' else '"'
+            raise ValueError(f"has no closing {quote}; close the quote, or put {other} around the value")
+        raw, inner, end = quoted[0], quoted[1], _find_line_end(text, quoted.end())
+        if quote == "'":
+            return inner.replace(r"\'", "'"), raw, end
+        return _expand(inner, scope, _REFERENCES_AND_ESCAPES), raw, end
+    end = _find_line_end(text, position)
+    raw = text[position:end].rstrip()
+    return _expand(_COMMENT.sub("", raw, count=1).rstrip(), scope, _REFERENCES), raw, end
+
+
+def _find_line_end(text: str, position: int) -> int:
+    end = text.find("\n", position)
+    return len(text) if end < 0 else end
+
+
+def _expand(text: str, scope: _Scope, pattern: re.Pattern[str]) -> str:
+    """Replace the variable references in `text` with their values. If `pattern` is `_REFERENCES_AND_ESCAPES`,
+    also decode backslash escapes.
+    """
+
+    def replace(match: re.Match[str]) -> str:
+        parts = match.groupdict()
+        if escape := parts.get("escape"):
+            return chr(int(escape, 8) & 0xFF) if escape[0] == "0" else _ESCAPES.get(escape, escape)
+        if parts["dollar"]:
+            return "$"
+        name, sign, other = parts["plain"] or parts["name"], parts["sign"] or "", parts["other"] or ""
+        value = scope.variables.get(name)
+        if not sign:
+            if value is not None:
+                return value
+            if parts["plain"]:
+                scope.has_unset_bare = True
+                return match[0]
+            scope.has_unset_braced = True
+            return ""
+        is_set = bool(value) if sign.startswith(":") else value is not None
+        if sign.endswith("+"):
+            return _expand(other, scope, _REFERENCES) if is_set else ""
+        if sign.endswith("?") and not is_set:
+            raise ValueError(f"requires {name}, which has no value")
+        return (value or "") if is_set else _expand(other, scope, _REFERENCES)
+
+    return pattern.sub(replace, text)

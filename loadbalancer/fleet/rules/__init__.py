@@ -1,0 +1,15 @@
+"""The rules by which a fleet judges, names and scales its replicas.
+
+The modules, in reading order:
+
+- `timing`: intervals, timeouts and restart backoff.
+- `page_check`: judges a page of a new version against the old one.
+- `names`: generated hostnames and ring numbers.
+- `reason_codes`: failure reasons with stable codes.
+- `exit_reasons`: messages that explain why an instance exited.
+- `busy_detection`: classifies an unresponsive replica as busy or dead.
+- `failure_rates`: a statistical comparison of two failure rates.
+- `outlier_detection`: finds replicas that fail more often than the others.
+- `autoscale_policy`: computes the replica count from the load.
+- `member_list_delivery`: tracks the delivery of the member list to each replica.
+"""

@@ -1,0 +1,183 @@
+"""Messages that explain why an instance exited, shared by the process and container backends."""
+
+import re
+import signal
+from collections.abc import Iterable, Iterator
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.values.command_line import format_assignment_hint, mask_program
+from loadbalancer.config.values.validators import format_memory
+from loadbalancer.errors import LoadBalancerError
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from loadbalancer.util.printable import make_printable
+
+LOG_TAIL_SEARCH_LINES = 200
+"""The number of trailing output lines that are searched for the cause of an exit. It is high because stack
+traces can be long.
+"""
+
+MAX_QUOTED_LINES, MAX_QUOTED_CHARS = 5, 300
+"""The maximum number of output lines that an exit reason quotes, and the maximum length of each line."""
+
+SIGNAL_EXIT_OFFSET = 128
+"""A container that is killed by a signal exits with this offset plus the signal number."""
+
+SIGKILL_EXIT_CODE = SIGNAL_EXIT_OFFSET + signal.SIGKILL
+"""The exit code of a container that got SIGKILL, including from the OOM killer."""
+
+UNHEALTHY_REASON = Reason("its health check reports it as unhealthy", ReasonCode.UNHEALTHY)
+"""The reason for replacing a running container whose Docker health check fails."""
+
+UNOBSERVED_EXIT_REASON = Reason("exited while no load balancer was running", ReasonCode.EXITED_UNOBSERVED)
+"""The reason for replacing an instance that was found dead at startup."""
+
+EXPOSURE_RISK = "other machines can connect there directly, which bypasses all access controls"
+EXPOSURE_HINT = "bind the program to 127.0.0.1, as in `gunicorn --bind 127.0.0.1:$PORT app:app`"
+"""The warning for a process replica that listens on a non-loopback address."""
+
+NOT_STARTED_REASON = Reason("the service has not started", ReasonCode.NOT_STARTED)
+"""The reason that is reported while a service has not started and no error has occurred yet."""
+
+_EXEC_FAILURE_PATTERN = re.compile(r"\[FATAL tini \(\d+\)\] exec (\S+) failed: ([^|]+)")
+"""Matches the message that a container's init process prints when it cannot execute the command."""
+
+_STACK_TRACE_PATTERN = re.compile(
+    r'Traceback \(most recent|goroutine \d+ \[|\s+(?:File "|at \S|from \S+:\d|/\S+\.go:\d)'
+)
+"""Matches a Python, Go, Node, Java or Ruby stack trace line. Subsequent indented lines continue the trace."""
+
+_ERROR_LINE_PATTERN = re.compile(r"(?:Caused by: )?[\w.]*(?:Error|Exception)(?: \[\w+\])?(?::|$)|panic: ")
+"""Matches the line that states the error of a stack trace."""
+
+_NOISE_PATTERN = re.compile(
+    "|".join(
+        (
+            r"^\W*$",
+            r' HTTP/[\d.]+"? \d{3}|\] code \d{3}, message ',  # Access logs
+            r"^During handling of the above|^The above exception was|^\(Background on this error",  # Python
+            r"Worker exiting|Worker \(pid:\d+\) exited|Shutting down: Master",  # gunicorn
+            r"Worker failed to boot",
+            r"^Node\.js v\d|^Require stack:|^- /",  # Node
+            r"^[\w/]+\.[\w.*()]+\([^()]*\)$|^exit status \d",  # Go
+        )
+    )
+)
+
+
+def describe_exit(code: int) -> Reason:
+    """Return the exit reason for a program that exited with status `code`."""
+    return Reason(
+        f"exited with code {code}", ReasonCode.EXITED if code else ReasonCode.COMPLETED, exit_status=code
+    )
+
+
+def describe_kill(signum: int) -> Reason:
+    """Return the exit reason for a program that was killed by the signal `signum`."""
+    return Reason(
+        f"killed by {_signal_name(signum)}",
+        ReasonCode.KILLED if signum == signal.SIGKILL else ReasonCode.SIGNALED,
+        exit_status=SIGNAL_EXIT_OFFSET + signum,
+    )
+
+
+def describe_health_result(status: int, output: bytes) -> str:
+    """Return why a health command failed, given its exit status or negated signal, or "" if it passed."""
+    if not status:
+        return ""
+    reason = describe_kill(-status) if status < 0 else describe_exit(status)
+    log_tail = extract_log_tail(output.decode(errors="replace").splitlines())
+    return Reason(reason.summary, ReasonCode.UNHEALTHY, log_tail)
+
+
+def _signal_name(signum: int) -> str:
+    try:
+        return signal.Signals(signum).name
+    except ValueError:
+        return f"signal {signum}"
+
+
+def describe_stop_signal(signum: int) -> Reason:
+    """Return the exit reason for a program that was sent a stop signal by something other than the load
+    balancer.
+    """
+    return Reason(f"was stopped externally with {_signal_name(signum)}", ReasonCode.STOPPED_EXTERNALLY)
+
+
+def describe_container_exit(code: int, out_of_memory: bool, memory: int) -> Reason:
+    """Return the exit reason for a container that exited with status `code`.
+
+    Args:
+        out_of_memory: Whether the OOM killer killed one of its processes.
+        memory: The memory limit in bytes, or 0 if there is none.
+    """
+    if out_of_memory and code == SIGKILL_EXIT_CODE:
+        limit = f" (its limit is {format_memory(memory)})" if memory else ""
+        return Reason(f"ran out of memory{limit} and was killed", ReasonCode.OUT_OF_MEMORY, exit_status=code)
+    if SIGNAL_EXIT_OFFSET < code <= SIGNAL_EXIT_OFFSET + 64:
+        return describe_kill(code - SIGNAL_EXIT_OFFSET).wrap(suffix=f" (exit code {code})")
+    return describe_exit(code)
+
+
+def mask_exec_failure(line: str) -> str:
+    """Return a container's output line. If the init process quotes a first word that it could not execute,
+    that word is masked, because it may hold a secret.
+    """
+    if not line.startswith("[FATAL tini ("):
+        return line
+    start, verb, rest = line.partition("] exec ")
+    word, failed, cause = rest.rpartition(" failed: ")
+    return f"{start}{verb}{mask_program(word)}{failed}{cause}" if failed else line
+
+
+def append_log_tail(description: str, log_tail: str, option: str = "--command") -> Reason:
+    """Combine an exit description with the instance's last output.
+
+    Args:
+        description: The result of a `describe_*` function.
+        log_tail: The result of `extract_log_tail`. May be empty.
+        option: The option that sets the command, named if the command cannot be executed.
+    """
+    if failed := _EXEC_FAILURE_PATTERN.search(log_tail):
+        return Reason(
+            f"{description}: the program '{failed[1]}' cannot run ({failed[2].strip().lower()}): "
+            f"see {option}{format_assignment_hint(failed[1])}",
+            ErrorCode.COMMAND_NOT_EXECUTABLE,
+        )
+    reason = Reason.from_source(description)
+    return Reason(reason.summary, reason.code, log_tail or reason.output, reason.detail, reason.exit_status)
+
+
+def strip_log_tail(source: str | LoadBalancerError) -> Reason:
+    """Return the reason without the replica's output, which may contain secrets."""
+    reason = Reason.from_source(source)
+    return Reason(reason.summary, reason.code, detail=reason.detail)
+
+
+def extract_log_tail(output: Iterable[str]) -> str:
+    """Condense an instance's last output into one line for an exit message.
+
+    Stack frames, access log lines and server boilerplate are dropped, and the last `MAX_QUOTED_LINES` lines
+    are joined with " | ". If some of them state an error, the result starts at the last such line.
+    """
+    lines = list(_iter_significant_lines(output))[-MAX_QUOTED_LINES:]
+    if errors := [index for index, line in enumerate(lines) if _ERROR_LINE_PATTERN.match(line)]:
+        error, *later = lines[errors[-1] :]
+        lines = [error, *(line for line in later if line not in error and "INFO" not in line)]
+    return " | ".join(lines)
+
+
+def starts_with_error(log_tail: str) -> bool:
+    """Return whether a result of `extract_log_tail` states the error of a stack trace."""
+    return _ERROR_LINE_PATTERN.match(log_tail) is not None
+
+
+def _iter_significant_lines(output: Iterable[str]) -> Iterator[str]:
+    """Yield the output lines, truncated and made printable, except for stack frames and lines that match
+    `_NOISE_PATTERN`.
+    """
+    in_trace = False
+    for raw_line in (line.rstrip() for part in output for line in part.rstrip().split("\n")):
+        line = make_printable(raw_line[:MAX_QUOTED_CHARS]) + ("…" if len(raw_line) > MAX_QUOTED_CHARS else "")
+        in_trace = bool(_STACK_TRACE_PATTERN.match(line)) or (in_trace and line.startswith(" "))
+        if not in_trace and not _NOISE_PATTERN.search(line):
+            yield line.strip()

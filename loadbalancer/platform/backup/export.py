@@ -1,0 +1,181 @@
+"""The server's side of `backup`: it describes the services, and streams their code.
+
+The description is taken at one moment, and nothing is locked while the client downloads the code. If a
+deployment removes a version meanwhile, that download fails, and so does the backup.
+"""
+
+import asyncio
+import json
+import os
+import platform
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from pathlib import PurePath
+
+from loadbalancer import __version__
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.artifacts.backup.folder_archive import pack_folder
+from loadbalancer.artifacts.backup.format import BACKUP_FORMAT, ExternalData, ServerBackup, ServiceBackup
+from loadbalancer.artifacts.disk import run_disk_io
+from loadbalancer.artifacts.folders.manager import FolderManager
+from loadbalancer.artifacts.folders.persistent_paths import PersistentPaths
+from loadbalancer.artifacts.folders.store import FolderStore
+from loadbalancer.config.services import is_sample
+from loadbalancer.config.values.data_paths import parse_paths
+from loadbalancer.errors import BackendError, BadRequestError, ConflictError
+from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.platform.control.process_context import BalancerProcessContext
+from loadbalancer.platform.control.service_manager import ServiceManager
+from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
+from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.util.clock_and_random import to_datetime, wall_time
+
+
+class BackupExporter:
+    """Reads what a backup contains. It changes nothing."""
+
+    def __init__(self, context: BalancerProcessContext, manager: ServiceManager) -> None:
+        self._context = context
+        self._manager = manager
+
+    async def describe(self) -> ServerBackup:
+        from loadbalancer.platform.backup.certificates import export_certificates  # It imports cryptography.
+
+        settings = self._context.settings
+        desired = self._manager.store.desired
+        reject_compose_project(desired.wanted)
+        active = index_by_name(desired.services)
+        started = {
+            name: (controller.backend, controller.fleet.desired)
+            for name, controller in self._manager.controllers.items()
+            if controller.is_open
+        }
+        services = []
+        problems: list[str] = []
+        notes = [*self._list_notes(desired)]
+        for entry in desired.wanted:
+            service = ServiceBackup(
+                name=entry.name,
+                wanted=entry.model_dump(mode="json", exclude_defaults=True),
+                active=active.get(entry.name, entry).model_dump(mode="json", exclude_defaults=True),
+            )
+            if entry.name in started:
+                backend, state = started[entry.name]
+                service = await _add_versions(service, backend, state, problems)
+                if _runs_in_working_directory(state):
+                    notes.append(
+                        f"{entry.name} has no uploaded code; install its programs and files on the new server"
+                    )
+            else:
+                problems.append(f"{entry.name}: its versions are missing, because it has not started")
+            services.append(service)
+        return ServerBackup(
+            format=BACKUP_FORMAT,
+            release=__version__,
+            created_at=to_datetime(wall_time()),
+            backend=settings.effective_backend(),
+            machine=platform.machine(),
+            services=tuple(services),
+            volume_owners=desired.volume_owners,
+            certificates=await asyncio.to_thread(export_certificates, settings),
+            notes=tuple(notes),
+            problems=tuple(problems),
+        )
+
+    def export(self, service: str, artifact: str) -> AsyncGenerator[bytes]:
+        controller = self._manager.controllers.get(service)
+        if controller is None or artifact not in controller.fleet.desired.retained_images:
+            raise ConflictError(
+                "no retained version has this code; if a deployment has removed it, run the backup again",
+                code=ErrorCode.INCOMPLETE_BACKUP,
+            )
+        if any(version.image_id == artifact for version in controller.fleet.desired.versions):
+            return controller.backend.backup_driver().export_image(artifact)
+        return _export_folder(controller.backend.folders(), artifact)
+
+    def _list_notes(self, desired: DesiredServices) -> Iterator[str]:
+        settings = self._context.settings
+        if settings.effective_backend() == "docker":
+            yield "Compose projects are not included, because each has a load balancer of its own"
+        if settings.tls_cert:
+            yield "the files of --tls-cert and --tls-key are not included"
+        if removed := [name for name in desired.retired if name in desired.retired_projects]:
+            yield f"removed services are not included: {', '.join(removed)}"
+
+
+def reject_compose_project(services: Sequence[ServiceEntry]) -> None:
+    """Raise `BadRequestError` if Compose defines the containers, networks and volumes of a service."""
+    if any("container_template" in entry.options for entry in services):
+        raise BadRequestError(
+            "backup and restore do not cover Compose projects; to move one, copy its directory and its "
+            "volumes, and run `loadbalancer up` there",
+            code=ErrorCode.UNSUPPORTED_BY_BACKEND,
+        )
+
+
+def _runs_in_working_directory(state: DesiredFleet) -> bool:
+    if (version := state.current_version) is None:
+        return False
+    spec = version.spec
+    return not (spec.files or spec.image or spec.upstream or is_sample(spec))
+
+
+async def _add_versions(
+    service: ServiceBackup, backend: Backend, state: DesiredFleet, problems: list[str]
+) -> ServiceBackup:
+    """Return `service` with its state, code and data. Code that is gone is added to `problems`."""
+    driver = backend.backup_driver()
+    images = set()
+    folders = set()
+    data = []
+    for version in state.versions:
+        is_serving = version.number in state.serving_versions
+        if is_serving:
+            data += await driver.list_data(version.spec)
+        try:
+            if version.spec.files:
+                backend.folders().check_exists(version.spec.files)
+                folders.add(version.spec.files)
+            elif version.image_id and await driver.needs_image(version):
+                images.add(version.image_id)
+        except BackendError as error:
+            if error.code not in (ErrorCode.FOLDER_NOT_FOUND, ErrorCode.IMAGE_NOT_FOUND):
+                raise
+            if is_serving or version.number in state.served:
+                problems.append(f"{service.name}: {error}")
+    if folders:
+        store = FolderStore(backend.folders().root)
+        paths = parse_paths(backend.folders().get_persist())
+        data += await run_disk_io(store.root, lambda: [*_list_folder_data(store, sorted(folders), paths)])
+        service = service.model_copy(update={"folder_root": str(store.root)})
+    return service.model_copy(
+        update={
+            "state": json.loads(state.serialize()),
+            "images": tuple(sorted(images)),
+            "folders": tuple(sorted(folders)),
+            "data": tuple(dict.fromkeys(data)),
+        }
+    )
+
+
+def _list_folder_data(
+    store: FolderStore, folders: Sequence[str], persistent_paths: Sequence[PurePath]
+) -> Iterator[ExternalData]:
+    for path in persistent_paths:
+        if (location := PersistentPaths(store).locate(path)).exists():
+            yield ExternalData(kind="persistent path", name=str(path), location=str(location))
+    for folder in folders:
+        for config in (store.root / folder).glob("*/pyvenv.cfg"):
+            python = os.path.realpath(config.with_name("bin") / "python")
+            if not python.startswith(f"{store.root}/"):
+                yield ExternalData(kind="interpreter", name=python, location=python)
+
+
+async def _export_folder(folders: FolderManager, name: str) -> AsyncGenerator[bytes]:
+    blocks = pack_folder(FolderStore(folders.root), name, folders.get_persist())
+    try:
+        while block := await asyncio.to_thread(next, blocks, b""):
+            yield block
+    except OSError as error:
+        raise BackendError(
+            f"cannot read {error.filename or name}: {error.strerror}", code=ErrorCode.STORAGE_ERROR
+        ) from None

@@ -1,0 +1,138 @@
+"""Derives the status of a certificate, as shown by `loadbalancer status`, the dashboard, events and metrics.
+No I/O.
+"""
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Literal
+
+from loadbalancer.api.commands import Command, Message
+from loadbalancer.proxy.tls.certificate import DAY_SECONDS, ValidityPeriod
+from loadbalancer.util.clock_and_random import to_datetime
+
+EXPIRY_WARNING_SECONDS, EXPIRY_WARNING_FRACTION = 14 * DAY_SECONDS, 1 / 4
+"""A certificate counts as expiring soon when its remaining validity is less than both
+`EXPIRY_WARNING_SECONDS` and `EXPIRY_WARNING_FRACTION` of its lifetime.
+"""
+
+CertificateSource = Literal["acme", "local", "file"]
+
+RETRY_HINT = Message("`", Command("certificates", ["--retry"]), "` or SIGHUP")
+REPLACE_HINT = Message("install a valid certificate and key, then reload them with ", RETRY_HINT)
+ISSUANCE_HINT = Message("see docs/guides/https.md#troubleshooting; to retry now, use ", RETRY_HINT)
+
+
+class CertificateStatus(StrEnum):
+    """The status of a certificate."""
+
+    VALID = "valid"
+    ORDERING = "ordering"
+    """There is no certificate yet, and the first order or its immediate retry is under way."""
+    FAILING = "failing"
+    """The certificate is valid, but renewing or reloading it fails."""
+    ENDING = "ending"
+    """The certificate expires soon and should already have been renewed."""
+    EXPIRED = "expired"
+    MISSING = "missing"
+    """There is no certificate, because ordering or loading it has failed."""
+
+
+REJECTED_STATUSES = (CertificateStatus.ORDERING, CertificateStatus.MISSING, CertificateStatus.EXPIRED)
+"""The statuses in which a client's handshake fails."""
+
+_STATUS_MESSAGES = {
+    CertificateStatus.FAILING: "the certificate cannot be renewed",
+    CertificateStatus.ENDING: "the certificate expires soon",
+    CertificateStatus.EXPIRED: "the certificate has expired",
+    CertificateStatus.MISSING: "there is no certificate",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class CertificateState:
+    """The state of a certificate: its expiry time, its next renewal and any current problem."""
+
+    name: str
+    hosts: list[str]
+    source: CertificateSource
+    state: CertificateStatus
+    ends: str | None
+    renews: str | None
+    trouble: str | None
+    remedy: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class CertificateInfo:
+    """The facts about a certificate from which its status is derived.
+
+    Args:
+        name: The hostname or comma-separated IP addresses of an automatically issued certificate, or the file
+            name of a `--tls-cert` certificate.
+        hosts: The hosts that the certificate covers.
+        validity: The validity period, or None if there is no certificate or its dates cannot be parsed.
+        problem: Why the last order or reload failed, or empty if it did not.
+        renew_at: The Unix time of the next order, or None if none is scheduled.
+    """
+
+    name: str
+    hosts: list[str]
+    source: CertificateSource
+    validity: ValidityPeriod | None
+    problem: str = ""
+    renew_at: float | None = None
+
+    def get_status(self, now: float) -> CertificateStatus:
+        if self.validity is None and self.problem:
+            return CertificateStatus.MISSING
+        if self.validity is None:
+            return CertificateStatus.VALID if self.source == "file" else CertificateStatus.ORDERING
+        remaining = self.validity.not_after - now
+        if remaining <= 0:
+            return CertificateStatus.EXPIRED
+        if remaining < min(EXPIRY_WARNING_SECONDS, EXPIRY_WARNING_FRACTION * self.validity.lifetime):
+            return CertificateStatus.ENDING
+        return CertificateStatus.FAILING if self.problem else CertificateStatus.VALID
+
+    def is_trusted(self, now: float) -> bool:
+        """Return whether clients accept the certificate."""
+        return self.get_status(now) not in REJECTED_STATUSES
+
+    def describe(self, now: float) -> CertificateState:
+        """Return the certificate's state at the Unix time `now` in the form shown to users, with formatted
+        dates and a hint for any problem.
+        """
+        state = self.get_status(now)
+        problem = ": ".join(filter(None, (_STATUS_MESSAGES.get(state), self.problem))) or None
+        hint = REPLACE_HINT if self.source == "file" else ISSUANCE_HINT
+        expires_at = format_rfc3339(self.validity.not_after) if self.validity is not None else None
+        renew_at = format_rfc3339(self.renew_at) if self.renew_at is not None else None
+        return CertificateState(
+            self.name,
+            self.hosts,
+            self.source,
+            state,
+            expires_at,
+            renew_at,
+            problem,
+            hint if problem else None,
+        )
+
+
+def describe_missing_host() -> CertificateState:
+    """Return the state that stands for the certificate of a service that has no host to order one for."""
+    return CertificateState(
+        name="any host",
+        hosts=[],
+        source="acme",
+        state=CertificateStatus.MISSING,
+        ends=None,
+        renews=None,
+        trouble="the server uses HTTPS, and a service without a host gets no certificate",
+        remedy=Message("set `host` to a domain that points to the server, and run `", Command("up"), "`"),
+    )
+
+
+def format_rfc3339(time: float) -> str:
+    """Format a Unix time as an RFC 3339 timestamp in UTC."""
+    return to_datetime(time).strftime("%Y-%m-%dT%H:%M:%SZ")

@@ -1,0 +1,122 @@
+"""Looks at the folders of services to find what a change does to their data. `data_notes` says it."""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import NamedTuple
+
+from loadbalancer.api.plan import PlanNote
+from loadbalancer.artifacts.folders.data_comparison import FolderData
+from loadbalancer.artifacts.folders.manager import FolderManager
+from loadbalancer.config.options.global_options import GlobalOptions
+from loadbalancer.config.service_spec import ServiceSpec, get_spec
+from loadbalancer.config.services import ServiceSettings
+from loadbalancer.errors import LoadBalancerError
+from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.platform.deploy.version_folder import make_data_rules
+from loadbalancer.platform.plan import data_notes, renaming
+from loadbalancer.platform.plan.data_notes import ServiceData
+from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
+from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.state.upgrade import SavedFleet
+from loadbalancer.util.time_slicing import yield_if_needed
+
+
+class _ServiceFolders(NamedTuple):
+    """The spec that a service runs or ran last, and its folders, unless there is no such service."""
+
+    spec: ServiceSpec
+    get_manager: Callable[[], FolderManager] | None
+
+
+class DataInspector:
+    """Finds the data of running and removed services, for a plan.
+
+    Args:
+        fleets: The fleet of each existing service, by name.
+    """
+
+    def __init__(
+        self,
+        state: DesiredServices,
+        fleets: Mapping[str, Fleet],
+        settings: GlobalOptions,
+        make_backend: Callable[[ServiceSettings], Backend],
+    ) -> None:
+        self._state = state
+        self._active = index_by_name(state.services)
+        self._fleets = fleets
+        self._settings = settings
+        self._make_backend = make_backend
+
+    async def inspect(self, entry: ServiceEntry, folder: str, names: Collection[str]) -> ServiceData:
+        """Return what becomes of the data if a service gets the options of `entry`.
+
+        Args:
+            folder: The folder of the requested code, or an empty string until it is uploaded.
+            names: All services in the file of `entry`.
+        """
+        await yield_if_needed()
+        if self._settings.effective_backend() != "process":
+            return ServiceData()
+
+        service = await self._find_folders(entry.name)
+        own = await _compare(service, entry, entry.persistent_paths, folder)
+
+        others = {}
+        former = renaming.get_former_name(entry)
+        if (
+            former is not None
+            and former.service != entry.name
+            and _may_inherit(service, entry, former.service)
+        ):
+            source = await self._find_folders(former.service)
+            others[former.service] = await _compare(source, entry, entry.persistent_paths)
+
+        has_source = former is not None and renaming.is_known(self._state, former.service)
+        if "code" in entry.options and not (has_source or service.spec.files):
+            for name in renaming.list_candidates(self._state, entry, names):
+                others[name] = await _compare(await self._find_folders(name), entry, ())
+        return ServiceData(service.spec, own, others, self._active.get(entry.name))
+
+    async def _find_folders(self, name: str) -> _ServiceFolders:
+        if name in self._fleets:
+            return _ServiceFolders(self._fleets[name].running_spec, self._fleets[name].folders)
+        if name not in self._state.retired:
+            return _ServiceFolders(ServiceSpec(), None)
+
+        # The backend of processes needs no `open` to read its files.
+        backend = self._make_backend(ServiceEntry(name=name).build_service(self._settings))
+        saved = await SavedFleet.load(backend.storage)
+        return _ServiceFolders(get_spec(saved.current_version if saved else None), backend.folders)
+
+
+def _may_inherit(service: _ServiceFolders, entry: ServiceEntry, former: str) -> bool:
+    """Return whether `renamed-from` has yet to take effect. It does so only once."""
+    if service.get_manager is None or not service.spec.files:
+        return not entry.options.keys().isdisjoint(("code", "folder"))
+    return bool(entry.persistent_paths) and not service.get_manager().has_inherited(former)
+
+
+async def _compare(
+    service: _ServiceFolders, entry: ServiceEntry, persist: Sequence[str], folder: str = ""
+) -> FolderData:
+    if service.get_manager is None or not (service.spec.files or folder):
+        return FolderData()
+
+    rules = make_data_rules(persist, entry.options.get("disposable", ()), service.spec)
+    return await service.get_manager().compare_data(service.spec.files, folder, rules)
+
+
+async def check_switch(fleet: Fleet, running: ServiceSpec, new: ServiceSpec) -> list[PlanNote]:
+    """Return the warnings for `deploy` and `rollback`, which ask nothing."""
+    notes = list(data_notes.check_detached_volumes("", running, new, running))
+    if running.files and running.files != new.files:
+        options = fleet.options
+        rules = make_data_rules(options.persist, options.disposable, running)
+        try:
+            data = await fleet.folders().compare_data(running.files, new.files, rules)
+        except LoadBalancerError as error:
+            message = f"cannot check whether files are left behind: {error}"
+            notes.append(PlanNote(service="", code="leaves_files", message=message))
+        else:
+            notes += data_notes.check_new_folder("", options.persist, data)
+    return [{**note, "needs_confirmation": False} for note in notes]

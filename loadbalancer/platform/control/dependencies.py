@@ -1,0 +1,97 @@
+"""Applies `depends-on` to the running services: what a service waits for, and what it must outlive.
+
+Only new instances and the commands of a deployment wait. Adoption never does, so a restart of the load
+balancer does not take a running site down because its database is slow.
+"""
+
+from collections.abc import Iterable, Mapping
+
+from loadbalancer.config.dependencies import compute_stop_order
+from loadbalancer.fleet.model.dependencies import DependencyState
+from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
+from loadbalancer.fleet.model.replica_set import FleetPhase
+from loadbalancer.fleet.rules.exit_reasons import strip_log_tail
+from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.platform.plan.desired_state import ServiceEntry
+from loadbalancer.platform.state.desired import DeploymentStage
+
+Controllers = Mapping[str, ServiceController]
+
+
+def observe_dependencies(controllers: Controllers, service: str) -> list[DependencyState]:
+    """Return the state of each service that `service` depends on, according to the latest configuration."""
+    if (controller := controllers.get(service)) is None or controller.wanted is None:
+        return []
+    names = _list_dependencies(controller.wanted)
+    return [_observe(name, controllers[name]) for name in names if name in controllers]
+
+
+def order_for_stop(controllers: Controllers) -> list[list[str]]:
+    """Return the names of the services in the groups in which they stop."""
+    return compute_stop_order({name: _list_needed(controller) for name, controller in controllers.items()})
+
+
+def collect_needed(controllers: Controllers) -> set[str]:
+    """Return the names of the services that another one depends on."""
+    return {name for controller in controllers.values() for name in _list_needed(controller)}
+
+
+def list_dependents(controllers: Controllers, service: str) -> list[ServiceController]:
+    """Return the controllers of the services that depend on `service` and stop before it."""
+    earlier: list[str] = []
+    for group in order_for_stop(controllers):
+        if service in group:
+            break
+        earlier += group
+    return [controllers[name] for name in earlier if service in _list_needed(controllers[name])]
+
+
+def _list_dependencies(entry: ServiceEntry) -> Iterable[str]:
+    names: Iterable[str] = entry.options.get("depends_on", ())
+    return names
+
+
+def _list_needed(controller: ServiceController) -> set[str]:
+    """Return what the running replicas may need. During a change, they follow the old or the new options."""
+    return {
+        *_list_dependencies(controller.active),
+        *_list_dependencies(controller.wanted or controller.active),
+    }
+
+
+def _observe(name: str, controller: ServiceController) -> DependencyState:
+    fleet = controller.fleet
+    if fleet.phase is FleetPhase.CLOSING:
+        return DependencyState(name, is_healthy=False, failure="it is stopping")
+
+    # A first version that waits for the other services of its change is not current yet, but it does serve.
+    if not (controller.has_version or fleet.is_rollout_complete):
+        failure = "" if fleet.is_deploying else strip_log_tail(controller.status.message)
+        return DependencyState(name, is_healthy=False, failure=failure)
+    members = fleet.all_members
+    healthy_types = {replica.identity.process for replica in members if _is_healthy(replica)}
+    lacking = [replica for replica in members if replica.identity.process not in healthy_types]
+    failed = [replica for replica in lacking if replica.down_count or replica.serving_instance]
+    return DependencyState(
+        name,
+        is_healthy=not lacking,
+        is_changing=_is_changing(controller),
+        failure=strip_log_tail(failed[0].reason or "it gets no requests") if failed else "",
+    )
+
+
+def _is_changing(controller: ServiceController) -> bool:
+    fleet = controller.fleet
+
+    # A service that waits for the others in its change must not make them wait in turn.
+    if fleet.is_deploying:
+        deployment = fleet.desired.running
+        is_baking = deployment is not None and deployment.stage is DeploymentStage.BAKING
+        return not (is_baking or fleet.is_waiting_for_group)
+
+    # One `apply` changes all services at once, and this one may not have had its turn yet.
+    return controller.wanted is not None and controller.change is None and controller.failure is None
+
+
+def _is_healthy(replica: Replica) -> bool:
+    return replica.display_state == ReplicaStatus.UP

@@ -1,0 +1,89 @@
+"""Observes how far each service has got with its part in a change, for `change_groups`."""
+
+from collections.abc import Mapping
+
+from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.platform.plan.change_groups import REMOTE_MEMBER, GroupMember, MemberStage, describe_remote
+from loadbalancer.platform.plan.desired_state import ChangeGroup
+from loadbalancer.platform.state.changes import ChangeStage
+from loadbalancer.platform.state.desired import Deployment, DeploymentStage, RollbackCause
+from loadbalancer.util.clock_and_random import wall_time
+
+
+def observe_group(controllers: Mapping[str, ServiceController], group: ChangeGroup) -> dict[str, GroupMember]:
+    # A service that another owner has taken over is no longer a member.
+    members = {
+        name: observe_member(controllers[name])
+        for name in group.services
+        if name in controllers and controllers[name].group == group.id
+    }
+    if group.remote is not None:
+        members[REMOTE_MEMBER] = describe_remote(group.remote, wall_time())
+    return members
+
+
+def observe_member(controller: ServiceController) -> GroupMember:
+    # A service that the change removes stops only when the others have finished.
+    if controller.wanted is None:
+        return GroupMember(MemberStage.DONE)
+
+    if not controller.is_attempted or controller.awaits_engine:
+        stage = MemberStage.WORKING
+    elif controller.rollback is not None:
+        stage = _find_rollback_stage(controller, controller.rollback.key)
+    else:
+        stage = _find_change_stage(controller)
+    if stage is MemberStage.DONE:
+        return GroupMember(stage)
+
+    before = set(controller.active.routes)
+    after = set(controller.target_routes)
+    return GroupMember(stage, gained=after - before, lost=before - after)
+
+
+def _find_change_stage(controller: ServiceController) -> MemberStage:
+    change = controller.change
+    if change is None:
+        return MemberStage.FAILED if controller.failure else MemberStage.WORKING
+    if change.stage is ChangeStage.DONE:
+        return MemberStage.DONE
+
+    # A change that a user has aborted earlier is not deployed again, and must not stop the others.
+    if change.stage is ChangeStage.ABORTED:
+        return MemberStage.ABORTED if change.group == controller.group else MemberStage.DONE
+
+    deployment = controller.fleet.desired.follow("", change.deployment)
+    if deployment is None:
+        if change.stage is ChangeStage.RUNNING:
+            return MemberStage.COMPLETE
+        return MemberStage.FAILED if controller.failure else MemberStage.RETURNED
+
+    return _find_deployment_stage(controller, deployment, has_failed=change.stage is ChangeStage.FAILED)
+
+
+def _find_rollback_stage(controller: ServiceController, key: str) -> MemberStage:
+    deployment = controller.fleet.desired.follow(key)
+    if deployment is None:
+        return MemberStage.FAILED
+    if deployment.stage is DeploymentStage.DONE:
+        return MemberStage.DONE
+
+    # A user has asked for the version that the rollback is replacing.
+    if deployment.is_manual_rollback and not deployment.is_rolling_forward:
+        return MemberStage.ABORTED
+
+    return _find_deployment_stage(controller, deployment, has_failed=False)
+
+
+def _find_deployment_stage(
+    controller: ServiceController, deployment: Deployment, *, has_failed: bool
+) -> MemberStage:
+    # The others return as soon as this service begins to, not only when it has arrived.
+    if deployment.cause == RollbackCause.OTHER_SERVICE_FAILED:
+        return MemberStage.RETURNED
+    if deployment.has_failed or has_failed:
+        return MemberStage.FAILED
+
+    if controller.fleet.is_rollout_complete:
+        return MemberStage.COMPLETE
+    return MemberStage.PREPARED if controller.fleet.is_rollout_prepared else MemberStage.WORKING

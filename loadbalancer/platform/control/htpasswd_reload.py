@@ -1,0 +1,86 @@
+"""Reloads htpasswd files at startup and on SIGHUP, including the files of services that were configured with
+`apply`.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+
+from loadbalancer.config.services import FileSource
+from loadbalancer.config.values.htpasswd import LOCKED_ENTRY, parse_htpasswd
+from loadbalancer.config.values.text_file import decode_text, detect_encoding
+from loadbalancer.platform.plan.desired_state import DesiredServices, LoadedConfig
+from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.status.summary import ServiceConfigProblem
+from loadbalancer.util.time_slicing import yield_if_needed
+
+
+async def reload_users(
+    desired: DesiredServices, just_read: LoadedConfig | None
+) -> tuple[DesiredServices, list[str]]:
+    """Reread each service's htpasswd file. Return the desired state with the updated basic auth users, and a
+    message for each file that has errors. A service keeps its users only if its file cannot be read at all.
+
+    Args:
+        just_read: A configuration that has just been loaded, or None. Its htpasswd files are skipped, because
+            `desired` already has their contents. They may also be files on a standby's machine.
+    """
+    current = (
+        {service.name: service.files.get("basic_auth") for service in just_read.services} if just_read else {}
+    )
+    services = []
+    errors: list[str] = []
+    for entry in desired.wanted:
+        reloaded, source = entry, entry.files.get("basic_auth")
+        if source is not None and source != current.get(entry.name):
+            await yield_if_needed()
+            try:
+                users, problems = _read_valid_users(source)
+            except OSError as error:
+                reason = f"cannot read {source.paths[0]}: {error.strerror}; the previous users stay active"
+                errors.append(ServiceConfigProblem.of(entry.name, f"basic-auth-file: {reason}"))
+            else:
+                if problems:
+                    reason = f"{problems[0]}; only users with a valid, unambiguous entry have access"
+                    errors.append(ServiceConfigProblem.of(entry.name, f"basic-auth-file: {reason}"))
+                reloaded = entry.model_copy(update={"options": entry.options | {"basic_auth": users}})
+        services.append(reloaded)
+    return desired.model_copy(update={"wanted": tuple(services)}), errors
+
+
+async def reload_stored_users(fleet: Fleet) -> None:
+    """Reread the htpasswd files of a service's versions. `reload_users` reports the errors in them."""
+    stored = fleet.desired.settings.values()
+    for source in {settings.effective.users_file for settings in stored}:
+        if source is not None:
+            await yield_if_needed()
+            with suppress(OSError):
+                await fleet.replace_users(source, _read_valid_users(source)[0])
+
+
+def _read_valid_users(source: FileSource) -> tuple[list[str], list[str]]:
+    """Read an htpasswd file, and return the valid user entries and a list of error messages.
+
+    Invalid lines are skipped, so a user who was deleted from the file loses access even if the file has
+    errors. A user with conflicting lines also loses access, because either line may hold a revoked password.
+    Users defined in the configuration itself take precedence over those in the file.
+
+    Raises:
+        OSError: The file cannot be read.
+    """
+    path = source.paths[0]
+    data = Path(path).read_bytes()
+    try:
+        lines, errors = parse_htpasswd(decode_text(data), path)
+    except ValueError as error:
+        lines, _ = parse_htpasswd("\n".join(data.decode(detect_encoding(data), "replace").splitlines()), path)
+        lines = [line for line in lines if "\N{REPLACEMENT CHARACTER}" not in line]
+        errors = [f"{path}: {error}"]
+    inline = {line.partition(":")[0]: line for line in source.inline}
+    by_name: dict[str, set[str]] = {}
+    for line in lines:
+        name = line.partition(":")[0]
+        if name in by_name or name in inline:
+            errors.append(f"{path} has a duplicate entry for the user {name}")
+        by_name.setdefault(name, set()).add(line)
+    valid = [entries.pop() for name, entries in by_name.items() if len(entries) == 1 and name not in inline]
+    return [*source.inline, *valid] or [LOCKED_ENTRY], errors

@@ -1,0 +1,79 @@
+"""Tells the operator, at startup and at shutdown, that the saved state overrides the configuration."""
+
+import structlog
+
+from loadbalancer.api.advice import cli_hint
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.config.service_spec import ServiceVersion
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.platform.state import config_merge
+
+log = structlog.get_logger(__name__)
+
+
+def _list_drifted_options(replica_set: ReplicaSet, version: ServiceVersion) -> list[str]:
+    """Return the command-line options whose configured values differ from what is running, as happens after
+    `deploy` or `add`.
+    """
+    options = replica_set.options
+    if options.project:  # The configuration is elsewhere, and `status` reports the difference.
+        return []
+    is_fixed = options.scaling is None and version.spec.has_web
+    size = ["--replicas"] if is_fixed and replica_set.size != options.size else []
+    return [*config_merge.diff_options(version.spec, options.service), *size]
+
+
+def log_restored_state(replica_set: ReplicaSet, version: ServiceVersion, *, has_moved_tag: bool) -> None:
+    """After resuming from a saved state, log where the running replicas differ from the configuration,
+    and the commands that would make them match.
+    """
+    name, size, options = replica_set.name, replica_set.size, replica_set.options
+    if changed := _list_drifted_options(replica_set, version):
+        deploy = cli_hint(config_merge.format_deploy_command(version.spec, options.service), name)
+        deploy_hint = "" if changed == ["--replicas"] else f"to match the configuration, run: {deploy}; "
+        log.info(
+            "resuming from saved state",
+            code=LogCode.DESIRED_STATE_RESTORED,
+            replicas=size,
+            version=version.number,
+            image=version.image or "none",
+            differs_from=", ".join(changed),
+            remedy=f"{deploy_hint}to discard the saved state, run: serve --fresh",
+        )
+    if version.spec.files and not options.project:
+        log.info(
+            "replicas keep their deployed files",
+            code=LogCode.DEPLOYED_FILES_RETAINED,
+            remedy=f"to replace them, run: {cli_hint('deploy --folder FOLDER', name)}; to discard the "
+            "saved state, run: serve --fresh",
+        )
+    if "--replicas" in changed:
+        missing = options.size - size
+        resize_hint = cli_hint(f"add {missing}" if missing > 0 else f"rm {-missing}", name)
+        log.warning(
+            "replicas left unchanged",
+            code=LogCode.REPLICAS_UNCHANGED,
+            reason=f"there are {size} replicas, not {options.size}; to resize, run: {resize_hint}",
+        )
+    if has_moved_tag:
+        log.warning(
+            "replicas left unchanged",
+            code=LogCode.REPLICAS_UNCHANGED,
+            reason=f"'{version.image}' now refers to another image than version {version.number}, which "
+            f"uses {str(version.image_id)[:19]}",
+            remedy=f"to replace them, run: {cli_hint('deploy', name)} "
+            "(docs/reference/deployments.md#changed-options)",
+        )
+
+
+def log_retained_state(replica_set: ReplicaSet, version: ServiceVersion, reset_command: str) -> None:
+    """At shutdown, log how to discard a saved state that differs from the configuration."""
+    if _list_drifted_options(replica_set, version):
+        log.info(
+            "desired state saved for the next start",
+            code=LogCode.DESIRED_STATE_RETAINED,
+            replicas=replica_set.size,
+            version=version.number,
+            remedy="to discard it (docs/reference/serve.md#clean-up-a-fleet), run: serve "
+            f"--fresh, or {reset_command}",
+        )

@@ -1,0 +1,137 @@
+"""One service's part in a change that it shares with other services.
+
+Each service deploys on its own, but stops short of the update that makes its change final. When all have got
+that far, they finish. If one fails, the others return, as they would after a failure of their own.
+`platform.plan.change_groups` makes that decision, and this module carries it out.
+"""
+
+from collections.abc import Collection
+
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.values.mounts import list_data_mounts
+from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.state.store import StateStore
+from loadbalancer.platform.deploy.deployer import Deployer
+from loadbalancer.platform.deploy.run import DeploymentRun
+from loadbalancer.platform.deploy.runner import RolloutRunner
+from loadbalancer.platform.state import reconfiguration
+from loadbalancer.platform.state.desired import DesiredFleet, RollbackCause
+from loadbalancer.platform.state.rollback import RollbackRequest
+
+
+class GroupFollower:
+    """Applies the latest `GroupDecision` to the service's change."""
+
+    def __init__(
+        self,
+        replica_set: ReplicaSet,
+        store: StateStore[DesiredFleet],
+        runner: RolloutRunner,
+        deployer: Deployer,
+    ) -> None:
+        self._replica_set = replica_set
+        self._store = store
+        self._runner = runner
+        self._deployer = deployer
+
+    async def step(self) -> None:
+        if self._runner.decision.failure and self._deployer.is_preparing:
+            await self._store.update(self._cancel_preparation)
+
+        run = self._runner.run
+        if run is not None and run.decision.failure and run.state_machine.is_rolling_forward:
+            await self._follow_failure(run)
+
+        if self._end_waiting_change(self._store.desired) is not self._store.desired:
+            await self._store.update(self._end_waiting_change)
+
+    def _cancel_preparation(self, desired: DesiredFleet) -> DesiredFleet:
+        """Stop preparing a version whose change has failed elsewhere, so that no needless migration begins.
+
+        A migration that has begun runs to its end, because half of one is worse. The rollout then returns.
+        """
+        record = desired.preparing
+        decision = self._runner.decision
+        if record is None or record.cause or not decision.failure or self._deployer.is_migrating:
+            return desired
+        if desired.change is None or not desired.change.is_waiting_for(record.id):
+            return desired
+
+        if decision.is_aborted:
+            return self._deployer.plan_rollback(desired, RollbackRequest())
+        cause = RollbackCause.OTHER_SERVICE_FAILED
+        return desired.record(record.update(record.since, reason=decision.failure, cause=cause))
+
+    def _end_waiting_change(self, desired: DesiredFleet) -> DesiredFleet:
+        """Finish or fail a change that needs no version, once the other services have decided it."""
+        change = desired.change
+        group = self._runner.switch.requested.group
+        if change is None or not change.is_waiting_for(None) or not group or change.group != group:
+            return desired
+
+        decision = self._runner.decision
+        if decision.is_aborted:
+            return desired.with_change(change.abort())
+        if decision.failure:
+            return desired.fail_change(decision.failure)
+        if decision.may_finish:
+            return reconfiguration.finish_without_deployment(desired)
+        return desired
+
+    async def _follow_failure(self, run: DeploymentRun) -> None:
+        if self._store.desired.preparing is not None:
+            return  # A later change is about to take this one's place.
+
+        if run.decision.is_aborted:
+            await self._deployer.roll_back(RollbackRequest())
+            return
+
+        if not self._has_written_own_data(run):
+            run.state_machine.record_group_failure(run.decision.failure)
+            return
+
+        note = (
+            f"{self._replica_set.name or 'the service'} stays at version {run.new.number} although "
+            f"{run.decision.failure}, because that version has already run on its own data, which the "
+            "old one may no longer be able to read"
+        )
+
+        def keep(desired: DesiredFleet) -> DesiredFleet:
+            record = desired.running
+            if record is None or record.id != run.record.id:
+                return desired
+            return desired.record(record.update(record.since, note=note))
+
+        await self._store.update(keep)
+
+    def _has_written_own_data(self, run: DeploymentRun) -> bool:
+        """Return whether the new version has run on data of its own, as a database does.
+
+        A service that returns after `down` has no old version to go back to, and simply stops again.
+        """
+        if run.keeps_replicas or self._store.desired.is_removed:
+            return False
+
+        options = self._replica_set.options
+        for replica in self._replica_set.all_replicas:
+            # A replica without an old instance, as after a reboot, has the new version from the start. A
+            # rollback would first let it come up, and then run the old version on the data that it leaves.
+            started = [replica.version, *(instance.version for instance in replica.instances if instance.id)]
+            for version in started:
+                if version.number == run.new.number and (
+                    _has_own_volume(version.spec, options.shared_volumes) or _is_database_process(options)
+                ):
+                    return True
+        return False
+
+
+def _has_own_volume(spec: ServiceSpec, shared: Collection[str]) -> bool:
+    return any(
+        mount.is_writable and mount.source not in shared for mount in list_data_mounts(spec.all_volumes)
+    )
+
+
+def _is_database_process(options: FleetOptions) -> bool:
+    """Processes have no volumes. A service that gets no requests uses its persistent paths as one."""
+    return bool(options.persist) and not options.service.has_web

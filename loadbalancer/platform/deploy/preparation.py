@@ -1,0 +1,265 @@
+"""Prepares a new version for its rollout: resolves its code, runs its commands and stores its static files.
+
+Every version takes this path: a service's first one, and those from `deploy` or a configuration change.
+
+The typical command is a database migration. Replicas that migrate concurrently interfere with each other, and
+a version whose migration fails must not replace a working one. No replica changes until all commands succeed.
+If the load balancer is killed in the meantime, the command gets SIGTERM and its grace period, and the next
+load balancer keeps the existing replicas.
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+
+import structlog
+
+from loadbalancer.api.deployments import PreDeployState
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.config.procfile import describe_postdeploy
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.backend import Backend, resolve_version
+from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
+from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.platform.deploy.new_hosts import NewHostCheck
+from loadbalancer.platform.deploy.static_files import StaticFilePublisher
+from loadbalancer.platform.deploy.version_folder import describe_build, renew_folder, take_over_data
+from loadbalancer.platform.jobs.runner import Job, JobKind, JobRequest, JobRunner, JobStatus
+from loadbalancer.platform.state import config_merge
+from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.shared_replicas import inherit_replicas
+from loadbalancer.util.waiting import wait_for_first
+
+MAX_OUTPUT_LINES = 200
+"""The number of trailing output lines in the state of a deployment."""
+
+BEFORE_SKIPPED_NOTE = (
+    "`before` is set but does not run, because it is for a service's first version; to run a command for "
+    "each version, set release-command, or build-command for each folder"
+)
+
+log = structlog.get_logger(__name__)
+
+
+def plan_commands(
+    options: FleetOptions,
+    version: ServiceVersion,
+    before: str,
+    built_folders: Collection[str] = (),
+    timeout: float | None = None,
+) -> list[JobRequest]:
+    """Return the commands to run in a new, resolved version, in order.
+
+    Args:
+        before: The `--before` command, or an empty string if none applies to this version.
+        built_folders: The folders whose build has succeeded.
+        timeout: The timeout of each command in seconds, or None to use `--before-timeout`.
+    """
+    if version.spec.upstream:  # After a rollback, the options may describe other servers than the version.
+        return []
+    is_new_folder = bool(version.spec.files) and version.spec.files not in built_folders
+    commands = {
+        JobKind.BUILD: options.build_command if is_new_folder else "",
+        JobKind.BEFORE: before,
+        JobKind.RELEASE: options.release_command or version.spec.release_command,
+    }
+    return [
+        JobRequest(kind, command, timeout or options.timing.before)
+        for kind, command in commands.items()
+        if command
+    ]
+
+
+class VersionPreparation:
+    """The preparation of one version.
+
+    Args:
+        check_hostnames: Raises `BackendError` if a new version's hostnames belong to another service.
+    """
+
+    def __init__(
+        self,
+        backend: Backend,
+        job_runner: JobRunner,
+        static_files: StaticFilePublisher,
+        check_hostnames: Callable[[ServiceSpec], None],
+        list_dependencies: ListDependencies = list,
+        new_hosts: NewHostCheck | None = None,
+    ) -> None:
+        self._new_hosts = new_hosts or NewHostCheck()
+        self._list_dependencies = list_dependencies
+        self._backend = backend
+        self._job_runner = job_runner
+        self._static_files = static_files
+        self._check_hostnames = check_hostnames
+        self._command_state = ""
+        self.deployment_id = 0
+        """The ID of the deployment, once it is recorded."""
+        self.resolved: ServiceVersion | None = None
+        """The version, once its code can no longer change."""
+        self.note: str | None = None
+        self.jobs: list[Job] = []
+        """The commands that have started."""
+        self.responded: asyncio.Future[None] = asyncio.Future()
+        """Resolved when the request that started the deployment may get its response, even though the
+        preparation is still running.
+        """
+        self.cancelled: asyncio.Future[None] = asyncio.Future()
+
+    def respond(self) -> None:
+        if not self.responded.done():
+            self.responded.set_result(None)
+
+    def describe_commands(self) -> PreDeployState | None:
+        """Return the status of the commands and the tail of their output, or None if there are none."""
+        output = [line for job in self.jobs for line in job.output.read(job.output.count - MAX_OUTPUT_LINES)]
+        return (
+            PreDeployState(state=self._command_state, output=output[-MAX_OUTPUT_LINES:])
+            if self._command_state
+            else None
+        )
+
+    async def run(
+        self,
+        new: ServiceVersion,
+        desired: DesiredFleet,
+        options: FleetOptions,
+        before: str | None = None,
+        timeout: float | None = None,
+    ) -> ServiceVersion:
+        """Prepare the version `new`, and return it resolved. Return early if the preparation is cancelled.
+
+        Args:
+            before: The pre-deploy command that the user requested, if any.
+            timeout: As in `plan_commands`.
+
+        Raises:
+            BackendError: The code or the static files are missing, or a command has not succeeded.
+        """
+        base = desired.baseline[1]
+        await take_over_data(self._backend, options, get_spec(desired.current_version))
+        renewed, rebuild_note = await renew_folder(self._backend, options, new, base)
+
+        # A first version or a fresh copy of `--folder` has no dependencies installed yet.
+        is_fresh_copy = new.cause == "config" and new.spec.needs_folder_copy
+        needs_setup = base is None or is_fresh_copy or (renewed is not new and bool(new.spec.folder))
+        new = renewed
+        before = before or (options.before if needs_setup else "")
+        self.note = BEFORE_SKIPPED_NOTE if options.before and not before else None
+        await wait_for_first(self.cancelled, work=self._resolve(new, base))
+        new = self.resolved or new
+        await self._obtain_certificates(new, desired)
+
+        # A version that keeps the running replicas has nothing to build and nothing to migrate.
+        if base is not None and self.resolved is not None and not self.cancelled.done():
+            has_new_settings = bool(desired.diff_settings(base.number, new.number))
+            new = inherit_replicas(
+                config_merge.inherit_commit(new, base), base, has_new_settings=has_new_settings
+            )
+            if new.replicas_of is not None:
+                self.note = None
+                return self._static_files.share_files(new, base)
+
+        if new.spec.image:  # No command changes an image, so a mistake need not cost a migration.
+            await self._store_static_files(new)
+        if self.cancelled.done():
+            return new
+        if self.note:
+            log.warning("command skipped", code=LogCode.BEFORE_COMMAND_SKIPPED, reason=self.note)
+        if hint := describe_postdeploy(new.spec):
+            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=hint)
+            self._add_note(hint)
+        if rebuild_note:
+            log.warning("command skipped", code=LogCode.CONFIG_WARNING, reason=rebuild_note)
+            self._add_note(rebuild_note)
+        prepared = {desired.current, base and base.number, *desired.served}
+        built = {version.spec.files for version in desired.versions if version.number in prepared}
+        if requests := plan_commands(options, new, before, built, timeout):
+            self.respond()  # The caller polls for the commands' output.
+            try:
+                await self._run_commands(requests, new, options)
+            finally:
+                # What these commands have written is no data, because the folder has not served yet.
+                if new.spec.files and new.spec.files not in built:
+                    await self._backend.folders().mark_built(new.spec.files)
+        await self._store_static_files(new)
+        return new
+
+    async def _finish_build(self, folder: str) -> None:
+        report = await self._backend.folders().finish_build(folder)
+        for note in describe_build(report):
+            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
+            self._add_note(note)
+
+    def _add_note(self, note: str) -> None:
+        self.note = f"{self.note}; {note}" if self.note else note
+
+    async def _resolve(self, new: ServiceVersion, base: ServiceVersion | None) -> None:
+        kept = None
+        if base is not None and (new.image, new.image_id) == (base.image, base.image_id):
+            kept = base.image_record
+        resolved = await resolve_version(self._backend, new, kept)
+        self._check_hostnames(resolved.spec)
+        self.resolved = resolved
+
+    async def _obtain_certificates(self, new: ServiceVersion, desired: DesiredFleet) -> None:
+        if desired.current_version is None or self.cancelled.done():
+            return
+        current = desired.get_settings(desired.current)
+        hosts = self._new_hosts.list_missing(current, desired.get_settings(new.number))
+        if not hosts:
+            return
+
+        note = self.note
+        self.note = f"waiting for the certificate of {', '.join(hosts)}"
+        self.respond()  # An order may take minutes, so the caller polls.
+        try:
+            await wait_for_first(self.cancelled, work=self._new_hosts.obtain(hosts))
+        finally:
+            self.note = note
+
+    async def _store_static_files(self, version: ServiceVersion) -> None:
+        if version.spec.static and not self.cancelled.done():
+            await wait_for_first(self.cancelled, work=self._static_files.prepare(version))
+
+    async def _run_commands(
+        self, requests: Sequence[JobRequest], version: ServiceVersion, options: FleetOptions
+    ) -> None:
+        """Run the commands one after the other, once the service's dependencies are ready."""
+        log.info("pre-deploy command started", code=LogCode.PRE_DEPLOY_STARTED, version=version.number)
+        self._command_state, ending = "running", "failed"
+        try:
+            if self._list_dependencies():
+                ready = wait_for_dependencies(
+                    self._list_dependencies, version.spec.start_timeout, is_command=True
+                )
+                if not await wait_for_first(self.cancelled, work=ready):
+                    return
+            for request in requests:
+                if request.kind is JobKind.BUILD:
+                    await self._backend.folders().begin_build(version.spec.files, options.persist)
+                job = self._job_runner.start(request, version, options.timing.stop)
+                self.jobs.append(job)
+                try:
+                    await wait_for_first(job.finished, self.cancelled)
+                finally:
+                    job.cancel()
+                    result = await job.wait()
+                if self.cancelled.done():
+                    return
+                if result.error is not None:
+                    raise result.error
+                if result.status is not JobStatus.SUCCEEDED:
+                    option = job.instance.identity.command_option
+                    prefix = f"the {option} " if option.endswith("command") else f"the {option} command "
+                    if request.kind is JobKind.BUILD:  # An image, by contrast, is built on the client.
+                        prefix += "on the server "
+                    suffix = " (--before-timeout)" if result.status is JobStatus.TIMED_OUT else ""
+                    raise BackendError(result.reason.wrap(prefix, suffix), code=ErrorCode.PRE_DEPLOY_FAILED)
+                if request.kind is JobKind.BUILD:
+                    await self._finish_build(version.spec.files)
+            ending = "done"
+        finally:
+            self._command_state = ending
+        log.info("pre-deploy command succeeded", code=LogCode.PRE_DEPLOY_SUCCEEDED, version=version.number)

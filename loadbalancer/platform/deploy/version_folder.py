@@ -1,0 +1,86 @@
+"""The steps of a deployment that concern the folder of process replicas: its data and its build."""
+
+from collections.abc import Iterator, Sequence
+from pathlib import PurePath
+
+from loadbalancer.artifacts.folders.build_isolation import BuildReport
+from loadbalancer.artifacts.folders.data_comparison import DataRules
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.values.data_paths import FormerName
+from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.options import FleetOptions
+
+MAX_LISTED_FILES = 3
+
+
+async def take_over_data(backend: Backend, options: FleetOptions, current: ServiceSpec) -> None:
+    """Make the files at the paths of `persist` the service's data, before a new version can use them."""
+    await backend.persist(options.persist, current)
+
+    former = FormerName.parse(options.renamed_from).service
+    if former and options.persist:
+        await backend.folders().inherit(former, options.persist, current.files)
+
+
+def make_data_rules(persist: Sequence[str], disposable: Sequence[str], running: ServiceSpec) -> DataRules:
+    return DataRules(persist, disposable, [directory for _, directory in running.static])
+
+
+def needs_rebuild(running: ServiceSpec, new: ServiceSpec, build_command: str) -> bool:
+    """Return whether the same code must be built again, because a build may read any variable."""
+    return bool(build_command and running.files) and dict(running.env) != dict(new.env)
+
+
+async def renew_folder(
+    backend: Backend, options: FleetOptions, new: ServiceVersion, base: ServiceVersion | None
+) -> tuple[ServiceVersion, str]:
+    """Give a version a folder of its own if that of `base` was built with other variables.
+
+    The build cannot be repeated in the same folder, because `base` serves from there, and a rollback needs
+    its result.
+
+    Returns:
+        The version, and a note for the user or an empty string.
+    """
+    if base is None or new.spec.files != base.spec.files:
+        return new, ""
+    if not needs_rebuild(base.spec, new.spec, options.build_command):
+        return new, ""
+
+    # The plan of `up` has asked about the files that the new folder lacks. No other command asks, so its
+    # version stays with the data.
+    folders = backend.folders()
+    if not (options.project and new.cause == "config"):
+        rules = make_data_rules(options.persist, options.disposable, base.spec)
+        data = await folders.compare_data(base.spec.files, "", rules)
+        if left := [*data.written, *data.unknown, *data.unlinked]:
+            return new, (
+                "build-command has not run with the changed variables, because a new folder would lack "
+                f"{_list_files(left)}; add that to persist or disposable, and deploy the code again"
+            )
+
+    spec = new.spec.model_copy(update={"files": await folders.renew(base.spec.files)})
+    commit = new if new.commit else base
+    update = {"spec": spec, "commit": commit.commit, "commit_subject": commit.commit_subject}
+    return new.model_copy(update=update), ""
+
+
+def describe_build(report: BuildReport) -> Iterator[str]:
+    """Yield the notes about what a build has done at the persistent paths."""
+    if report.databases:
+        yield (
+            f"build-command has opened the persistent database {_list_files(report.databases)}; if it "
+            "migrates the database, move that step to release-command, which runs after the build"
+        )
+    if report.hidden:
+        yield (
+            f"build-command has written {_list_files(report.hidden)}, which the persistent data hides; to "
+            "change the data, use release-command"
+        )
+
+
+def _list_files(paths: Sequence[PurePath | str]) -> str:
+    listed = ", ".join(str(path).encode(errors="replace").decode() for path in paths[:MAX_LISTED_FILES])
+    if len(paths) > MAX_LISTED_FILES:
+        return f"{listed} and {len(paths) - MAX_LISTED_FILES} more"
+    return listed

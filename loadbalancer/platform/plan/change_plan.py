@@ -1,0 +1,241 @@
+"""Turns the stored state and a change request into a plan. No I/O.
+
+A dry run returns the plan. A real run also stores the plan's wanted services. Each fleet then derives its new
+version with the function that the plan has used, `reconfiguration.plan_deployment`.
+"""
+
+from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from loadbalancer.api.plan import Action, NoteCode, PlanNote, ServiceChange, list_keys
+from loadbalancer.config.image_record import ImageRecord
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.services import DEFAULT_SERVICE
+from loadbalancer.fleet.model.options import ServiceConfig
+from loadbalancer.platform.plan import data_notes, projects
+from loadbalancer.platform.plan.data_notes import ServiceData
+from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
+from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.reconfiguration import ConfigRequest, plan_deployment
+from loadbalancer.platform.state.shared_replicas import restarts_replicas
+from loadbalancer.platform.state.version_plan import VersionPlan
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeRequest:
+    """What `serve`, `apply`, `up` or `down` asks for.
+
+    Args:
+        services: The services to add or update.
+        specs: The configured spec of each of them, by name.
+        project: The project that asks. If it is empty, `services` replace the server's own configuration.
+        removed: The names of the project's services to remove.
+        force: Whether to undo what `deploy` and `rollback` have changed.
+        names: All services in the project's file, including those that the request leaves alone.
+    """
+
+    services: Sequence[ServiceEntry] = ()
+    specs: Mapping[str, ServiceSpec] = field(default_factory=dict)
+    project: str = ""
+    removed: Collection[str] = ()
+    force: bool = False
+    names: Collection[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ObservedService:
+    """What a plan needs to know about an existing service.
+
+    Args:
+        desired: The stored state of its fleet, or None until the service has a version.
+        is_settled: Whether its last change is done or aborted.
+        runs_sample: Whether it runs the sample program.
+        has_other_code: The result of `VersionHistory.has_other_code`, if the request is forced.
+        image: The image to which the requested tag points, if it was looked up.
+    """
+
+    desired: DesiredFleet | None = None
+    is_settled: bool = False
+    runs_sample: bool = False
+    has_other_code: bool = False
+    image: ImageRecord | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ChangePlan:
+    """The effects of a request.
+
+    Args:
+        wanted: All services afterwards, including those of other owners.
+        uploads: The services whose code must be uploaded before the plan can be carried out.
+    """
+
+    wanted: Sequence[ServiceEntry]
+    changes: list[ServiceChange]
+    notes: list[PlanNote]
+    uploads: list[str]
+
+    @property
+    def changed_services(self) -> list[str]:
+        return [change["service"] for change in self.changes]
+
+
+def plan_change(
+    state: DesiredServices,
+    observed: Mapping[str, ObservedService],
+    request: ChangeRequest,
+    data: Mapping[str, ServiceData],
+) -> Generator[None, None, ChangePlan]:
+    """Return the plan of `request`, yielding after each service so that the event loop can run.
+
+    Raises:
+        LoadBalancerError: A service or a route belongs to another owner.
+    """
+    wanted = _plan_services(state, observed, request)
+    active = index_by_name(state.services)
+    previous = index_by_name(state.wanted)
+    after = index_by_name(wanted)
+    changes = []
+    notes: list[PlanNote] = []
+    writers = data_notes.index_writers(wanted)
+    owners = state.find_volume_owners()
+    names = {*request.specs, *request.names}
+    dropped = projects.list_dropped(state, request.project, names)
+    for name, entry in (active | after).items():
+        if name not in after:
+            # A service that an earlier command has removed may still be stopping.
+            if name in previous or name in request.removed or not (request.project or entry.project):
+                changes.append(_make_change(name, "remove"))
+            if name in data:
+                notes += data_notes.check_removed_service(name, data[name].own)
+        elif name in request.specs:
+            service = observed.get(name, ObservedService())
+            # What a settled service still lacks, because a user has rolled it back, is not something that
+            # this request changes.
+            before = previous.get(name) if service.is_settled else active.get(name)
+            keys = before.diff(entry) if before else []
+            notes += data_notes.check_shared_volumes(entry, previous.get(name), writers, owners, dropped)
+            if service.desired is None:
+                notes += data_notes.check_service_data(state, entry, request.specs[name], data[name])
+                changes.append(_make_change(name, "add", keys))
+                continue
+            spec = request.specs[name]
+            config = ConfigRequest(
+                spec=spec,
+                config=ServiceConfig(settings=entry.request_settings, operation=entry.operation),
+                fingerprint=entry.compute_fingerprint(),
+                project=entry.project,
+                force=request.force,
+                has_other_code=service.has_other_code,
+            )
+            planned = plan_deployment(service.desired, config)
+            planned_spec = planned.version.spec if planned else None
+            notes += data_notes.check_service_data(state, entry, planned_spec, data[name])
+            change = _describe_update(name, keys, planned)
+            applied, running = service.desired.baseline
+            if planned is not None and running is not None:
+                configured = applied if previous.get(name, entry).project == entry.project else None
+                # `apply` changes only what was edited, or what --force asks for. A Compose project gets this
+                # plan after its other services have changed, which is too late for a question.
+                if not request.project or spec.container_template is not None:
+                    configured = running.spec
+                notes += data_notes.check_detached_volumes(
+                    name, running.spec, planned.version.spec, configured
+                )
+            if planned is not None and _needs_switch(service.desired, planned):
+                notes.append(
+                    PlanNote(service=name, code="switches_replicas", message=_describe_switch(planned))
+                )
+            if change["keys"]:
+                changes.append(change)
+            if request.project:
+                found = _list_notes(change, entry, spec, previous.get(name), service.desired, service.image)
+                notes += [PlanNote(service=name, code=code, message=message) for code, message in found]
+        yield
+    uploads = [name for name, spec in request.specs.items() if spec.awaits_upload]
+    return ChangePlan(wanted, changes, notes, uploads)
+
+
+def list_edits(before: Sequence[ServiceEntry], after: Sequence[ServiceEntry]) -> list[ServiceChange]:
+    """Return how two configurations differ, regardless of what runs."""
+    old = index_by_name(before)
+    new = index_by_name(after)
+    changes = []
+    for name in old | new:
+        if name not in old or name not in new:
+            changes.append(_make_change(name, "remove" if name in old else "add"))
+        elif keys := old[name].diff(new[name]):
+            changes.append(_make_change(name, "update", keys))
+    return changes
+
+
+def _plan_services(
+    state: DesiredServices, observed: Mapping[str, ObservedService], request: ChangeRequest
+) -> list[ServiceEntry]:
+    if not request.project:
+        return projects.replace_own_services(state, request.services)
+    if request.removed:
+        return projects.remove_from_project(state, request.project, request.removed)
+    runs_sample = DEFAULT_SERVICE in observed and observed[DEFAULT_SERVICE].runs_sample
+    return projects.update_project(state, request.services, runs_sample=runs_sample)
+
+
+def _make_change(name: str, action: Action, keys: Sequence[str] = ()) -> ServiceChange:
+    return ServiceChange(
+        service=name, action=action, keys=[*keys], fields=[], creates_version=action == "add"
+    )
+
+
+def _describe_update(name: str, edited: Sequence[str], plan: VersionPlan | None) -> ServiceChange:
+    fields = []
+    if plan is not None:
+        fields = [*plan.fields]
+        # An uploaded image is named after its contents, so it changes together with the code.
+        if plan.version.spec.code and {"code", "image"} <= {*fields}:
+            fields.remove("image")
+    # The same code can be uploaded twice, so only the version says whether it changes.
+    keys = list_keys([*(key for key in edited if key != "code"), *fields])
+    return ServiceChange(
+        service=name, action="update", keys=keys, fields=fields, creates_version=plan is not None
+    )
+
+
+def _needs_switch(desired: DesiredFleet, plan: VersionPlan) -> bool:
+    """Return whether a version replaces running web replicas that have other request settings."""
+    base = desired.baseline[1]
+    if base is None or not desired.members or plan.version.spec.upstream:
+        return False
+    has_new_code = (
+        "code" in plan.fields or "image" in plan.fields or restarts_replicas(base.spec, plan.version.spec)
+    )
+    return has_new_code and bool(desired.get_settings(base.number).diff(plan.settings))
+
+
+def _describe_switch(plan: VersionPlan) -> str:
+    problem = "the new replicas need other request settings than the old ones, so all are replaced at once"
+    if plan.version.spec.update_order == "stop-first":
+        return f"{problem}, and requests wait meanwhile"
+    return f"{problem}, and twice as many run meanwhile"
+
+
+def _list_notes(
+    change: ServiceChange,
+    entry: ServiceEntry,
+    spec: ServiceSpec,
+    previous: ServiceEntry | None,
+    desired: DesiredFleet,
+    image: ImageRecord | None,
+) -> Iterator[tuple[NoteCode, str]]:
+    if change["creates_version"]:
+        if number := projects.find_redeployed(desired, spec, image):
+            yield "redeploys_rollback", f"this deploys again what was rolled back in version {number}"
+    elif desired.in_progress is None and _edits_operation(desired, entry):
+        yield "no_version", "this change creates no version, so `rollback` will not undo it"
+    if previous is not None and not previous.project:
+        yield "changes_owner", "moves from the server's own configuration to this project"
+    if kept := projects.list_kept_variables(desired, dict(spec.env)):
+        yield "keeps_variables", f"keeps the variables that deploy has set: {', '.join(kept)}"
+
+
+def _edits_operation(desired: DesiredFleet, entry: ServiceEntry) -> bool:
+    return desired.config is not None and desired.config.operation != entry.operation

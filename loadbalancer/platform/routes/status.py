@@ -1,0 +1,305 @@
+"""The endpoints `/lb/status` and `/lb/usage`, which provide the data for `loadbalancer status` and for the
+dashboard.
+"""
+
+import asyncio
+import os
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from quart import Quart, Response, request
+from quart_schema import document_response
+
+from loadbalancer import __version__
+from loadbalancer.admin.common.response_schemas import make_response_type
+from loadbalancer.admin.common.responses import success_response
+from loadbalancer.admin.common.service_context import (
+    current_service,
+    find_current_service,
+    get_current_service_name,
+)
+from loadbalancer.api.advice import advise_on_drift
+from loadbalancer.api.commands import list_commands
+from loadbalancer.api.defaults import get_state_folder
+from loadbalancer.api.replicas import UsageReport
+from loadbalancer.api.status import BufferingSummary, StatusReport, TrafficStats
+from loadbalancer.artifacts.disk import LOW_SPACE_BYTES, read_free_space
+from loadbalancer.config.service_spec import WEB
+from loadbalancer.config.services import ConfigWarning, ServiceSettings
+from loadbalancer.net.speedups import SPEEDUPS
+from loadbalancer.platform.certificates.status import CertificateState, describe_missing_host
+from loadbalancer.platform.routes.serializers import (
+    serialize_certificate,
+    serialize_problem,
+    serialize_service,
+    serialize_traffic,
+)
+from loadbalancer.platform.routes.services import has_service_prefix
+from loadbalancer.platform.service.view import FleetView
+from loadbalancer.platform.status import summary
+from loadbalancer.platform.status.cron_problems import list_cron_problems
+from loadbalancer.platform.status.diagnosis import Diagnosis
+from loadbalancer.platform.status.summary import ServedBy, ServiceSummary, Severity, StatusProblem
+from loadbalancer.platform.status.traffic_sampler import TrafficSampler
+from loadbalancer.routing.server_kind import is_buffered
+from loadbalancer.telemetry.counters import UnmatchedRequest
+from loadbalancer.telemetry.rates import SAMPLES_PER_MINUTE
+from loadbalancer.util.clock_and_random import wall_time
+from loadbalancer.util.tasks import collect_gradually, start_task
+
+TAG_CACHE_SECONDS = 10.0
+"""How long `/lb/status` caches which image a tag points to. The dashboard polls every second, so each request
+would otherwise repeat the lookup.
+"""
+
+FOLDER_CACHE_SECONDS = 60.0
+"""How long `/lb/status` caches whether a `folder` has been edited."""
+
+
+@dataclass(frozen=True, slots=True)
+class StatusInputs:
+    """The services, certificates and configuration problems from which `/lb/status` builds its report. See
+    `summary.list_problems`.
+    """
+
+    services: Sequence[tuple[ServiceSettings, TrafficSampler]]
+    certificates: Sequence[CertificateState] = ()
+    config_errors: Sequence[str] = ()
+    unmatched_requests: Iterable[UnmatchedRequest] = ()
+    warnings: Sequence[ConfigWarning] = ()
+    recovery: str = ""
+    startup_problems: Sequence[StatusProblem] = ()
+
+
+StatusResponse = make_response_type(
+    "StatusResponse", StatusReport, "The overall status, with each problem and a suggested fix."
+)
+
+
+UsageResponse = make_response_type(
+    "UsageResponse", UsageReport, "The memory and CPU that the replicas and workers of a service use."
+)
+
+
+def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None:
+
+    @app.get("/lb/usage")
+    @document_response(UsageResponse)
+    async def usage() -> Response:
+        """Measure the memory and CPU of each replica and worker."""
+        measured = await current_service().fleet.measure_usage()
+        return success_response(UsageReport(replicas=measured))
+
+    @app.get("/lb/status")
+    @document_response(StatusResponse)
+    async def status() -> Response:
+        """Get the status of all services, or of the one in the path, with problems and suggested fixes."""
+        inputs = get_inputs()
+        name = get_current_service_name()
+        if has_service_prefix():
+            inputs = _select_config_problems(inputs, name)
+        diagnoses = await asyncio.gather(
+            *(start_task(sampler.monitor.diagnose_with_output()) for _, sampler in inputs.services)
+        )
+        diagnosed = list(zip(inputs.services, diagnoses, strict=True))
+        all_services = [service for service, _ in inputs.services]
+        rows = await collect_gradually(
+            _summarize_service(service, sampler, diagnosis, inputs.certificates, all_services)
+            for (service, sampler), diagnosis in diagnosed
+        )
+        fleets = [sampler.fleet for _, sampler in inputs.services]
+        rows = await asyncio.gather(*map(start_task, map(_add_drift, rows, fleets)))
+        unmatched = [
+            entry for entry in inputs.unmatched_requests if wall_time() - entry.at < SAMPLES_PER_MINUTE
+        ]
+        services = [(service, diagnosis) for (service, _), diagnosis in diagnosed]
+        warnings = [*_find_warnings(inputs, rows)]
+        project_services = {row.service for row in rows if row.project}
+        failed = {
+            service.name: deployment
+            for service, sampler in inputs.services
+            if (deployment := summary.find_failed_change(sampler.fleet.desired))
+        }
+        config_errors = _list_current_config_errors(inputs)
+        problems = summary.list_problems(
+            services, inputs.certificates, config_errors, unmatched, warnings, project_services, failed
+        )
+        level, verdict = summary.summarize_status(rows, problems)
+        if has_service_prefix():
+            problems = [problem for problem in problems if not problem.services or name in problem.services]
+            level, verdict = summary.summarize_status([row for row in rows if row.service == name], problems)
+        report = StatusReport(
+            level=level.value,
+            verdict=verdict,
+            verdict_commands=list_commands(verdict),
+            problems=[*map(serialize_problem, problems)],
+            services=[*map(serialize_service, rows)],
+            certificates=[*map(serialize_certificate, inputs.certificates)],
+            service=name,
+            replicas=_get_replica_traffic(),
+            release=__version__,
+        )
+        if os.environ.get("LOADBALANCER_IN_IMAGE"):
+            report["image_build"] = "interpreted" if SPEEDUPS is None else "compiled"
+        return success_response(report)
+
+
+async def _add_drift(row: ServiceSummary, fleet: FleetView) -> ServiceSummary:
+    drift = await fleet.find_drift(TAG_CACHE_SECONDS)
+    drift += await fleet.history.find_folder_drift(fleet.desired.current_version, FOLDER_CACHE_SECONDS)
+    advice = advise_on_drift(fleet.name, drift, is_project=bool(row.project))
+    # A deployment is about to remove the difference, and a failed one is a problem with advice of its own.
+    has_failed = summary.find_failed_change(fleet.desired) and not summary.find_outdated_failure(
+        fleet.desired
+    )
+    if row.deploying is not None or has_failed:
+        advice = []
+    return replace(row, drift=tuple(drift), drift_advice=tuple(advice))
+
+
+def _get_replica_traffic() -> dict[str, TrafficStats]:
+    if (current := find_current_service()) is None:
+        return {}
+    return {
+        replica.hostname: serialize_traffic(current.sampler.rates.get_replica_traffic(replica.hostname))
+        for replica in current.fleet.web_replicas
+    }
+
+
+def _list_current_config_errors(inputs: StatusInputs) -> list[str]:
+    """Return the configuration's errors, without the failed deployments that a rollback has followed."""
+    outdated = {
+        (service.name, deployment.id)
+        for service, sampler in inputs.services
+        if (deployment := summary.find_outdated_failure(sampler.fleet.desired))
+    }
+
+    errors = []
+    for error in inputs.config_errors:
+        # A warning names an access control that is not in effect, and a rollback does not change that.
+        if (
+            isinstance(error, summary.ServiceConfigProblem)
+            and (error.service, error.deployment) in outdated
+            and not error.warning
+        ):
+            continue
+        errors.append(error)
+    return errors
+
+
+def _select_config_problems(inputs: StatusInputs, service: str) -> StatusInputs:
+    """Return `inputs` without the configuration errors and warnings of other services. An error that names no
+    service, such as an unreadable file, holds up the changes of all.
+    """
+    errors = [
+        error
+        for error in inputs.config_errors
+        if not isinstance(error, summary.ServiceConfigProblem) or error.service == service
+    ]
+    warnings = [warning for warning in inputs.warnings if warning.service in ("", service)]
+    return replace(inputs, config_errors=errors, warnings=warnings)
+
+
+def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iterator[StatusProblem]:
+    yield from map(summary.describe_config_warning, inputs.warnings)
+    yield from inputs.startup_problems
+    if (free_bytes := read_free_space(get_state_folder())) is not None and free_bytes < LOW_SPACE_BYTES:
+        yield summary.describe_low_disk_space(str(get_state_folder()), free_bytes)
+    if inputs.recovery:
+        yield summary.describe_recovered_list(inputs.recovery)
+    for (service, sampler), row in zip(inputs.services, rows, strict=True):
+        exposed = [
+            (replica.hostname, instance.exposed_addresses)
+            for replica in sampler.fleet.web_replicas
+            for instance in replica.instances
+            if instance.exposed_addresses
+        ]
+        if row.certificate == describe_missing_host():
+            yield summary.describe_missing_host(service.name)
+        if problem := sampler.fleet.storage_problem:
+            hint = (
+                "free some space or restore access; until then, deployments wait and a restart loses changes"
+            )
+            yield StatusProblem(
+                Severity.WARN, "the state is not saved", problem, hint, services=(service.name,)
+            )
+        if recovery := sampler.fleet.desired.recovery:
+            yield summary.describe_recovered_service(service.name, sampler.fleet.name, recovery)
+        if failed := sampler.fleet.desired.failed_rollback:
+            yield summary.describe_failed_rollback(service.name, sampler.fleet.name, failed)
+        if held := sampler.fleet.desired.list_kept_controls():
+            yield summary.describe_held_controls(
+                service.name, sampler.fleet.name, held, sampler.fleet.desired.current or 0
+            )
+        if reverted := summary.find_reverted_rollback(sampler.fleet.desired):
+            yield summary.describe_reverted_rollback(service.name, sampler.fleet.name, reverted)
+        yield from list_cron_problems(service.name, sampler.fleet.name, row.cron)
+        if exposed:
+            yield summary.describe_exposure(service.name, exposed)
+
+
+def _classify_web(service: ServiceSettings, fleet: FleetView) -> ServedBy:
+    version = fleet.version
+    if fleet.running_spec.upstream:
+        return ServedBy.UPSTREAM
+    if version is None:
+        return ServedBy.REPLICAS if service.settings.web else ServedBy.NOTHING
+    if fleet.size or WEB in fleet.process_types:
+        return ServedBy.REPLICAS
+    return ServedBy.STATIC if version.spec.static else ServedBy.NOTHING
+
+
+def _summarize_buffering(option: str, fleet: FleetView) -> BufferingSummary | None:
+    decisions = [
+        is_buffered(option, instance.upstream.server_kind)
+        for replica in fleet.web_replicas
+        for instance in replica.instances
+        if instance.upstream is not None
+    ]
+    return BufferingSummary(option=option, is_active=any(decisions)) if decisions else None
+
+
+def _summarize_service(
+    service: ServiceSettings,
+    sampler: TrafficSampler,
+    diagnosis: Diagnosis,
+    certificates: Sequence[CertificateState],
+    all_services: Sequence[ServiceSettings],
+) -> ServiceSummary:
+    fleet = sampler.fleet
+    served_by = _classify_web(service, fleet)
+    urls: tuple[str, ...] = ()
+    certificate = None
+    if served_by is not ServedBy.NOTHING:
+        urls = summary.list_urls(service, request.host, all_services, certificates)
+        certificate = summary.find_worst_certificate(service, certificates)
+        if service.routes and not urls:
+            certificate = describe_missing_host()
+
+    state = summary.get_effective_status(diagnosis.state, certificate)
+    deployment = fleet.desired.preparing or fleet.desired.running
+    return ServiceSummary(
+        service=service.name,
+        addresses=summary.format_routes(service),
+        urls=urls,
+        state=state,
+        deploying=deployment.target if deployment else None,
+        level=summary.get_severity(state),
+        N=fleet.size,
+        up=fleet.count_by_state()["up"],
+        version=fleet.version.number if fleet.version else 0,
+        traffic=sampler.rates.get_traffic(),
+        certificate=certificate,
+        has_web=served_by is not ServedBy.NOTHING,
+        served_by=served_by,
+        buffering=_summarize_buffering(service.settings.buffering, fleet),
+        cron=tuple(fleet.describe_cron()),
+        commit=fleet.version.commit if fleet.version else None,
+        project=fleet.options.project or None,
+        workers=tuple(process for process in fleet.describe_processes() if process["name"] != WEB)
+        if fleet.workers or fleet.running_spec.processes
+        else (),
+        front=summary.summarize_middleware(
+            service, sampler.rejections, maintenance=fleet.snapshot.maintenance
+        ),
+    )

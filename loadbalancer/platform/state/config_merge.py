@@ -1,0 +1,234 @@
+"""Three-way merge of changed options into the running service spec. No I/O.
+
+The desired state records the last applied options. Only differences from those count as changes and are
+deployed. Unchanged options therefore never undo a manual deployment, and a change whose deployment failed is
+retried.
+"""
+
+import shlex
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from loadbalancer.api.advice import format_keys
+from loadbalancer.api.defaults import UNNAMED_IMAGE_REPOSITORY
+from loadbalancer.config.procfile import strip_procfile
+from loadbalancer.config.service_spec import (
+    NameValuePairs,
+    ProcessSpec,
+    ServiceSpec,
+    ServiceVersion,
+    get_spec,
+)
+from loadbalancer.config.settings import FILE_ONLY_OPTIONS, VERSION_OPTIONS, to_option_name
+from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
+
+OPTION_BY_FIELD = {
+    trait.field: name.replace("_", "-") if name in FILE_ONLY_OPTIONS else to_option_name(name)
+    for name, trait in VERSION_OPTIONS.items()
+    if trait.needs_deployment
+}
+"""Maps each `ServiceSpec` field whose change needs a deployment to its flag, or to its key if it has none."""
+
+KEY_VALUE_FIELDS = tuple(trait.field for trait in VERSION_OPTIONS.values() if trait.has_pairs)
+"""Fields that hold name-value pairs, which are merged pair by pair."""
+
+_SOURCE_FIELDS = ("image", "folder", "code")
+"""Fields that together say where the code comes from."""
+
+_COLLECTION_FIELDS = (*KEY_VALUE_FIELDS, "processes", "cron")
+"""Fields that hold named entries. The order of the entries has no effect on a replica."""
+
+
+def diff_options(old: ServiceSpec, new: ServiceSpec) -> list[str]:
+    """Return the command-line options, such as `--image`, whose values differ between two service specs."""
+    return [*dict.fromkeys(option for option, _ in _diff_specs(old, new))]
+
+
+def diff_fields(old: ServiceSpec, new: ServiceSpec) -> list[str]:
+    """Return the configuration file keys whose values differ between two service specs, such as `image` or
+    `env.NAME`.
+    """
+    return [option.removeprefix("--") + suffix for option, suffix in _diff_specs(old, new)]
+
+
+def _diff_specs(old: ServiceSpec, new: ServiceSpec) -> Iterator[tuple[str, str]]:
+    """Yield (option, suffix) for each difference. The suffix is `.NAME` for an entry of a collection, and
+    empty otherwise. What a Procfile has contributed belongs to the code, and is ignored.
+    """
+    old, new = strip_procfile(old), strip_procfile(new)
+    for field, option in OPTION_BY_FIELD.items():
+        if field in _COLLECTION_FIELDS:
+            yield from ((option, f".{name}") for name in _diff_entries(old, new, field))
+        elif getattr(old, field) != getattr(new, field):
+            yield option, ""
+
+
+def _diff_entries(old: ServiceSpec, new: ServiceSpec, field: str) -> dict[str, str]:
+    """Return `added`, `changed` or `removed` for each entry of a collection that differs."""
+    before, after = _get_entries(old, field), _get_entries(new, field)
+    names = {**before, **after}
+    return {
+        name: "added" if name not in before else "changed" if name in after else "removed"
+        for name in (sorted(names) if field in KEY_VALUE_FIELDS else names)
+        if before.get(name) != after.get(name)
+    }
+
+
+def _get_entries(spec: ServiceSpec, field: str) -> dict[str, Any]:
+    """Return a collection's entries for comparison. A process type's replica count affects no replica."""
+    if field == "processes":
+        return {
+            process.name: {**dict(process), "env": dict(process.env), "replicas": None}
+            for process in spec.processes
+            if process != ProcessSpec(name=process.name, replicas=process.replicas)
+        }
+    return {job.name: job for job in spec.cron} if field == "cron" else dict(getattr(spec, field))
+
+
+def includes_changes(base: ServiceVersion | None, first: ServiceVersion, second: ServiceVersion) -> bool:
+    """Return whether the version `second` keeps every change that the version `first` made to `base`. A
+    different image or folder counts as a change too.
+    """
+    has_new_build = not first.has_same_build(base) if base else bool(first.image_id or first.spec.files)
+    if has_new_build and not first.has_same_build(second):
+        return False
+    return {*diff_fields(get_spec(base), first.spec)}.isdisjoint(diff_fields(first.spec, second.spec))
+
+
+def names_other_code(before: ServiceSpec, after: ServiceSpec) -> bool:
+    """Return whether an edit of the configuration changes which program serves the requests."""
+    fields = (*_SOURCE_FIELDS, "command", "upstream", "container_template")
+    return any(getattr(before, field) != getattr(after, field) for field in fields)
+
+
+def inherit_commit(new: ServiceVersion, base: ServiceVersion) -> ServiceVersion:
+    """Return `new` with the Git commit of `base`, if `new` has no commit of its own and both versions run the
+    same image or stored folder.
+    """
+    is_same_build = bool(new.image_id or new.spec.files) and new.has_same_build(base)
+    if new.commit or not is_same_build:
+        return new
+
+    return new.model_copy(update={"commit": base.commit, "commit_subject": base.commit_subject})
+
+
+def describe_version_changes(
+    older: ServiceVersion, newer: ServiceVersion, keys: Sequence[str] = ()
+) -> list[str]:
+    """Return a short phrase for each difference between two versions, such as "another --image". The values
+    of environment variables are left out.
+
+    Args:
+        keys: The request settings in which the two versions differ.
+    """
+    # A rollback replaces the start timeouts of a stored version, so they no longer tell what a deployment has
+    # changed. They are named only if nothing else explains the version.
+    stored = older
+    older = copy_start_timeouts(stored, newer.spec)
+    has_new_timeout = older != stored or newer.replicas_of is not None
+
+    options = diff_options(older.spec, newer.spec)
+    described = ["--env", "web", "process", "cron", "code", "container-template"]
+    # An uploaded image is named after its contents, so the user has not changed the option.
+    has_new_upload = "--image" in options and newer.spec.image.startswith(f"{UNNAMED_IMAGE_REPOSITORY}:")
+    if has_new_upload:
+        described.append("--image")
+    changes = [f"another {option}" for option in options if option not in described]
+    old_types, new_types = older.spec.process_types, newer.spec.process_types
+    for name in dict.fromkeys((*old_types, *new_types)):
+        if name not in old_types or name not in new_types:
+            changes.append(f"process {name} {'added' if name in new_types else 'removed'}")
+        elif name in _diff_entries(older.spec, newer.spec, "processes"):
+            changes.append(f"process {name} changed")
+    fields = diff_fields(older.spec, newer.spec)
+    changes += [f"cron job {key.removeprefix('cron.')} changed" for key in fields if key.startswith("cron.")]
+    if older.image == newer.image and not older.has_same_image(newer):
+        changes.append("another build of the image")
+    # A changed variable builds the same code again, in another folder.
+    has_same_code = bool(newer.spec.code) and older.spec.code == newer.spec.code
+    if has_new_upload or (older.spec.files != newer.spec.files and not has_same_code):
+        changes.append("new code")
+    old_template, new_template = older.spec.container_template, newer.spec.container_template
+    if (old_template and old_template.settings) != (new_template and new_template.settings):
+        changes.append("other container settings")
+    old_spec, new_spec = (
+        version.spec.model_copy(update={"env": tuple(version.spec.all_variables.items())})
+        for version in (older, newer)
+    )
+    variables = _diff_entries(old_spec, new_spec, "env")
+    changes += [f"variable {name} {change}" for name, change in variables.items()]
+    changes += [f"{format_keys([key])} changed" for key in keys if f"--{key}" not in options]
+    if changes:
+        return changes
+    return ["another --start-timeout" if has_new_timeout else "a restart"]
+
+
+def select_deployed_variables(version: ServiceVersion, applied: ServiceSpec | None) -> NameValuePairs:
+    """Return the variables of `version` that only `deploy` has set."""
+    configured = {*version.configured_env, *dict(applied.env if applied else ())}
+    return tuple((name, value) for name, value in version.spec.env if name not in configured)
+
+
+def add_deployed_variables(
+    options: ServiceSpec, version: ServiceVersion, applied: ServiceSpec | None
+) -> ServiceSpec:
+    """Return `options` with the variables of `version` that only `deploy` has set. They may be secrets that
+    exist nowhere else.
+    """
+    if options.upstream:
+        return options
+    env = dict(select_deployed_variables(version, applied)) | dict(options.env)
+    return options.model_copy(update={"env": tuple(env.items())}) if len(env) > len(options.env) else options
+
+
+def format_deploy_command(running: ServiceSpec, configured: ServiceSpec) -> str:
+    """Return the `deploy` command that would change the `running` spec back to the configured image, command
+    and variables. The command and the variable values are shown as placeholders.
+    """
+    args = ["deploy", *([configured.image] if configured.image != running.image else [])]
+    if configured.command and configured.command != running.command:
+        args += ["--command", "COMMAND"]  # Like variable values, the command may contain a password.
+    for name, change in _diff_entries(running, configured, "env").items():
+        if change != "removed":  # A variable that only `deploy` has set may be a secret's only copy.
+            args += ["--env", f"{name}=VALUE"]
+    return shlex.join(args)
+
+
+def merge_spec(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec) -> ServiceSpec:
+    """Apply the changes between the `previous` and `current` options to the `running` spec."""
+    running = strip_procfile(running)  # The new version reads its own Procfile.
+    changes = {
+        field: _merge_field(previous, current, running, field)
+        for field in OPTION_BY_FIELD
+        if getattr(previous, field) != getattr(current, field)
+    }
+    if not changes.keys().isdisjoint(_SOURCE_FIELDS):
+        # After a rollback, the running code may have been named by another of these fields.
+        changes.update({field: getattr(current, field) for field in _SOURCE_FIELDS})
+        if any(changes[field] != getattr(running, field) for field in _SOURCE_FIELDS):
+            changes["files"] = current.files
+    if current.files and not current.code:  # `deploy --folder` names an uploaded folder without a digest.
+        changes["files"] = current.files
+    for trait in VERSION_OPTIONS.values():
+        if not trait.needs_deployment:
+            changes[trait.field] = getattr(current, trait.field)
+        # After a rollback, an edit to one of the two would otherwise send one server's key to another.
+        pair = (trait.field, VERSION_OPTIONS[trait.belongs_to].field) if trait.belongs_to else ()
+        if not changes.keys().isdisjoint(pair):
+            changes.update({field: getattr(current, field) for field in pair})
+    return running.model_copy(update=changes)
+
+
+def _merge_field(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec, field: str) -> Any:
+    """Return the merged value of a changed field. Pairs and process types are merged one by one."""
+    if field not in (*KEY_VALUE_FIELDS, "processes"):
+        return getattr(current, field)
+    changed = _diff_entries(previous, current, field)
+    kept = {_get_name(entry): entry for entry in getattr(running, field)}
+    kept = {name: entry for name, entry in kept.items() if changed.get(name) != "removed"}
+    updates = {_get_name(entry): entry for entry in getattr(current, field) if _get_name(entry) in changed}
+    return tuple((kept | updates).values())
+
+
+def _get_name(entry: tuple[str, str] | ProcessSpec) -> str:
+    return entry.name if isinstance(entry, ProcessSpec) else entry[0]

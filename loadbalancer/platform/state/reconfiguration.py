@@ -1,0 +1,273 @@
+"""Records a configuration change in a fleet's desired state. No I/O.
+
+These transitions start a change. `DesiredFleet.record` ends it together with its deployment, in one update.
+"""
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Self
+
+from loadbalancer.config.options.middleware import to_key
+from loadbalancer.config.service_spec import ServiceSpec, get_spec
+from loadbalancer.fleet.model.options import FleetOptions, ServiceConfig
+from loadbalancer.platform.state import config_merge
+from loadbalancer.platform.state.changes import ChangeStage, ConfigChange
+from loadbalancer.platform.state.desired import DeploymentStage, DesiredFleet
+from loadbalancer.platform.state.version_plan import (
+    VersionPlan,
+    VersionRequest,
+    complete_settings,
+    plan_version,
+)
+from loadbalancer.platform.state.version_settings import VersionSettings
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConfigRequest:
+    """What a configuration asks of one fleet. `FleetOptions` describes the fields that come from it.
+
+    Args:
+        force: Whether to undo what `deploy` and `rollback` have changed.
+        has_other_code: Whether the configured tag or folder holds other code than the running version.
+    """
+
+    spec: ServiceSpec
+    fingerprint: str = field(repr=False)
+    config: ServiceConfig = field(default_factory=ServiceConfig)
+    group: str = ""
+    project: str = ""
+    commit: str | None = None
+    commit_subject: str | None = None
+    is_leaving: bool = False
+    force: bool = False
+    has_other_code: bool = False
+
+    @classmethod
+    def from_options(cls, options: FleetOptions) -> Self:
+        return cls(
+            spec=options.service,
+            fingerprint=options.fingerprint,
+            config=options.config,
+            group=options.group,
+            project=options.project,
+            commit=options.commit,
+            commit_subject=options.commit_subject,
+            is_leaving=options.is_leaving,
+        )
+
+    def to_version_request(self) -> VersionRequest:
+        return VersionRequest(
+            spec=self.spec,
+            settings=self.config.settings,
+            force=self.force,
+            keeps_variables=bool(self.project),  # Unlike `apply --force`, `up` deletes no variable.
+            resolves_image=self.has_other_code,
+            copies_folder=self.has_other_code,
+            commit=self.commit,
+            commit_subject=self.commit_subject,
+        )
+
+
+def find_change(desired: DesiredFleet, request: ConfigRequest) -> ConfigChange | None:
+    """Return the record of the change for `request`, or None if the latest change is another one."""
+    change = desired.change
+    is_same = change and (change.fingerprint, change.spec) == (request.fingerprint, request.spec)
+    return change if is_same else None
+
+
+def needs_attempt(desired: DesiredFleet, request: ConfigRequest) -> bool:
+    """Return whether `request` is new or forced, or its change may be tried again now."""
+    if request.force:
+        return True
+    if request.is_leaving:
+        return False
+    if (change := find_change(desired, request)) is None:
+        return True
+
+    if change.stage is ChangeStage.FAILED:
+        # Only `up` retries a project. A start would run its migrations unattended, and replace Compose's
+        # containers.
+        if request.project:
+            return False
+        # A retry would build on the deployment in progress, and take it down if it failed again.
+        return desired.in_progress is None
+
+    # A running change is recorded again if it has lost its deployment, or if it has joined another group.
+    return change.stage is ChangeStage.RUNNING and (
+        change.deployment is None or change.group != request.group
+    )
+
+
+def has_interrupted_force(desired: DesiredFleet, request: ConfigRequest) -> bool:
+    """Return whether a shutdown has interrupted a forced change whose forced fields do not serve yet."""
+    change = find_change(desired, request)
+    if change is None or not change.is_waiting_for(None) or not desired.current:
+        return False
+    forced = set(change.fields).difference(_list_edited_fields(desired, request))
+    return not forced.isdisjoint(desired.list_missing_fields(desired.current))
+
+
+def _list_edited_fields(desired: DesiredFleet, request: ConfigRequest) -> list[str]:
+    """Return the fields of a version that `request` edits, compared with the last applied configuration."""
+    fields = config_merge.diff_fields(desired.applied or request.spec, request.spec)
+    return fields + (desired.config or request.config).settings.diff(request.config.settings)
+
+
+def list_operation_keys(desired: DesiredFleet, request: ConfigRequest) -> list[str]:
+    """Return the keys of operation and of data that `request` edits."""
+    if desired.config is None or desired.active is None:
+        return []
+
+    before = desired.config.operation
+    after = request.config.operation
+    keys = [to_key(name) for name in before | after if before.get(name) != after.get(name)]
+
+    counts = desired.applied_worker_counts
+    scaled = [
+        process
+        for process in request.spec.processes
+        if counts.get(process.name, process.replicas) != process.replicas
+    ]
+    keys += [f"process.{process.name}.replicas" for process in scaled]
+    return keys
+
+
+def has_undeployed_options(desired: DesiredFleet, request: ConfigRequest) -> bool:
+    """Return whether `request` edits the version in a way that no deployment has covered or is covering."""
+    if not desired.current and desired.in_progress is None:
+        return True
+
+    preparing = desired.preparing
+    spec = (preparing and preparing.options) or desired.baseline[0]
+    config = (preparing and preparing.config) or desired.baseline_config or request.config
+    if spec is None or config.settings.diff(request.config.settings):
+        return True
+    return bool(config_merge.diff_options(spec, request.spec))
+
+
+def may_deploy(desired: DesiredFleet, request: ConfigRequest) -> bool:
+    """Return whether `request` may need a version, and so must wait for one that is being prepared."""
+    return needs_attempt(desired, request) and (request.force or has_undeployed_options(desired, request))
+
+
+def plan_deployment(desired: DesiredFleet, request: ConfigRequest) -> VersionPlan | None:
+    """Return the plan of the version that `request` deploys now, or None if it deploys none."""
+    if not may_deploy(desired, request):
+        return None
+    plan = plan_version(desired, request.to_version_request())
+    return plan if plan.is_new else None
+
+
+def find_completed_change(desired: DesiredFleet, spec: ServiceSpec) -> ConfigChange | None:
+    """Return the failed or aborted change whose code a `deploy` of `spec` supplies, if there is one.
+
+    The settings of that change were written for this code, so the deployment must bring them too.
+    """
+    change = desired.change
+    if change is None or change.stage not in (ChangeStage.FAILED, ChangeStage.ABORTED):
+        return None
+
+    lacking = set(config_merge.diff_fields(get_spec(desired.current_version), change.spec)) & set(
+        change.fields
+    )
+    if lacking and lacking.isdisjoint(config_merge.diff_fields(spec, change.spec)):
+        return change
+    return None
+
+
+def begin_change(desired: DesiredFleet, request: ConfigRequest, now: datetime | None = None) -> DesiredFleet:
+    """Return a copy of `desired` with a running change for `request`. If it is forced, the fields that
+    `deploy` or `rollback` have overridden count as edited too.
+    """
+    fields = []
+    if desired.current:
+        fields = _list_edited_fields(desired, request)
+        if request.force:
+            fields += plan_version(desired, request.to_version_request()).fields
+            fields += _list_undecided_fields(desired, request)
+
+    number = desired.change.id if desired.change else 0
+    change = ConfigChange(
+        id=number if find_change(desired, request) else number + 1,
+        stage=ChangeStage.RUNNING,
+        fingerprint=request.fingerprint,
+        spec=request.spec,
+        config=request.config,
+        group=request.group,
+        started_at=now,
+        fields=tuple(dict.fromkeys(fields)),
+        operation_keys=tuple(list_operation_keys(desired, request)),
+    )
+    return desired.with_change(change)
+
+
+def _list_undecided_fields(desired: DesiredFleet, request: ConfigRequest) -> list[str]:
+    """Return the fields that match `request` only if the deployment in progress succeeds.
+
+    They need no version of their own, but the change must not be reported as done before they serve.
+    """
+    expected = get_spec(desired.baseline[1])
+    deploying = config_merge.diff_fields(get_spec(desired.current_version), expected)
+    differing = config_merge.diff_fields(expected, request.spec)
+    return [name for name in deploying if name not in differing]
+
+
+def record_without_deployment(desired: DesiredFleet, request: ConfigRequest, now: datetime) -> DesiredFleet:
+    """Return a copy of `desired` with a change for `request`, which needs no version of its own."""
+    desired = begin_change(_complete_current_settings(desired, request), request, now)
+    change = desired.change
+    if change is None:
+        return desired
+
+    # The deployment in progress brings what the change needs, so the two end together.
+    deployment = desired.in_progress
+    if deployment is not None and not deployment.has_failed:
+        missing_now = set(desired.list_missing_fields(desired.current))
+        missing_then = set(desired.list_missing_fields(deployment.target))
+        if missing_then < missing_now or desired.active is None:
+            desired = desired.record(deployment.update(deployment.since, group=request.group))
+            return desired.attach_configuration(change).with_change(change.wait_for(deployment.id))
+
+    if not request.group:
+        return finish_without_deployment(desired)
+
+    # A removed service returns in its last version. The other services of the group may depend on it, so it
+    # cannot wait for them. It starts through a deployment, which their failure can reverse.
+    if desired.is_removed and desired.current_version is not None:
+        desired = desired.begin(
+            desired.current_version,
+            DeploymentStage.REPLACING,
+            now,
+            is_config=True,
+            options=request.spec,
+            config=request.config,
+            group=request.group,
+            canary=100,
+            bake=0.0,
+        )
+        return desired.with_change(change.wait_for(desired.deployments[-1].id))
+
+    return desired
+
+
+def finish_without_deployment(desired: DesiredFleet) -> DesiredFleet:
+    """Return a copy of `desired` in which a change that needs no version has taken effect."""
+    if desired.change is None:
+        return desired
+    return desired.attach_configuration(desired.change).finish_change()
+
+
+def _complete_current_settings(desired: DesiredFleet, request: ConfigRequest) -> DesiredFleet:
+    current = desired.current_version
+    stored = desired.settings.get(desired.current or 0)
+    if current is None or stored is None or not stored.is_partial:
+        return desired
+    settings = complete_settings(desired, current, request.config.settings)
+    return desired.with_settings(current.number, VersionSettings(effective=settings))
+
+
+def record_refusal(
+    desired: DesiredFleet, request: ConfigRequest, reason: str, now: datetime | None = None
+) -> DesiredFleet:
+    """Return a copy of `desired` in which the change for `request` has failed without a deployment."""
+    return begin_change(desired, request, now).fail_change(reason)

@@ -1,0 +1,189 @@
+"""Finds a service's last change, and starts the rollback that undoes it. No I/O."""
+
+from collections.abc import Collection, Container
+from dataclasses import dataclass
+from datetime import datetime
+from enum import Enum, auto
+
+from loadbalancer.api.advice import format_keys
+from loadbalancer.api.commands import Command, Message
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.services import RouteKey, format_route
+from loadbalancer.errors import BadRequestError, ConflictError
+from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
+from loadbalancer.platform.state import config_merge
+from loadbalancer.platform.state.desired import Deployment, DeploymentStage, DesiredFleet
+from loadbalancer.platform.state.version_settings import VersionSettings
+
+
+class ChangeResult(Enum):
+    """What a service's last change has left for `rollback` to undo."""
+
+    NONE = auto()
+    """Nothing has changed since the first version started."""
+    DEPLOYING = auto()
+    DEPLOYED = auto()
+    FAILED = auto()
+    OPERATION_ONLY = auto()
+    """The change has edited only keys that a rollback keeps."""
+    ROLLED_BACK = auto()
+    """The last change is a user's rollback that has ended."""
+
+
+@dataclass(frozen=True, slots=True)
+class LastChange:
+    """A service's most recent change, from any command.
+
+    Args:
+        group: The ID that the change has in all its services, or empty if it has changed only this one.
+        deployment: Its deployment, if it has one.
+        keys: With `OPERATION_ONLY`, the edited keys.
+        served: When each version that the service can return to first served, if that is known.
+    """
+
+    result: ChangeResult
+    started_at: datetime | None = None
+    group: str = ""
+    deployment: Deployment | None = None
+    keys: tuple[str, ...] = ()
+    served: Collection[datetime | None] = ()
+
+    @property
+    def is_kept_despite_failure(self) -> bool:
+        return self.deployment is not None and self.deployment.is_kept_despite_failure
+
+
+@dataclass(frozen=True, slots=True)
+class RollbackRequest:
+    """What a user asks of one service.
+
+    Args:
+        to: The version to return to, or None to undo the last change.
+        key: The command's idempotency key, or an empty string.
+        restores_access: Whether the user has agreed to loosen access controls.
+        taken_routes: The routes that other services keep.
+        group: The ID of the change, if the service rolls back together with others.
+    """
+
+    to: int | None = None
+    key: str = ""
+    restores_access: bool = False
+    taken_routes: Container[RouteKey] = ()
+    group: str = ""
+
+
+def find_last_change(desired: DesiredFleet) -> LastChange:
+    served = tuple(desired.served.values())
+    if (edit := desired.unversioned_change) is not None and desired.in_progress is None:
+        result = ChangeResult.FAILED if edit.has_failed else ChangeResult.OPERATION_ONLY
+        return LastChange(result, edit.started_at, edit.group, keys=edit.keys, served=served)
+
+    record = desired.latest
+    if record is None:
+        return LastChange(ChangeResult.NONE, served=served)
+
+    result = _classify_deployment(desired, record)
+    keys = ("start-timeout",) if result is ChangeResult.OPERATION_ONLY else ()
+    return LastChange(result, record.started_at or record.since, record.group, record, keys, served)
+
+
+def _classify_deployment(desired: DesiredFleet, record: Deployment) -> ChangeResult:
+    if record.get_outcome() == "pending":
+        return ChangeResult.DEPLOYING
+    if record.is_manual_rollback:
+        return ChangeResult.ROLLED_BACK
+
+    # The old version, or the one that a user chose, could not start. The user may try that again.
+    if record.stage is DeploymentStage.FAILED:
+        return ChangeResult.DEPLOYED
+    if record.has_failed:
+        is_failed_rollback = record.new in desired.served and not record.is_config
+        return ChangeResult.DEPLOYED if is_failed_rollback else ChangeResult.FAILED
+
+    if _changes_only_start_timeout(desired, record):
+        return ChangeResult.OPERATION_ONLY
+    return ChangeResult.DEPLOYED
+
+
+def _changes_only_start_timeout(desired: DesiredFleet, record: Deployment) -> bool:
+    """`start-timeout` is the one key of operation that is stored in a version, and so creates one."""
+    old = desired.find_version(record.old)
+    new = desired.get_version(record.new)
+    if old is None or not new.shares_replicas_with(old) or desired.diff_settings(old.number, new.number):
+        return False
+    return not config_merge.diff_fields(copy_start_timeouts(old, new.spec).spec, new.spec)
+
+
+def find_default_target(desired: DesiredFleet) -> int | None:
+    """Return the version to which `rollback` without a number returns once no deployment runs, or None."""
+    if find_last_change(desired).result in (ChangeResult.FAILED, ChangeResult.OPERATION_ONLY):
+        return None
+    return desired.rollback_target
+
+
+def start_rollback(
+    desired: DesiredFleet, request: RollbackRequest, live: int | None, now: datetime, service: str
+) -> DesiredFleet:
+    """Return a copy of `desired` in which the rollback has started. If the last change has failed, there is
+    nothing to undo, and `desired` itself is returned.
+
+    Args:
+        live: The number of the version whose request settings are in effect.
+        service: The service name, for error messages.
+
+    Raises:
+        BadRequestError: There is no version to return to, or the last change has edited no version.
+        ConflictError: A deployment is running, and `to` is not the version that it replaces; or other
+            services have all the routes that the version could serve.
+    """
+    if request.to is None:
+        last = find_last_change(desired)
+        if last.result is ChangeResult.FAILED and desired.latest is not None:
+            return desired
+        if last.result is ChangeResult.OPERATION_ONLY:
+            raise make_operation_error(desired, last, service)
+
+    # An earlier rollback has left the current version with a stricter control or without a route. Naming that
+    # version again restores the rest, and needs no deployment.
+    stored = desired.settings.get(desired.current or 0)
+    is_amended = stored is not None and stored.original is not None
+    if request.to is not None and request.to == desired.active and is_amended and desired.in_progress is None:
+        return _restore_settings(desired, request.to, request, live)
+
+    changed = desired.roll_back(request.to, request.key, now, service, request.group)
+    target = changed.in_progress.target if changed.in_progress else None
+    if target is None:
+        return changed
+    return _restore_settings(changed, target, request, live)
+
+
+def _restore_settings(
+    desired: DesiredFleet, number: int, request: RollbackRequest, live: int | None
+) -> DesiredFleet:
+    present = desired.get_settings(live)
+    versions = filter(None, map(desired.find_version, (number, live)))
+    has_upstream = any(version.spec.upstream for version in versions)
+
+    stored = desired.settings.get(number) or VersionSettings(is_partial=True)
+    stored = stored.complete(present, has_own_headers=has_upstream)
+    restored = stored.restore(present, request.taken_routes, restores_access=request.restores_access)
+    if present.routes and restored.left_out_routes and not restored.effective.routes:
+        routes = ", ".join(map(format_route, restored.left_out_routes))
+        raise ConflictError(
+            f"cannot roll back to version {number}: it serves only {routes}, which now belongs to another "
+            "service; free that route first, or deploy the earlier code with the present one",
+            code=ErrorCode.ROUTE_IN_USE,
+        )
+    return desired.with_settings(number, restored)
+
+
+def make_operation_error(desired: DesiredFleet, last: LastChange, service: str) -> BadRequestError:
+    """Return the error for a `rollback` after a change that has edited only keys of operation."""
+    message = (
+        f"nothing to roll back: the last change has edited only {format_keys(last.keys)}, which a rollback "
+        "keeps; to undo it, revert that edit"
+    )
+    if desired.rollback_target is not None:
+        command = Command("rollback", [str(desired.rollback_target)], service)
+        message = Message(message, "; to return to the version before, run `", command, "`")
+    return BadRequestError(message, code=ErrorCode.NO_PREVIOUS_VERSION)

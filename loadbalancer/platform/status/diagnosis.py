@@ -1,0 +1,440 @@
+"""Derives a service's status, its main problem and a suggested fix from the state of its replicas and its
+recent traffic. No I/O.
+
+`loadbalancer status`, the dashboard, `/lb/health` and the log all show this diagnosis. Replica output may
+contain secrets, so it is kept in a separate field that `/lb/health` omits.
+"""
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from http import HTTPStatus
+from typing import NamedTuple
+
+from loadbalancer.api.commands import Command, Message
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from loadbalancer.telemetry.counters import FailedRequest
+from loadbalancer.telemetry.rates import TrafficStats
+
+CRASH_LOOP_THRESHOLD, CRASH_WINDOW_SECONDS = 3, 300
+"""A replica that crashes `CRASH_LOOP_THRESHOLD` times within `CRASH_WINDOW_SECONDS` is reported as being in a
+crash loop.
+"""
+
+MIN_ERROR_COUNT, MIN_ERROR_RATE = 3, 0.05
+"""Failed requests are reported as a problem once, within the last minute, they reach both this count and this
+fraction of all requests.
+"""
+
+
+class ServiceStatus(StrEnum):
+    """The overall status of a service."""
+
+    SERVING = "serving"
+    ASLEEP = "asleep"
+    STARTING = "starting"
+    PAUSED = "paused"
+    MAINTENANCE = "maintenance"
+    BUSY = "busy"
+    IMPAIRED = "impaired"
+    """The service serves requests, but some fail, a replica is unhealthy, or replicas cannot be replaced."""
+    STOPPED = "stopped"
+    """The service is scaled to zero replicas, and a request does not wake it."""
+    FAILING = "failing"
+    """Replicas are in rotation, but most requests fail."""
+    DOWN = "down"
+
+    @property
+    def label(self) -> str:
+        """The wording of the status for use in a sentence such as "the service is in maintenance"."""
+        return "in maintenance" if self is ServiceStatus.MAINTENANCE else self.value
+
+    @property
+    def is_outage(self) -> bool:
+        """Whether the status is `FAILING` or `DOWN`, in which most or all requests fail."""
+        return self in (ServiceStatus.FAILING, ServiceStatus.DOWN)
+
+
+@dataclass(frozen=True, slots=True)
+class Diagnosis:
+    """The status of a service, with its main problem.
+
+    Args:
+        state: The overall status.
+        problem: What is wrong, or an empty string.
+        hint: The suggested fix.
+        affected_replica: The hostname of a replica that has the problem, or an empty string.
+        output: The last meaningful lines of that replica's output.
+        quotes_replica: Whether `problem` quotes that replica's own failure reason.
+        is_unhealthy: Whether every web replica in rotation fails the `healthcheck` of its Compose service.
+    """
+
+    state: ServiceStatus
+    problem: str = ""
+    hint: str = ""
+    affected_replica: str = ""
+    output: str = ""
+    quotes_replica: bool = False
+    is_unhealthy: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaProblem:
+    """A replica that is out of rotation for a known reason, or that crashed recently.
+
+    Args:
+        hostname: The replica's hostname.
+        reason: The cause, which may include the replica's last output.
+        is_out_of_rotation: Whether the replica is currently out of rotation.
+        crashes: The number of crashes within `CRASH_WINDOW_SECONDS`.
+        is_first_start: Whether the replica is starting, and has never failed.
+        is_waiting_for_user: Whether it is a worker that a user has stopped or replaced with Compose.
+    """
+
+    hostname: str
+    reason: str
+    is_out_of_rotation: bool = True
+    crashes: int = 0
+    is_first_start: bool = False
+    is_waiting_for_user: bool = False
+
+    @property
+    def is_still_starting(self) -> bool:
+        """Whether a new replica has merely not opened its port, which is normal until the start timeout."""
+        code = Reason.from_source(self.reason).code
+        return self.is_first_start and code in (ReasonCode.NOT_LISTENING, ReasonCode.PORT_UNREACHABLE)
+
+
+@dataclass(frozen=True, slots=True)
+class DiagnosisInputs:
+    """The facts about a service's replicas and traffic from which `diagnose` derives its status.
+
+    Args:
+        service: The service name, which is empty for the unnamed service.
+        desired: The desired number of replicas.
+        up: The number of replicas in rotation.
+        wait_reason: Why requests are not forwarded at once (`PAUSED`, `BUSY`, `ASLEEP` or `MAINTENANCE`), or
+            None.
+        blocker: Why replicas cannot be started or replaced, or an empty string.
+        replica_problems: The replicas that have a problem.
+        traffic: The request statistics of the last minute.
+        last_failure: The last failed request, or None if there is none or requests are succeeding again.
+        can_roll_back: Whether an earlier version has served successfully.
+        output: The last log lines of the running replica that has the problem, or empty if they were not
+            read.
+        worker_problems: The workers that have a problem.
+        has_web: Whether the service takes requests.
+        workers_up: The number of healthy workers.
+        has_static_files: Whether the load balancer serves files of the service itself.
+        is_external: Whether the servers run elsewhere, so that `logs` and `add` do not apply.
+        blocker_output: The last output of a failed first deployment, which `blocker` describes.
+        failing_healthchecks: The web replicas in rotation that fail the `healthcheck` of a Compose service.
+        failing_worker_healthchecks: The running workers that do so.
+    """
+
+    service: str = ""
+    desired: int = 0
+    up: int = 0
+    wait_reason: ServiceStatus | None = None
+    blocker: str = ""
+    replica_problems: Sequence[ReplicaProblem] = ()
+    traffic: TrafficStats = field(default_factory=TrafficStats)
+    last_failure: FailedRequest | None = None
+    can_roll_back: bool = False
+    output: str = ""
+    worker_problems: Sequence[ReplicaProblem] = ()
+    has_web: bool = True
+    workers_up: int = 0
+    has_static_files: bool = False
+    is_external: bool = False
+    blocker_output: str = ""
+    failing_healthchecks: Sequence[ReplicaProblem] = ()
+    failing_worker_healthchecks: Sequence[ReplicaProblem] = ()
+
+    def format_command(self, name: str, *arguments: str) -> Message:
+        """Return a command for this service, in backticks, as a part of a hint."""
+        return Message("`", Command(name, arguments, self.service), "`")
+
+
+class _Hint(NamedTuple):
+    """A suggested fix. It applies if a failure has one of the `codes`, or if the output of a replica or
+    another program matches the regular expression `pattern`.
+    """
+
+    text: str
+    codes: tuple[ReasonCode | ErrorCode, ...] = ()
+    pattern: str = ""
+
+
+_HINTS = (
+    _Hint(
+        Message(
+            "correct the code or the configuration, and run `", Command("up"), "`, `deploy` or `apply` again"
+        ),
+        (ReasonCode.AWAITING_DEPLOYMENT,),
+    ),
+    _Hint(
+        "a disk is full: free some space (`df -h` shows which disk)",
+        (ErrorCode.DISK_FULL,),
+        r"no space left|ENOSPC|disk is full|quota exceeded",
+    ),
+    _Hint(
+        "the replica needs more memory: raise --memory, or free some memory",
+        (ReasonCode.OUT_OF_MEMORY,),
+        r"out of memory|MemoryError|cannot allocate memory",
+    ),
+    _Hint(
+        "a module is missing: install it where the replicas run, or fix --command",
+        pattern=r"no module named|cannot find (module|package)|could not import",
+    ),
+    _Hint(
+        "install the program, or fix --command",
+        (ErrorCode.COMMAND_NOT_FOUND, ErrorCode.COMMAND_NOT_EXECUTABLE),
+        r"cannot run|command not found|executable file not found",
+    ),
+    _Hint(
+        "check the Docker Engine: `systemctl status docker`",
+        (ErrorCode.ENGINE_UNAVAILABLE, ErrorCode.NOT_SWARM_MANAGER, ErrorCode.IMAGE_LOAD_FAILED),
+    ),
+    _Hint(
+        "check the image name, and build the image or log in to its registry",
+        (ErrorCode.IMAGE_NOT_FOUND, ErrorCode.IMAGE_PULL_FAILED),
+        r"no such image|invalid reference format|repository name must",
+    ),
+    _Hint(
+        "the replica does not use its assigned port: use $PORT in --command",
+        (ReasonCode.PORT_IN_USE, ReasonCode.WRONG_PORT),
+    ),
+    _Hint(
+        "the replica cannot reach a dependency, such as its database: start it, or fix its address",
+        pattern=r"connection refused|ECONNREFUSED|(could not|cannot|can't) connect|connect call failed"
+        r"|service not known|name resolution|translate host name|ENOTFOUND",
+    ),
+    _Hint(
+        "the replica lacks a permission: check the file's owner and --user",
+        pattern=r"permission denied|read-only file system",
+    ),
+    _Hint(
+        "the replica is slow to start or is blocked: wait, or raise --start-timeout",
+        (ReasonCode.NOT_LISTENING,),
+    ),
+    _Hint(
+        "check the replica's address and --replica-port; if it is slow to start, raise --start-timeout",
+        (ReasonCode.PORT_UNREACHABLE,),
+    ),
+    _Hint(
+        "this machine cannot reach the containers: run the load balancer in a container",
+        (ReasonCode.NETWORK_UNREACHABLE,),
+    ),
+    _Hint(
+        "unless someone killed the replica, the machine may be out of memory: check `journalctl -k`",
+        (ReasonCode.KILLED,),
+    ),
+    _Hint(
+        "the replica reports that it is unhealthy: check its dependencies and --heartbeat-path",
+        (ReasonCode.HEALTH_CHECK_BAD_STATUS,),
+    ),
+    _Hint(
+        "the replica is hung or slow: check --heartbeat-path and --heartbeat-timeout",
+        (ReasonCode.HEALTH_CHECK_TIMEOUT,),
+    ),
+)
+"""Suggested fixes for common failures. The first one that applies is shown. Patterns are matched against the
+output of replicas, the operating system and the container engine, and never against the load balancer's own
+messages.
+"""
+
+
+def diagnose(inputs: DiagnosisInputs) -> Diagnosis:
+    """Diagnose a service. If it has several problems, the most severe one is reported."""
+    diagnosis = _diagnose_processes(inputs)
+    if diagnosis.state is ServiceStatus.SERVING:
+        diagnosis = _diagnose_healthchecks(inputs) or diagnosis
+
+    if inputs.failing_healthchecks and len(inputs.failing_healthchecks) >= inputs.up:
+        return replace(diagnosis, is_unhealthy=True)
+    return diagnosis
+
+
+def _diagnose_healthchecks(inputs: DiagnosisInputs) -> Diagnosis | None:
+    failing = [*inputs.failing_healthchecks, *inputs.failing_worker_healthchecks]
+    if not failing:
+        return None
+
+    first = failing[0]
+    effect = "still gets requests" if inputs.failing_healthchecks else "keeps running"
+    message = f"{first.hostname} fails its healthcheck, but {effect}, as under Compose"
+    if len(failing) > 1:
+        message += f"; {len(failing)} replicas fail it in all"
+
+    hint = "fix what the check reports, or correct `healthcheck` in the Compose file"
+    output = Reason.from_source(first.reason).output
+    return Diagnosis(ServiceStatus.IMPAIRED, message, hint, first.hostname, output)
+
+
+def _diagnose_processes(inputs: DiagnosisInputs) -> Diagnosis:
+    web = _diagnose_web(inputs) if inputs.has_web or inputs.blocker else Diagnosis(ServiceStatus.SERVING)
+    problem = _find_worst_problem(replace(inputs, replica_problems=inputs.worker_problems))
+    if problem is None or web.state not in (ServiceStatus.SERVING, ServiceStatus.ASLEEP):
+        return web
+    state = ServiceStatus.IMPAIRED if inputs.has_web or inputs.workers_up else ServiceStatus.DOWN
+    if problem.is_waiting_for_user:
+        hint = Message("run `", Command("up"), "` to start it again")
+        message = f"{problem.hostname} is not running: {problem.reason}"
+        return Diagnosis(state, message, hint, problem.hostname, quotes_replica=True)
+    return _diagnose_replica(state, "a worker is failing: ", problem, inputs)
+
+
+def _diagnose_web(inputs: DiagnosisInputs) -> Diagnosis:
+    if inputs.wait_reason is ServiceStatus.MAINTENANCE and (inputs.up or not _find_worst_problem(inputs)):
+        return Diagnosis(
+            ServiceStatus.MAINTENANCE,
+            "requests get 503",
+            Message("run ", inputs.format_command("resume"), " to end maintenance mode"),
+        )
+    if not inputs.up and inputs.wait_reason is not ServiceStatus.BUSY:
+        return _diagnose_no_replicas(inputs)
+    if inputs.wait_reason is ServiceStatus.PAUSED:
+        return Diagnosis(
+            ServiceStatus.PAUSED,
+            "requests are queued",
+            Message("run ", inputs.format_command("resume"), " to end the pause"),
+        )
+    if inputs.wait_reason is ServiceStatus.BUSY:
+        return Diagnosis(
+            ServiceStatus.BUSY,
+            "all replicas are busy with long requests, and new requests are queued",
+            _suggest_scale_up(inputs),
+        )
+    request_diagnosis = _diagnose_requests(inputs)
+    if request_diagnosis is not None and request_diagnosis.state is ServiceStatus.FAILING:
+        return request_diagnosis
+    if inputs.blocker:
+        message = f"no replica can be replaced: {inputs.blocker}"
+        return Diagnosis(ServiceStatus.IMPAIRED, message, _choose_hint(inputs, inputs.blocker))
+    if problem := _find_worst_problem(inputs):
+        prefix = (
+            f"{inputs.up} of {inputs.desired} replicas are in rotation: "
+            if inputs.up < inputs.desired
+            else ""
+        )
+        return _diagnose_replica(ServiceStatus.IMPAIRED, prefix, problem, inputs)
+    return request_diagnosis or Diagnosis(ServiceStatus.SERVING)
+
+
+def _diagnose_no_replicas(inputs: DiagnosisInputs) -> Diagnosis:
+    prefix = "no replica is in rotation: "
+    if Reason.from_source(inputs.blocker).code is ReasonCode.NOT_STARTED:
+        return Diagnosis(
+            ServiceStatus.STARTING,
+            prefix + inputs.blocker,
+            "wait for the image pull and the pre-deploy commands to finish",
+        )
+    if inputs.blocker:
+        hint = _choose_hint(inputs, inputs.blocker)
+        return Diagnosis(ServiceStatus.DOWN, prefix + inputs.blocker, hint, output=inputs.blocker_output)
+    if problem := _find_worst_problem(inputs):
+        return _diagnose_replica(ServiceStatus.DOWN, prefix, problem, inputs)
+    if inputs.desired:
+        return Diagnosis(ServiceStatus.STARTING, prefix + "the first replicas are starting", "wait a moment")
+    if inputs.wait_reason is ServiceStatus.ASLEEP:
+        return Diagnosis(ServiceStatus.ASLEEP)
+    if inputs.has_static_files:
+        return _diagnose_requests(inputs) or Diagnosis(ServiceStatus.SERVING)
+    return Diagnosis(
+        ServiceStatus.STOPPED,
+        prefix + "the service is scaled to 0",
+        Message("run ", inputs.format_command("scale", "1"), " to start a replica"),
+    )
+
+
+def _find_worst_problem(inputs: DiagnosisInputs) -> ReplicaProblem | None:
+    """Return the replica problem to report, or None. Problems that include replica output are preferred, then
+    those with the most crashes.
+
+    A replica that is back in rotation is considered only if it is in a crash loop.
+    """
+    problems = [
+        problem
+        for problem in inputs.replica_problems
+        if (problem.is_out_of_rotation and not problem.is_still_starting)
+        or problem.crashes >= CRASH_LOOP_THRESHOLD
+    ]
+    return max(
+        problems,
+        key=lambda problem: (bool(Reason.from_source(problem.reason).output), problem.crashes),
+        default=None,
+    )
+
+
+def _diagnose_replica(
+    state: ServiceStatus, prefix: str, problem: ReplicaProblem, inputs: DiagnosisInputs
+) -> Diagnosis:
+    reason = Reason.from_source(problem.reason)
+    summary, output = reason.summary, reason.output or inputs.output
+    hint = _choose_hint(inputs, reason, problem.hostname, output)
+    if problem.crashes >= CRASH_LOOP_THRESHOLD:
+        summary = (
+            f"{problem.hostname} has crashed {problem.crashes} times "
+            f"in {CRASH_WINDOW_SECONDS // 60} minutes: {summary}"
+        )
+    elif problem.hostname not in summary:
+        summary = f"{problem.hostname}: {summary}"
+    return Diagnosis(state, prefix + summary, hint, problem.hostname, output, quotes_replica=True)
+
+
+def _diagnose_requests(inputs: DiagnosisInputs) -> Diagnosis | None:
+    """Return a diagnosis of the last minute's failed requests, or None if they have stopped or are below
+    `MIN_ERROR_COUNT` or `MIN_ERROR_RATE`.
+    """
+    traffic, last_failure = inputs.traffic, inputs.last_failure
+    if last_failure is None or traffic.errors < max(MIN_ERROR_COUNT, MIN_ERROR_RATE * traffic.requests):
+        return None
+    message = f"{traffic.errors} of {traffic.requests} requests failed in the last minute, the latest"
+    if not last_failure.replica and last_failure.status == HTTPStatus.BAD_GATEWAY:
+        reason = f"{message} because the authentication service did not respond"
+        return Diagnosis(
+            _classify_traffic(traffic),
+            reason,
+            "start the authentication service, or fix --forward-auth; the log has the reason",
+        )
+    if not last_failure.replica:
+        return Diagnosis(
+            ServiceStatus.IMPAIRED, f"{message} because no replica was free", _suggest_scale_up(inputs)
+        )
+    hint = _choose_hint(inputs, "", last_failure.replica, inputs.output)
+    if last_failure.status == HTTPStatus.GATEWAY_TIMEOUT:
+        hint = Message("the replica responds too slowly: check --response-timeout; ", hint)
+    message += f" with {last_failure.status} at {last_failure.replica}"
+    return Diagnosis(_classify_traffic(traffic), message, hint, last_failure.replica, inputs.output)
+
+
+def _classify_traffic(traffic: TrafficStats) -> ServiceStatus:
+    return ServiceStatus.FAILING if 2 * traffic.errors > traffic.requests else ServiceStatus.IMPAIRED
+
+
+def _suggest_scale_up(inputs: DiagnosisInputs) -> str:
+    if inputs.is_external:
+        return "if this persists, add a server to `upstream`"
+    return Message("if this persists, run ", inputs.format_command("add", "1"), " to add a replica")
+
+
+def _choose_hint(inputs: DiagnosisInputs, message: str, hostname: str = "", output: str = "") -> str:
+    reason = Reason.from_source(message)
+    third_party_text = f"{reason.detail} {output}"
+    matching_hints = (
+        text
+        for text, codes, pattern in _HINTS
+        if reason.code in codes or (pattern and re.search(pattern, third_party_text, re.IGNORECASE))
+    )
+    logs = Message("run ", inputs.format_command("logs", "-f", hostname), " to see the replica's output")
+    hint = next(matching_hints, logs if hostname else "check the load balancer's log for details")
+    if inputs.is_external and hostname:
+        hint = "check that the server is running and reachable at its `upstream` URL, and read its log"
+    if inputs.can_roll_back and hostname:
+        return Message(
+            hint, "; if the problem started with this version, run ", inputs.format_command("rollback")
+        )
+    return hint

@@ -1,0 +1,239 @@
+"""Collects the inputs for a service's diagnosis, and logs when its status changes."""
+
+import asyncio
+from collections import deque
+from collections.abc import Iterable
+from dataclasses import replace
+
+import structlog
+
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
+from loadbalancer.fleet.model.replica_load import ReportedLoad
+from loadbalancer.fleet.rules.reason_codes import Reason
+from loadbalancer.platform.service.view import FleetView
+from loadbalancer.platform.state.rollback import find_default_target
+from loadbalancer.platform.status.diagnosis import (
+    CRASH_WINDOW_SECONDS,
+    Diagnosis,
+    DiagnosisInputs,
+    ReplicaProblem,
+    ServiceStatus,
+    diagnose,
+)
+from loadbalancer.telemetry.counters import Counters, FailedRequest
+from loadbalancer.telemetry.rates import LATENCY_WINDOW_SAMPLES, SAMPLES_PER_MINUTE, RateTracker
+from loadbalancer.util.clock_and_random import wall_time
+
+STABLE_CHECK_COUNT = 3
+"""Number of consecutive status checks that must agree before a problem or a recovery is logged. This keeps
+the quick replacement of a replica from being reported as a problem.
+"""
+
+UNCHECKED_SECONDS = 2.0
+"""How long requests can fail before a status check sees them, if proxy processes must report them first."""
+
+NO_OUTPUT = "no output since the problem began"
+
+_LOG_CODES = {
+    ServiceStatus.SERVING: LogCode.SERVICE_SERVING,
+    ServiceStatus.ASLEEP: LogCode.SERVICE_ASLEEP,
+    ServiceStatus.STARTING: LogCode.SERVICE_STARTING,
+    ServiceStatus.PAUSED: LogCode.SERVICE_PAUSED,
+    ServiceStatus.MAINTENANCE: LogCode.SERVICE_MAINTENANCE,
+    ServiceStatus.BUSY: LogCode.SERVICE_BUSY,
+    ServiceStatus.IMPAIRED: LogCode.SERVICE_IMPAIRED,
+    ServiceStatus.STOPPED: LogCode.SERVICE_STOPPED,
+    ServiceStatus.FAILING: LogCode.SERVICE_FAILING,
+    ServiceStatus.DOWN: LogCode.SERVICE_DOWN,
+}
+
+log = structlog.get_logger(__name__)
+
+
+class StatusMonitor:
+    """Diagnoses one service from its replicas and traffic, and logs lasting problems and recoveries.
+
+    Args:
+        fleet: The service's replicas.
+        rates: The service's request rates.
+        counters: Provides the recent failed requests.
+    """
+
+    def __init__(self, fleet: FleetView, rates: RateTracker, counters: Counters) -> None:
+        self._fleet = fleet
+        self._rates = rates
+        self._counters = counters
+        self._clock = asyncio.get_running_loop().time
+        self._crashes: dict[str, list[float]] = {}
+        """Maps each replica's hostname to the event loop times of its recent crashes."""
+        self._resolved_failure: FailedRequest | None = None
+        """The last request that failed before a replica came up or was replaced. The diagnosis ignores this
+        failure, because the new replica may have fixed its cause.
+        """
+        self._recent_checks: deque[bool] = deque([False] * STABLE_CHECK_COUNT, maxlen=STABLE_CHECK_COUNT)
+        """For each of the last `STABLE_CHECK_COUNT` status checks, whether it found a problem."""
+        self._healthy_fingerprint: object = None
+        """The pair (`ReplicaSet.changed` future, failed request count) at the last status check, or None if a
+        recent check found a problem. While the pair is unchanged, the service is assumed to be healthy and
+        most checks are skipped.
+        """
+        self._skipped_checks = 0
+        self._problem_since: float | None = None
+        """The event loop time at which the current problem began, or None if there is none."""
+        self._logged_states: set[ServiceStatus] = set()
+        """The statuses that were logged since the service was last healthy."""
+        fleet.add_observer(self)
+
+    def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
+        """Update a replica's crash history when the replica set reports an event for it. Consecutive failed
+        starts count as one crash.
+        """
+        if event == "hung" or (event == "down" and replica.down_count == 1):
+            self._crashes[replica.hostname] = [*self._list_recent_crashes(replica), self._clock()]
+        elif event in ("replaced", "gone") or (event == "up" and replica.version != replica.failed_version):
+            self._crashes.pop(replica.hostname, None)
+        if event in ("up", "replaced") and self._counters.recent_failures:
+            self._resolved_failure = self._counters.recent_failures[-1]
+
+    def get_diagnosis(self) -> Diagnosis:
+        """Diagnose the service from in-memory state, without reading the logs of any replica."""
+        return diagnose(self._collect_inputs())
+
+    async def diagnose_with_output(self) -> Diagnosis:
+        """Diagnose the service. If the diagnosis names a replica but has no output from it, read that
+        replica's output since the problem began, and include its last lines.
+        """
+        inputs = self._collect_inputs()
+        diagnosis = diagnose(inputs)
+        if diagnosis.output or not diagnosis.affected_replica or inputs.is_external:
+            return diagnosis
+        since = self._estimate_problem_start() if self._problem_since is None else self._problem_since
+        output = await self._fleet.log_reader.read_log_tail(diagnosis.affected_replica, self._clock() - since)
+        if output is None:
+            return diagnosis
+        return diagnose(replace(inputs, output=output)) if output else replace(diagnosis, output=NO_OUTPUT)
+
+    def check(self) -> None:
+        """Diagnose the service, and log a problem or a recovery once it has lasted for `STABLE_CHECK_COUNT`
+        checks.
+        """
+        fingerprint = self._fleet.revision, self._counters.failure_count
+        if (
+            fingerprint == self._healthy_fingerprint and self._skipped_checks < STABLE_CHECK_COUNT
+        ):  # This is the common case, and skipping it matters with hundreds of services.
+            self._skipped_checks += 1
+            return
+        diagnosis = self.get_diagnosis()
+        self._recent_checks.append(diagnosis.state.is_outage or diagnosis.state is ServiceStatus.IMPAIRED)
+        self._healthy_fingerprint, self._skipped_checks = None if any(self._recent_checks) else fingerprint, 0
+        if not any(self._recent_checks):
+            self._problem_since = None
+        elif self._problem_since is None:
+            self._problem_since = self._estimate_problem_start()
+        details = {
+            "service": self._fleet.name,
+            "reason": diagnosis.problem,
+            "output": diagnosis.output,
+            "remedy": diagnosis.hint,
+        }
+        fields = {key: text for key, text in details.items() if text}
+        if all(self._recent_checks) and diagnosis.state not in self._logged_states:
+            self._logged_states.add(diagnosis.state)
+            log.warning(f"service is {diagnosis.state}", code=_LOG_CODES[diagnosis.state], **fields)
+        elif self._logged_states and not any(self._recent_checks):
+            self._logged_states.clear()
+            log.info(f"service is {diagnosis.state.label}", code=_LOG_CODES[diagnosis.state], **fields)
+
+    def _estimate_problem_start(self) -> float:
+        """Return the event loop time at which a new problem began: when the first failed request of the last
+        minute arrived, or now if there is none.
+        """
+        now = wall_time()
+        ages = [
+            now - failure.at + failure.seconds
+            for failure in self._counters.recent_failures
+            if now - failure.at < SAMPLES_PER_MINUTE
+        ]
+        # At a high error rate, the list of failures covers less than the time between two checks.
+        is_truncated = len(ages) == self._counters.recent_failures.maxlen
+        return self._clock() - max([*ages, UNCHECKED_SECONDS if is_truncated else 0.0])
+
+    def _collect_inputs(self) -> DiagnosisInputs:
+        fleet, snapshot = self._fleet, self._fleet.snapshot
+        members, spec = fleet.web_members, fleet.running_spec
+        workers = [worker for worker in fleet.workers if worker.is_member]
+        wait_reasons = {
+            ServiceStatus.MAINTENANCE: snapshot.maintenance,
+            ServiceStatus.ASLEEP: fleet.is_asleep and not any(one.is_in_gap for one in members),
+            ServiceStatus.PAUSED: snapshot.paused,
+            ServiceStatus.BUSY: snapshot.busy,
+        }
+        return DiagnosisInputs(
+            service=fleet.name,
+            desired=len(members),
+            up=len(snapshot.upstreams),
+            wait_reason=next((state for state, applies in wait_reasons.items() if applies), None),
+            blocker=problem if (problem := fleet.problem) and problem != fleet.replica_problem else "",
+            blocker_output="" if fleet.version else Reason.from_source(fleet.version_problem).output,
+            replica_problems=[
+                self._build_problem(replica, reason)
+                for replica in members
+                if (reason := replica.display_reason) and (replica.down_count or not replica.is_in_gap)
+            ],
+            traffic=self._rates.get_traffic(),
+            last_failure=self._find_last_failure(),
+            can_roll_back=find_default_target(fleet.desired) is not None and not self._is_rolling_back,
+            worker_problems=[
+                ReplicaProblem(
+                    worker.hostname,
+                    reason,
+                    worker.is_recovering or worker.is_waiting_for_user,
+                    len(self._list_recent_crashes(worker)),
+                    is_waiting_for_user=worker.is_waiting_for_user,
+                )
+                for worker in workers
+                if (reason := worker.display_reason)
+            ],
+            has_web=spec.has_web or not (spec.processes or spec.cron) or snapshot.static is not None,
+            is_external=bool(spec.upstream),
+            has_static_files=snapshot.static is not None,
+            workers_up=sum(worker.serving_instance is not None for worker in workers),
+            failing_healthchecks=_list_failing_healthchecks(
+                replica for replica in members if replica.is_in_rotation
+            ),
+            failing_worker_healthchecks=_list_failing_healthchecks(workers),
+        )
+
+    @property
+    def _is_rolling_back(self) -> bool:
+        running = self._fleet.desired.running
+        return running is not None and (running.is_manual_rollback or not running.is_rolling_forward)
+
+    def _build_problem(self, replica: Replica, reason: str) -> ReplicaProblem:
+        is_out = not replica.is_in_rotation and replica.load is not ReportedLoad.BUSY
+        crashes = len(self._list_recent_crashes(replica))
+        is_first_start = replica.state is ReplicaStatus.STARTING and not replica.down_count
+        return ReplicaProblem(replica.hostname, reason, is_out, crashes, is_first_start)
+
+    def _list_recent_crashes(self, replica: Replica) -> list[float]:
+        return [
+            crashed_at
+            for crashed_at in self._crashes.get(replica.hostname, ())
+            if self._clock() - crashed_at < CRASH_WINDOW_SECONDS
+        ]
+
+    def _find_last_failure(self) -> FailedRequest | None:
+        failures = self._counters.recent_failures
+        if not failures or failures[-1] is self._resolved_failure:
+            return None
+        recent = self._rates.get_traffic(LATENCY_WINDOW_SAMPLES)
+        return None if recent.requests and not recent.errors else failures[-1]
+
+
+def _list_failing_healthchecks(replicas: Iterable[Replica]) -> list[ReplicaProblem]:
+    return [
+        ReplicaProblem(replica.hostname, replica.healthcheck_failure, is_out_of_rotation=False)
+        for replica in replicas
+        if replica.healthcheck_failure
+    ]

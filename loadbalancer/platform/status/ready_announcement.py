@@ -1,0 +1,95 @@
+"""Ends the log of a start with the addresses to open, once the replicas serve.
+
+The port accepts connections earlier than that, and the record with the code `serving` says so.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+
+import structlog
+from yarl import URL
+
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.config.services import is_sample
+from loadbalancer.fleet.model.replica_set import FleetPhase
+from loadbalancer.platform.service.view import FleetView
+from loadbalancer.proxy.services.registry import ServiceRegistry
+
+POLL_SECONDS = 1.0
+"""How often the services are checked while no rotation changes. A failed start changes none."""
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class PublicUrls:
+    """Where a user reaches the load balancer.
+
+    Args:
+        site: The origin of the client port.
+        admin: The origin of the admin API, or None if it is a Unix socket, which a browser cannot open.
+    """
+
+    site: str
+    admin: str | None
+
+
+async def announce_ready(
+    get_fleets: Callable[[], Mapping[str, FleetView] | None], registry: ServiceRegistry, urls: PublicUrls
+) -> None:
+    """Wait until no replica is in its first start and a service serves, and log that.
+
+    Args:
+        get_fleets: Returns the fleet of each service, or None on a standby, which announces nothing.
+    """
+    while True:
+        fleets = get_fleets()
+        if fleets is None or any(fleet.phase is FleetPhase.CLOSING for fleet in fleets.values()):
+            return
+
+        not_serving = [name for name, fleet in fleets.items() if not _is_serving(fleet)]
+        is_nothing_served = bool(fleets) and len(not_serving) == len(fleets)
+        if not is_nothing_served and not any(map(_is_starting, fleets.values())):
+            break
+        await registry.next_snapshot(POLL_SECONDS)
+
+    log.info(
+        "ready",
+        code=LogCode.READY,
+        url=_build_site_url(urls.site, fleets, registry),
+        dashboard=f"{urls.admin}/lb/" if urls.admin else None,
+        services=len(fleets),
+        not_serving=not_serving,
+        in_maintenance=[name for name, fleet in fleets.items() if fleet.desired.maintenance],
+        replicas=sum(len(fleet.snapshot.upstreams) for fleet in fleets.values()),
+        desired=sum(fleet.size for fleet in fleets.values()),
+    )
+
+
+def _is_starting(fleet: FleetView) -> bool:
+    """Return whether a replica has neither served nor failed yet."""
+    return any(replica.serving_instance is None and not replica.down_count for replica in fleet.web_members)
+
+
+def _is_serving(fleet: FleetView) -> bool:
+    """Return whether a service has a replica in rotation or, like a static site, needs none."""
+    if fleet.phase is not FleetPhase.OPEN or fleet.version is None:
+        return False
+    return bool(fleet.snapshot.upstreams) or fleet.size == 0
+
+
+def _build_site_url(origin: str, fleets: Mapping[str, FleetView], registry: ServiceRegistry) -> str:
+    """Return a URL that the only service responds to. For several services, return `origin`."""
+    if len(fleets) != 1 or registry.primary is None or not registry.primary.service.routes:
+        return origin
+
+    (fleet,) = fleets.values()
+    host, path = registry.primary.service.routes[0]
+    if host and "*" not in host:
+        origin = str(URL(origin).with_host(host.strip("[]")))
+
+    # The default sample has no page at the root. `SERVICE` selects one of the others, which have.
+    spec = fleet.running_spec
+    if is_sample(spec) and dict(spec.env).get("SERVICE", "home") == "home":
+        return f"{origin}{path}/home"
+    return f"{origin}{path or '/'}"

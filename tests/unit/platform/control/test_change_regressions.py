@@ -1,0 +1,207 @@
+"""Corner cases of changes and rollbacks that the random sequences of `test_change_model` rarely reach."""
+
+import pytest
+
+from loadbalancer.platform.control.group_members import observe_member
+from tests.support.control.change_keys import WORKER
+from tests.support.control.change_machine import make_table, run_machine
+from tests.support.control.change_model import WORKER_COUNT
+from tests.support.control.change_stages import Stage
+from tests.support.control.rig import ControlPlaneRig, scenario
+from tests.support.fleet.fakes import wait_until
+
+
+@scenario
+async def test_moved_host_has_no_gap_when_its_new_service_fails(world: ControlPlaneRig) -> None:
+    async with run_machine(world, "image", ["api", "web"], is_project=True) as machine:
+        machine.move_host("www", "api")
+        await machine.change()
+
+        machine.move_host("www", "web")
+        machine.build("api")
+        machine.build("web")
+        await machine.change("up", "web", Stage.BAKE, fails=True)
+
+
+@pytest.mark.parametrize(("giver", "receiver"), [("api", "web"), ("web", "api")])
+@scenario
+async def test_moved_host_has_no_gap_in_a_rollback(world: ControlPlaneRig, giver: str, receiver: str) -> None:
+    async with run_machine(world, "image", ["api", "web"], is_project=True) as machine:
+        for owner in (giver, receiver):
+            machine.move_host("www", owner)
+            await machine.change()
+
+        await machine.roll_back("web")
+
+
+@scenario
+async def test_host_returns_to_a_database_that_stays(world: ControlPlaneRig) -> None:
+    async with run_machine(world, "image", ["db", "web"], is_project=True) as machine:
+        machine.move_host("www", "db")
+        await machine.change()
+
+        machine.move_host("www", "web")
+        machine.build("db")
+        machine.build("web")
+        machine.stages.follow("web", Stage.BAKE)
+        machine.send_without_waiting("up")
+        await world.settle()
+        assert world.running_images() == {"db": ["db:2"], "web": ["web:1"]}
+        assert await world.request("www") == "db"
+
+        await world.restart("kill")
+        assert await world.request("www") == "db"
+
+
+@scenario
+async def test_database_that_starts_in_its_new_version_is_not_downgraded(world: ControlPlaneRig) -> None:
+    async with run_machine(world, "image", ["db", "web"], is_project=False) as machine:
+        machine.build("db")
+        machine.build("web")
+        await machine.change("stop", "web", Stage.PULL, fails=True)
+
+        assert world.running_images() == {"db": ["db:2"], "web": ["web:1"]}
+
+
+@scenario
+async def test_redirect_returns_with_its_host(world: ControlPlaneRig) -> None:
+    async with run_machine(world, "image", ["web"], is_project=False) as machine:
+        machine.edit("web", ["redirect_host"])
+        await machine.change()
+        await machine.roll_back("web")
+
+        machine.edit("web", ["host"])
+        await machine.change()
+
+        assert world.lb.directory.services["web"].service.settings.redirect_host == ("old.web",)
+
+
+@scenario
+async def test_workers_that_scale_up_from_zero_can_fail_their_change(world: ControlPlaneRig) -> None:
+    async with run_machine(world, "image", ["web"], is_project=True) as machine:
+        machine.set_table("web", {**machine.file["web"], "process": WORKER, WORKER_COUNT: 0})
+        await machine.change()
+
+        machine.build("web", Stage.WORKER)
+        await machine.change("up", "web", Stage.WORKER, fails=True)
+        assert world.running_images() == {"web": ["web:1"]}
+
+        await machine.change()
+        assert world.running_images() == {"web": ["web:2"] * 3}
+
+
+@scenario
+async def test_rollback_brings_back_a_control_that_an_earlier_rollback_kept(world: ControlPlaneRig) -> None:
+    async with run_machine(world, "image", ["web"], is_project=True) as machine:
+        unprotected = machine.file["web"]
+        machine.set_table("web", {**unprotected, "allow": ["10.0.0.1/32"]})
+        await machine.change()
+        await machine.roll_back("web")
+
+        machine.set_table("web", unprotected)
+        await machine.change()
+        await machine.roll_back("web")
+
+        assert world.lb.directory.services["web"].service.settings.allow == ("10.0.0.1/32",)
+
+
+@scenario
+async def test_failing_page_does_not_pass_because_a_restart_stopped_the_old_version(
+    world: ControlPlaneRig,
+) -> None:
+    async with run_machine(world, "image", ["web"], is_project=True) as machine:
+        # With other settings, the new version starts in place of the old one, and not after it.
+        machine.set_table("web", {**machine.file["web"], "private": ["/in"]})
+        machine.build("web", Stage.PAGE_CHECK)
+        await machine.change("up", "web", Stage.PAGE_CHECK, fails=True, by="stop")
+
+        assert world.running_images() == {"web": ["web:1"]}
+
+
+@scenario
+async def test_rollback_right_after_a_failure_leaves_the_database(world: ControlPlaneRig) -> None:
+    async with run_machine(world, "image", ["db", "web"], is_project=True) as machine:
+        machine.build("db")
+        machine.build("web")
+        machine.stages.follow("web", Stage.BAKE)
+        machine.send_without_waiting("up")
+        await wait_until(lambda: observe_member(world.controllers["web"]).stage.name == "FAILED", within=30)
+
+        result = await world.call("POST", "/web/rollback", {"scope": "project"})
+        await world.settle()
+
+        assert result["has_failed"]
+        assert world.running_images() == {"db": ["db:2"], "web": ["web:1"]}
+        assert (await world.call("POST", "/web/rollback", {"scope": "project"}))["kept"] == ["db"]
+
+
+@pytest.mark.parametrize("stage", [Stage.RELEASE, Stage.START, Stage.WORKER])
+@scenario
+async def test_failed_up_after_down_leaves_nothing_running(world: ControlPlaneRig, stage: Stage) -> None:
+    async with run_machine(world, "image", ["api", "web"], is_project=True) as machine:
+        machine.build("web", stage)
+        machine.stages.follow("web", stage)
+        await world.admin_request("DELETE", "/lb/projects/shop?services=api,web")
+
+        await world.admin_request("PUT", "/lb/projects/shop", machine.writer.make_request(machine.file))
+        await world.settle()
+        assert machine.stages.has_struck
+        assert world.running_images() == {}
+
+        await world.restart("kill")
+        await world.settle()
+        assert world.running_images() == {}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("host", ["www", "new"])
+@pytest.mark.parametrize("failing", ["", "web", "added"])
+@scenario
+async def test_added_service_is_undone_with_its_change(
+    world: ControlPlaneRig, failing: str, host: str
+) -> None:
+    async with run_machine(world, "image", ["web"], is_project=True) as machine:
+        machine.move_host("www", "web")
+        await machine.change()
+        before = machine.file
+
+        machine.set_table("added", make_table("added", "image"))
+        machine.move_host(host, "added")
+        machine.build("web")
+        machine.observer.permit(before, machine.file)
+        machine.stages.follow(failing, Stage.BAKE if failing == "web" else Stage.START)
+        machine.send_without_waiting("up")
+        await world.settle()
+
+        if not failing:
+            machine.observer.check(machine.file)
+            await world.call("POST", "/web/rollback", {"scope": "project"})
+            await world.settle()
+
+        machine.observer.check(before)
+        assert world.running_images() == {"web": ["web:1"]}
+
+
+@scenario
+async def test_rollback_of_one_service_aborts_its_whole_change(world: ControlPlaneRig) -> None:
+    async with run_machine(world, "image", ["api", "web"], is_project=True) as machine:
+        machine.move_host("www", "api")
+        await machine.change()
+        before = machine.file
+
+        machine.move_host("www", "web")
+        for name in before:
+            machine.edit(name, ["replicas", "keep_versions", "compress"])
+            machine.build(name)
+        machine.observer.permit(before, machine.file)
+        machine.stages.follow("web")
+        machine.send_without_waiting("up")
+        await wait_until(lambda: Stage.BAKE in machine.stages.reached, within=30)
+
+        await world.call("POST", "/web/rollback", {"scope": "service"})
+        await world.settle()
+        machine.observer.check(before)
+
+        await world.restart("kill")
+        await world.settle()
+        machine.observer.check(before)

@@ -1,0 +1,86 @@
+"""`apply` and `deploy` reject input that would be misread, but a start only warns."""
+
+import tomllib
+from pathlib import Path
+
+import click
+import pytest
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.artifacts.folders import procfile_reader
+from loadbalancer.cli.commands.deploy import deploy
+from loadbalancer.config.service_spec import ServiceVersion
+from loadbalancer.platform.routes.deployments import DeployRequest
+from tests.support.assertions import assert_mentions
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+
+
+def use_procfile(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
+    async def read(_files: object, _version: ServiceVersion) -> bytes:
+        return text.encode()
+
+    monkeypatch.setattr(procfile_reader, "_read_from_image", read)
+
+
+@scenario
+async def test_start_warns_about_a_shell_operator_and_apply_rejects_it(world: ControlPlaneRig) -> None:
+    await world.start(service_table("shop", command="serve > log"))
+    assert world.logged(LogCode.CONFIG_WARNING)
+    assert await world.request("shop") == "shop"
+    table = tomllib.loads(service_table("shop", image="shop:2", command="serve > log"))
+    status, message = await world.admin_request("PUT", "/lb/services", table)
+    assert status == 400
+    assert_mentions(message, "sh -c")
+    await world.settle()
+    assert world.running_images() == {"shop": ["shop:1"]}
+
+
+@pytest.mark.parametrize("field", ["command", "before"])
+def test_deploy_runs_a_command_with_an_operator_in_a_shell(field: str) -> None:
+    request = DeployRequest.model_validate({field: "a && b"})
+    assert getattr(request, field) == "/bin/sh -c 'a && exec b'"
+
+
+@scenario
+async def test_start_warns_about_an_env_file_and_apply_rejects_it(world: ControlPlaneRig) -> None:
+    (file := world.file.with_name("env")).write_text('A="{"k":"v"}"\n')
+    text = service_table("shop", env_file=str(file))
+    await world.start(text)
+    assert world.logged(LogCode.CONFIG_WARNING)
+    assert await world.request("shop") == "shop"
+    status, _ = await world.admin_request("PUT", "/lb/services", tomllib.loads(text))
+    assert (status, world.last_error_code) == (400, ErrorCode.INVALID_ENVIRONMENT)
+
+
+def test_deploy_rejects_an_env_file_before_it_connects(tmp_path: Path) -> None:
+    (file := tmp_path / "env").write_text('B=1\nA="{"k":"v"}"\n')
+    with pytest.raises(click.UsageError, match="line 2"):
+        deploy.main(["--env-file", str(file), "--url", f"unix:{tmp_path}/none"], standalone_mode=False)
+
+
+@scenario
+async def test_deploy_warns_about_postdeploy(world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch) -> None:
+    use_procfile(monkeypatch, "web: serve")
+    await world.start(service_table("shop", procfile="Procfile"))
+    assert not world.logged(LogCode.CONFIG_WARNING)
+    use_procfile(monkeypatch, "web: serve\npostdeploy: migrate")
+    deployment = await world.call("POST", "/shop/deploy", {"image": "shop:2"})
+    assert_mentions(deployment["note"], "postdeploy", "release")
+    assert world.logged(LogCode.CONFIG_WARNING)
+
+
+@scenario
+async def test_long_process_type_runs_if_its_hostnames_fit(
+    world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name = "sidekiq_low_priority_mailers"
+    use_procfile(monkeypatch, f"web: serve\n{name}: work")
+    await world.start(
+        service_table("shop", procfile="Procfile") + f"[service.shop.process.{name}]\nreplicas = 2"
+    )
+    await world.settle()
+    assert world.lb.backends["shop"].container("shop-sidekiq-low-priority-mailers-2")
+    use_procfile(monkeypatch, f"web: serve\n{name}: work\n{'w' * 39}: work")
+    await world.admin_request("POST", "/lb/services/shop/deploy", {"image": "shop:2"})
+    assert world.last_error_code is ErrorCode.INVALID_PROCFILE

@@ -1,0 +1,140 @@
+"""What the plan of `up` says about the files of process replicas, given what their folders contain."""
+
+from typing import Any
+
+import pytest
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.status import ProjectOrigin
+from loadbalancer.artifacts.folders.data_comparison import FolderData
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.errors import ConflictError
+from loadbalancer.platform.plan.data_notes import ServiceData, check_service_data
+from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry
+
+RUNNING = ServiceSpec(code="a", files="folder")
+EDITED = ServiceSpec(code="b")
+WITH_VARIABLE = ServiceSpec(code="a", files="folder", env=(("A", "1"),))
+
+
+def make_origin(checkout: str) -> ProjectOrigin:
+    return {"file": "lb.toml", "checkout": checkout, "repository": [], "commits": [], "hosts": []}
+
+
+def make_entry(
+    name: str = "web", project: str = "shop", checkout: str = "here", **options: Any
+) -> ServiceEntry:
+    return ServiceEntry(name=name, project=project, origin=make_origin(checkout), options=options)
+
+
+def list_marks(
+    state: DesiredServices, entry: ServiceEntry, planned: ServiceSpec | None, data: ServiceData
+) -> list[str]:
+    notes = check_service_data(state, entry, planned, data)
+    return ["asks" if note.get("needs_confirmation") else note["code"] for note in notes]
+
+
+@pytest.mark.parametrize(
+    ("planned", "build_command", "marks"),
+    [
+        (None, "make", []),
+        (EDITED, "", ["asks"]),
+        (ServiceSpec(code="a"), "make", []),
+        (WITH_VARIABLE, "", []),
+        (WITH_VARIABLE, "make", ["asks"]),
+    ],
+)
+def test_plan_asks_if_data_stays_in_a_folder_that_is_left(
+    planned: ServiceSpec | None, build_command: str, marks: list[str]
+) -> None:
+    entry = make_entry(build_command=build_command)
+    data = ServiceData(RUNNING, FolderData(written=["media/"]))
+    assert list_marks(DesiredServices(), entry, planned, data) == marks
+
+
+def test_files_of_unknown_kind_only_cause_a_warning() -> None:
+    entry = make_entry()
+    data = ServiceData(RUNNING, FolderData(unknown=["notes.txt"]))
+    assert list_marks(DesiredServices(), entry, EDITED, data) == ["leaves_files"]
+
+
+@pytest.mark.parametrize(("before", "mark"), [(["media"], "detaches_data"), ([], "asks")])
+def test_detaching_a_path_asks_unless_this_change_removes_it(before: list[str], mark: str) -> None:
+    data = ServiceData(RUNNING, FolderData(unlinked=["media/"]), active=make_entry(persist=before))
+    assert list_marks(DesiredServices(), make_entry(), EDITED, data) == [mark]
+
+
+def test_new_path_whose_kind_is_a_guess_gets_a_note_once() -> None:
+    entry = make_entry(persist=["COUNT", ".secret_key", "media/", "app.db", "file:Other"])
+    (note,) = check_service_data(DesiredServices(), entry, EDITED, ServiceData())
+    assert "file:COUNT" in note["message"]
+    assert not list_marks(DesiredServices(), entry, EDITED, ServiceData(active=entry))
+
+
+REMOVED = DesiredServices(
+    retired=("old",), retired_projects={"old": "shop"}, retired_origins={"old": make_origin("here")}
+)
+
+
+@pytest.mark.parametrize(
+    ("project", "checkout", "persist", "marks"),
+    [
+        ("shop", "elsewhere", ["media/"], ["asks"]),
+        ("store", "here", ["media/photos/"], ["asks"]),
+        ("blog", "elsewhere", ["media/"], ["detaches_data"]),
+        ("shop", "here", [], ["detaches_data"]),
+        ("blog", "elsewhere", ["other/"], []),
+    ],
+)
+def test_plan_names_the_data_of_a_likely_former_name(
+    project: str, checkout: str, persist: list[str], marks: list[str]
+) -> None:
+    entry = make_entry("new", project, checkout, persist=persist)
+    data = ServiceData(others={"old": FolderData(linked=["media/"])})
+    assert list_marks(REMOVED, entry, EDITED, data) == marks
+
+
+@pytest.mark.parametrize(
+    ("repository", "hosts", "marks"),
+    [
+        (["blog"], [], []),
+        ([], ["blog.test"], []),
+        (["shop"], ["blog.test"], ["detaches_data"]),
+        (["blog"], ["shop.test"], ["asks"]),
+    ],
+)
+def test_plan_ignores_the_data_of_another_site(
+    repository: list[str], hosts: list[str], marks: list[str]
+) -> None:
+    theirs: ProjectOrigin = {**make_origin("here"), "repository": ["shop"], "hosts": ["shop.test"]}
+    ours: ProjectOrigin = {**make_origin("elsewhere"), "repository": repository, "hosts": hosts}
+    state = REMOVED.model_copy(update={"retired_origins": {"old": theirs}})
+    entry = ServiceEntry(name="new", project="blog", origin=ours, options={"persist": ["media/"]})
+
+    data = ServiceData(others={"old": FolderData(linked=["media/"])})
+    assert list_marks(state, entry, EDITED, data) == marks
+
+
+def test_mistyped_former_name_does_not_silence_the_question() -> None:
+    entry = make_entry("new", persist=["media/"], renamed_from="odl")
+    data = ServiceData(others={"odl": FolderData(), "old": FolderData(linked=["media/"])})
+    assert list_marks(REMOVED, entry, EDITED, data) == ["notice", "asks"]
+
+
+def test_takeover_asks_about_the_paths_that_it_leaves_out() -> None:
+    entry = make_entry("new", persist=["media/"], renamed_from="old")
+    data = ServiceData(others={"old": FolderData(unlinked=["app.db"])})
+    assert list_marks(REMOVED, entry, EDITED, data) == ["notice", "asks"]
+
+
+@pytest.mark.parametrize(
+    ("state", "project"),
+    [(REMOVED, "shop.staging"), (DesiredServices(services=(make_entry("old"),)), "shop")],
+)
+def test_takeover_refuses_a_running_service_and_an_unnamed_project(
+    state: DesiredServices, project: str
+) -> None:
+    entry = make_entry("new", project, persist=["media/"], renamed_from="old")
+    with pytest.raises(ConflictError) as raised:
+        list_marks(state, entry, EDITED, ServiceData(others={"old": FolderData()}))
+    assert raised.value.code is ErrorCode.SERVICE_IN_USE

@@ -1,0 +1,137 @@
+"""Volumes belong to a project, and the plan marks the steps that detach or share them."""
+
+from itertools import permutations
+from typing import Any
+
+import pytest
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.plan import make_data_note
+from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.output.plan_notes import confirm_notes
+from loadbalancer.errors import ConflictError
+from loadbalancer.platform.plan.data_notes import check_shared_volumes
+from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry
+from tests.support.assertions import expect_error
+from tests.support.control.rig import ControlPlaneRig, scenario
+
+
+async def up(world: ControlPlaneRig, project: str, name: str, **options: Any) -> Any:
+    options = {"image": f"{name}:1", "host": name, "replicas": 1, **options}
+    body = {"services": {name: {"options": options}}, "names": [name]}
+    _, message = await world.admin_request("PUT", f"/lb/projects/{project}", body)
+    await world.settle()
+    return message
+
+
+def list_marks(result: Any) -> list[tuple[str, bool]]:
+    notes = result["plan"]["notes"]
+    return [(note["code"], note["needs_confirmation"]) for note in notes if "needs_confirmation" in note]
+
+
+@pytest.mark.parametrize("source", ["data", "/srv/data"])
+@scenario
+async def test_second_project_must_declare_the_sharing(world: ControlPlaneRig, source: str) -> None:
+    await world.start("")
+    await up(world, "shop", "one", volume=f"{source}:/db")
+    assert "project shop" in await up(world, "blog", "two", volume=f"{source}:/other")
+    assert world.last_error_code is ErrorCode.VOLUME_IN_USE
+    assert [*world.running_images()] == ["one"]
+    assert list_marks(await up(world, "blog", "two", volume=f"{source}:/other", shared_volume=source)) == []
+
+
+@scenario
+async def test_volume_keeps_its_owner_until_the_project_is_forgotten(world: ControlPlaneRig) -> None:
+    await world.start("")
+    await up(world, "shop", "one", volume="data:/db")
+    await world.admin_request("DELETE", "/lb/projects/shop?services=one")
+    await world.restart("kill")
+    await up(world, "blog", "two", volume="data:/db")
+    assert world.last_error_code is ErrorCode.VOLUME_IN_USE
+    await world.admin_request("DELETE", "/lb/retired/one")
+    assert list_marks(await up(world, "blog", "two", volume="data:/db")) == []
+
+
+@pytest.mark.parametrize("name", ["one", "two"])
+@scenario
+async def test_renamed_project_takes_its_volume_along(world: ControlPlaneRig, name: str) -> None:
+    await world.start("")
+    await up(world, "shop", "one", volume="data:/db")
+    await up(world, "store", "two", volume="data:/db", renamed_from="shop/one")
+    assert world.last_error_code is ErrorCode.VOLUME_IN_USE
+
+    await world.admin_request("DELETE", "/lb/projects/shop?services=one")
+    assert isinstance(await up(world, "store", name, volume="data:/db"), str)
+    for _ in range(2):
+        assert list_marks(await up(world, "store", name, volume="data:/db", renamed_from="shop/one")) == []
+    assert list(world.running_images()) == [name]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("order", [*permutations(("shop", "shop.staging", "blog"))], ids="-".join)
+@scenario
+async def test_clashing_volume_stays_with_the_first_project(
+    world: ControlPlaneRig, order: tuple[str, ...]
+) -> None:
+    owner, *others = order
+    await world.start("")
+    await up(world, owner, "first", volume="data:/db")
+    for project, name in zip(others, ("second", "third"), strict=True):
+        assert list_marks(await up(world, project, name, volume=f"{name}:/db")) == []
+        before = world.running_images()
+        for volume in ("data:/db", "data:/db:ro"):
+            assert f"project {owner};" in await up(world, project, name, volume=volume, image="other:2")
+            assert world.last_error_code is ErrorCode.VOLUME_IN_USE
+        assert world.running_images() == before
+        await world.restart("kill")
+    assert list_marks(await up(world, owner, "first", volume="data:/db")) == []
+
+
+@scenario
+async def test_removing_a_renamed_service_ends_the_sharing(world: ControlPlaneRig) -> None:
+    await world.start("")
+    await up(world, "shop", "one", volume="data:/db")
+    body = {"services": {"two": {"options": {"image": "two:1", "volume": "data:/db"}}}, "names": ["two"]}
+    _, result = await world.admin_request("PUT", "/lb/projects/shop?check=true", body)
+    assert "loadbalancer down one" in result["plan"]["notes"][0]["message"]
+    await world.admin_request("DELETE", "/lb/projects/shop?services=one")
+    assert list_marks(await up(world, "shop", "two", volume="data:/db")) == []
+
+
+def test_sharing_in_the_state_of_an_earlier_release_only_warns() -> None:
+    shop, blog = (ServiceEntry(name=name, project=name, options={"volume": ["data:/db"]}) for name in "ab")
+    owners = DesiredServices(wanted=(shop, blog)).find_volume_owners()
+    [note] = check_shared_volumes(blog, blog, {}, owners, ())
+    assert (note["code"], note["needs_confirmation"]) == ("shares_data", False)
+
+
+def test_making_a_read_only_volume_writable_counts_as_new_sharing() -> None:
+    reader = ServiceEntry(name="blog", project="blog", options={"volume": ["data:/db:ro"]})
+    writer = ServiceEntry(name="blog", project="blog", options={"volume": ["data:/db"]})
+    owners = {"data": "shop"}
+
+    [note] = check_shared_volumes(reader, reader, {}, owners, ())
+    assert note["code"] == "shares_data"
+
+    with expect_error(ConflictError, ErrorCode.VOLUME_IN_USE, "data", "shop"):
+        list(check_shared_volumes(writer, reader, {}, owners, ()))
+
+
+@scenario
+async def test_only_side_effects_need_a_confirmation(world: ControlPlaneRig) -> None:
+    await world.start("")
+    await up(world, "shop", "one", volume="old:/db")
+    assert list_marks(await up(world, "shop", "one", volume="new:/db")) == [("detaches_data", False)]
+    await world.call("DELETE", "/one/deploy")
+    await world.settle()
+    assert list_marks(await up(world, "shop", "one", volume="new:/db")) == [("detaches_data", True)]
+    assert list_marks(await up(world, "shop", "renamed", volume="new:/db")) == [("shares_data", True)]
+
+
+def test_side_effect_needs_yes_without_a_terminal() -> None:
+    confirm_notes([make_data_note("db", "shares_data", "", is_edited=True)], yes=False)
+    side_effect = [make_data_note("db", "shares_data", "", is_edited=False)]
+    confirm_notes(side_effect, yes=True)
+    with pytest.raises(CommandError) as raised:
+        confirm_notes(side_effect, yes=False)
+    assert raised.value.code is ErrorCode.CONFIRMATION_REQUIRED

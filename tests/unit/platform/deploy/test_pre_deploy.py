@@ -1,0 +1,174 @@
+"""The pre-deploy command (`--before`), in virtual time."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import replace
+
+import pytest
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.errors import BackendError, ConflictError
+from loadbalancer.fleet.model.instance import Instance, InstanceInspector, Lines
+from loadbalancer.fleet.rules.exit_reasons import describe_exit
+from loadbalancer.fleet.rules.reason_codes import Reason
+from loadbalancer.platform.deploy.request import DeploymentRequest
+from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.state.desired import RollbackCause
+from tests.support.error_assertions import raises_code
+from tests.support.fleet.deployments import get_stage, get_versions, wait_for_stage
+from tests.support.fleet.fakes import (
+    FakeBackend,
+    advance_time,
+    make_fleet,
+    now,
+    running_fleet,
+    scenario,
+    wait_until,
+)
+
+MIGRATE = DeploymentRequest(env={"A": "2"}, bake=0.0, before="manage.py migrate")
+
+SUCCESS = describe_exit(0)
+
+
+class PreDeployBackend(FakeBackend):
+    """Has commands that take a while, and notes them."""
+
+    def __init__(self, seconds: float = 10.0, how: str = SUCCESS) -> None:
+        super().__init__()
+        self.seconds, self.how = seconds, how
+        self.commands: list[tuple[str, dict[str, str], int]] = []
+        """The command, its environment, and the number of containers that ran when it began."""
+        self.interrupted = 0
+
+    async def start(self, instance: Instance) -> None:
+        if not instance.identity.is_job:
+            await super().start(instance)
+            return
+        spec = instance.version.spec
+        self.commands.append((spec.command, dict(spec.env), len(self.engine.running)))
+        instance.attach(InstanceInspector(fake_output))
+        asyncio.get_running_loop().call_later(self.seconds, instance.mark_exited, self.how)
+
+    async def stop(self, instance: Instance, grace: float) -> None:
+        if not instance.identity.is_job:
+            await super().stop(instance, grace)
+            return
+        self.interrupted += not instance.exited.done()
+        instance.mark_exited("stopped")
+
+
+async def fake_output(_tail: int, _follow: bool) -> AsyncIterator[Lines]:
+    yield ["applying 0002", "table is locked"]
+
+
+def get_pre_deploy_state(fleet: Fleet) -> tuple[str, list[str]]:
+    command = fleet.describe_deployment().as_dict()["before"]
+    return command["state"], command["output"]
+
+
+@scenario
+async def test_runs_once_before_replacing_replicas() -> None:
+    backend = PreDeployBackend()
+    async with running_fleet(backend, replicas=3, service=ServiceSpec(command="serve")) as (fleet, _):
+        assert "before" not in fleet.describe_deployment().as_dict()
+        assert (await fleet.deploy(MIGRATE)).state == "replacing", "the answer does not wait for it"
+        assert get_pre_deploy_state(fleet)[0] == "running"
+        await advance_time(9)
+        assert get_pre_deploy_state(fleet) == ("running", ["applying 0002", "table is locked"])
+        await fleet.add(1)
+        assert get_versions(fleet) == [1] * 4
+        with pytest.raises(ConflictError):
+            await fleet.deploy(MIGRATE)
+        await wait_for_stage(fleet, "done")
+        assert backend.commands == [("manage.py migrate", {"A": "2"}, 3)]
+        assert get_pre_deploy_state(fleet) == ("done", ["applying 0002", "table is locked"])
+        assert {container.version.spec.command for container in backend.engine.running.values()} == {"serve"}
+        await fleet.roll_back()
+        await wait_for_stage(fleet, "rolled-back")
+        assert len(backend.commands) == 1, "the way back has no migration"
+
+
+@pytest.mark.parametrize(
+    ("seconds", "how", "value"),
+    [(0.0, describe_exit(37), "37"), (10.0, describe_exit(37), "37"), (99.0, SUCCESS, "50 s")],
+    ids=["fails at once", "fails later", "times out"],
+)
+def test_failure_replaces_nothing(seconds: float, how: str, value: str) -> None:
+    async def main() -> None:
+        backend = PreDeployBackend(seconds, how)
+        async with running_fleet(backend, replicas=2) as (fleet, _):
+            replicas = {*backend.engine.running}
+            await fleet.deploy(replace(MIGRATE, before_timeout=50.0))
+            await wait_for_stage(fleet, "rolled-back")
+            deployment = fleet.describe_deployment()
+            assert deployment.cause == RollbackCause.PREPARATION_FAILED
+            reason = Reason.from_source(deployment.reason or "")
+            assert "--before" in reason.summary
+            assert value in reason.summary
+            assert ("--before-timeout" in reason.summary) == (how is SUCCESS)
+            assert reason.output == "applying 0002 | table is locked"
+            assert get_pre_deploy_state(fleet) == ("failed", ["applying 0002", "table is locked"])
+            assert {*backend.engine.running} == replicas
+            assert len(backend.started) == 2
+
+    scenario(main)()
+
+
+@pytest.mark.parametrize("end", ["rollback", "shutdown"])
+def test_stops_on_rollback_or_shutdown(end: str) -> None:
+    async def main() -> None:
+        backend = PreDeployBackend()
+        async with running_fleet(backend, replicas=1) as (fleet, _):
+            await fleet.deploy(MIGRATE)
+            await advance_time(1)
+            if end == "rollback":
+                await fleet.roll_back()
+                await wait_for_stage(fleet, "rolled-back", within=1)
+        assert backend.interrupted == 1
+        assert len(backend.started) == 1
+
+    scenario(main)()
+
+
+@scenario
+async def test_crash_during_command_keeps_replicas() -> None:
+    backend = PreDeployBackend()
+    fleet, _ = make_fleet(backend, replicas=2)
+    await fleet.open()
+    await wait_until(lambda: len(fleet.snapshot.upstreams) == 2, within=5)
+    await fleet.deploy(MIGRATE)
+    await advance_time(1)
+    backend.kill()
+    successor = PreDeployBackend()
+    successor.engine = backend.engine
+    later, _ = make_fleet(successor, replicas=2, before="manage.py migrate")
+    await later.open()
+    await wait_until(lambda: len(later.snapshot.upstreams) == 2, within=5)
+    assert (get_stage(later), get_versions(later)) == ("rolled-back", [1, 1])
+    assert later.describe_deployment().cause == RollbackCause.SHUTDOWN
+    assert successor.commands == [], "the replicas that were found serve already"
+    await later.close()
+
+
+@scenario
+async def test_runs_once_before_first_replicas() -> None:
+    backend = PreDeployBackend(seconds=5.0)
+    fleet, _ = make_fleet(backend, replicas=3, before="manage.py migrate")
+    started_at = now()
+    await fleet.open()
+    await wait_until(lambda: len(fleet.snapshot.upstreams) == 3, within=5)
+    assert [one[2] for one in backend.commands] == [0]
+    assert min(at for at, _ in backend.started) >= started_at + 5
+    await fleet.close()
+
+
+@scenario
+async def test_failure_prevents_first_replicas() -> None:
+    backend = PreDeployBackend(how=describe_exit(37))
+    fleet, _ = make_fleet(backend, replicas=3, before="manage.py migrate")
+    with raises_code(BackendError, ErrorCode.PRE_DEPLOY_FAILED, "--before", "37", "table is locked"):
+        await fleet.open()
+    assert backend.started == []
+    await fleet.close()
