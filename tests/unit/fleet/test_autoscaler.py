@@ -57,9 +57,9 @@ async def test_replica_count_follows_load() -> None:
         directions = [after > before for before, after, _ in recorder.scalings]
         assert directions == sorted(directions, reverse=True)
         state = fleet.describe_scaling()
-        assert (state.wanted, state.had, state.concurrency) == (1, 1, 2)
-        assert state.reason_code == ScalingCause.LOW_LOAD
-        assert recorder.scalings[-1][1:] == (1, state.reason)
+        assert (state["wanted"], state["had"], state["concurrency"]) == (1, 1, 2)
+        assert state["reason_code"] == ScalingCause.LOW_LOAD
+        assert recorder.scalings[-1][1:] == (1, state["reason"])
 
 
 @pytest.mark.slow
@@ -153,7 +153,7 @@ async def test_request_wakes_sleeping_service() -> None:
         await wait_until(lambda: not backend.engine.running, within=2)
         assert fleet.is_asleep
         assert fleet.publisher.expects_upstream
-        assert fleet.describe_scaling().state == "asleep"
+        assert fleet.describe_scaling()["state"] == "asleep"
         await wait_until(lambda: read_desired_state(backend).members == (), within=2)
         await advance_time(1.05)
         load.in_flight = 1
@@ -174,7 +174,7 @@ async def test_retries_failed_wake_up() -> None:
         fleet.publisher.request_waits()
         await advance_time(1)
         assert fleet.is_asleep
-        assert fleet.describe_scaling().state == "waking"
+        assert fleet.describe_scaling()["state"] == "waking"
         backend.engine.refuse = lambda identity: None
         await wait_until(lambda: bool(upstream_names(fleet)), within=5)
 
@@ -271,6 +271,6 @@ async def test_pause_does_not_scale() -> None:
 async def test_describes_disabled_autoscaling() -> None:
     async with running_fleet(FakeBackend(), replicas=2) as (fleet, _):
         state = fleet.describe_scaling()
-        assert (state.state, state.target, state.wanted, state.had) == ("off", None, 2, 2)
+        assert (state["state"], state["target"], state["wanted"], state["had"]) == ("off", None, 2, 2)
         await fleet.remove(2)
         assert not fleet.publisher.expects_upstream

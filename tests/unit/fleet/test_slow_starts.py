@@ -81,15 +81,15 @@ async def test_logs_why_replica_is_not_ready() -> None:
         await fleet.open()
         await advance_time(7)
         (record,) = [record for record in logs if record.get("code") == LogCode.REPLICA_NOT_READY]
-        shown = (await fleet.describe()).replicas[0]
-        assert (record["replica"], shown.state) == ("Server-1", "starting")
-        for reason in (record["reason"], shown.reason, fleet.problem):
+        shown = (await fleet.describe())["replicas"][0]
+        assert (record["replica"], shown["state"]) == ("Server-1", "starting")
+        for reason in (record["reason"], shown["reason"], fleet.problem):
             assert get_reason_code(reason) is ReasonCode.HEALTH_CHECK_TIMEOUT
             assert "1 s" in str(reason)
         assert "Server-1" in fleet.problem
         await advance_time(10)
         assert sum(record.get("code") == LogCode.REPLICA_NOT_READY for record in logs) == 1, "it is said once"
         await advance_time(5)
-        shown = (await fleet.describe()).replicas[0]
-        assert (shown.state, shown.reason) == ("up", None)
+        shown = (await fleet.describe())["replicas"][0]
+        assert (shown["state"], shown["reason"]) == ("up", None)
     await fleet.close()
