@@ -33,13 +33,19 @@ def iter_processes() -> Iterator[tuple[int, list[str]]]:
             yield int(folder.name), fields
 
 
+def _list_pids() -> list[str]:
+    if not os.path.isdir("/proc"):
+        return []
+    return [name for name in os.listdir("/proc") if name.isdigit()]
+
+
 def _iter_group_members(group: int) -> Iterator[tuple[int, list[str]]]:
     """Yield the PID and the /proc stat fields of each process in a process group.
 
     Membership is checked with `getpgid`, because reading the stat file of every process on the machine would
     delay requests.
     """
-    for pid in filter(str.isdigit, os.listdir("/proc") if os.path.isdir("/proc") else ()):
+    for pid in _list_pids():
         try:
             belongs = os.getpgid(int(pid)) == group
         except OSError:  # The process has exited.
@@ -85,7 +91,7 @@ def read_session_resources(leaders: Collection[int]) -> dict[int, tuple[int, flo
     thread, because it reads two files for each of them.
     """
     totals: dict[int, tuple[int, float]] = {}
-    for pid in filter(str.isdigit, os.listdir("/proc") if os.path.isdir("/proc") else ()):
+    for pid in _list_pids():
         try:
             leader = os.getsid(int(pid))
         except OSError:  # The process has exited.

@@ -227,7 +227,9 @@ def ignore_not_found() -> Iterator[None]:
 
 @asynccontextmanager
 async def engine_call(
-    action: str, timeout: float | None = CALL_TIMEOUT_SECONDS, explain: Callable[[str], str] = str
+    action: str,
+    timeout: float | None = CALL_TIMEOUT_SECONDS,
+    explain: Callable[[str], str] = lambda message: message,
 ) -> AsyncIterator[None]:
     """Apply a timeout to the engine calls in the block, and translate their failures into readable errors.
 

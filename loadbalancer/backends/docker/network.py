@@ -117,8 +117,10 @@ async def find_or_create_network(
                 remedy=f"docker network connect {found.name} {own_details['Name'].removeprefix('/')}",
             )
         return found
+
     if own_details is not None and (own_network := _get_container_network(own_details)):
         return own_network
+
     name = f"loadbalancer-{fleet}"
     async with _get_network_lock():
         if (existing := await find_fleet_network(docker, fleet, label)) is not None:

@@ -32,8 +32,11 @@ class JobLocks:
         """Log the jobs that were running when the previous load balancer was killed, except for those whose
         hostnames are in `adopted`.
         """
+        if not self._prefix:
+            return
+
         now = asyncio.get_running_loop().time()
-        for path in map(Path, glob.glob(f"{glob.escape(self._prefix)}*") if self._prefix else ()):
+        for path in map(Path, glob.glob(f"{glob.escape(self._prefix)}*")):
             if (hostname := str(path).removeprefix(self._prefix)) in adopted:
                 continue
             with suppress(OSError):
@@ -47,7 +50,7 @@ class JobLocks:
 
         A daemon that a job has started may hold the lock forever, so a file also expires.
         """
-        for path, deadline in [*self._leftovers.items()]:
+        for path, deadline in list(self._leftovers.items()):
             if asyncio.get_running_loop().time() >= deadline or not _is_locked(path):
                 del self._leftovers[path]
                 with suppress(OSError):

@@ -89,13 +89,15 @@ class ProcessStreams:
             finally:
                 for fd in self._outputs:
                     self._loop.remove_reader(fd)
-            for fd in [*self._outputs]:
+
+            for fd in list(self._outputs):
                 try:
                     data = os.read(fd, CHUNK_BYTES)
                 except BlockingIOError:
                     continue
                 except OSError:  # A terminal reports its end as EIO.
                     data = b""
+
                 stream = self._outputs.pop(fd)
                 if data:
                     self._outputs[fd] = stream  # It moves to the end, so that neither stream starves.

@@ -50,7 +50,7 @@ class OutputBuffer:
 
     def get_tail(self) -> tuple[int, list[str]]:
         """Return the number of lines that have left the buffer, and the lines that remain."""
-        return self._first_index, [*self._lines]
+        return self._first_index, list(self._lines)
 
     def count_recent(self, max_age: float) -> int:
         """Return how many of the buffered lines arrived in the last `max_age` seconds."""

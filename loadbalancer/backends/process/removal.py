@@ -40,7 +40,7 @@ async def find_process_parts(
         BackendError: A load balancer is running.
     """
     with ExitStack() as stack:
-        yield [*_list_parts(stack, folder, fleet, port, grace)]
+        yield list(_list_parts(stack, folder, fleet, port, grace))
 
 
 def _list_parts(
@@ -48,6 +48,7 @@ def _list_parts(
 ) -> Iterator[FleetPart]:
     if not folder.exists():
         return
+
     stack.enter_context(lock_folder(folder))
     slots = list_slots(folder, fleet)
     selected = [slot for slot in slots if port in (None, _get_port(slot))]
@@ -55,13 +56,17 @@ def _list_parts(
     for slot in selected:
         if slot.is_in_use:
             raise make_running_error(fleet, f"port {_get_port(slot)}")
+
         address = StateLocation(folder, slot.name).get_shim_address(fleet)
         if address and (connection := connect_to_shim(address)):
             connection.close()
             yield FleetPart(
                 f"the kept processes of port {_get_port(slot)}", partial(_stop_shim, address, grace)
             )
+
         yield from list_static_caches(folder, fleet, _get_port(slot))
+
+        # The last good copy of a configuration file stays while another slot has the same file.
         config = slot.owner.config
         if (
             config
@@ -69,6 +74,7 @@ def _list_parts(
             and (last_good := get_last_good_path(Path(config))).exists()
         ):
             yield make_file_part(last_good)
+
         yield from map(_make_slot_part, list_slot_files(folder, fleet, slot.name))
 
 

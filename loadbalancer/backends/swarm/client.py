@@ -35,7 +35,9 @@ _RPC_ERROR_PREFIX = re.compile(r"^rpc error: code = \w+ desc = ")
 
 @asynccontextmanager
 async def swarm_call(
-    action: str, timeout: float | None = CALL_TIMEOUT_SECONDS, explain: Callable[[str], str] = str
+    action: str,
+    timeout: float | None = CALL_TIMEOUT_SECONDS,
+    explain: Callable[[str], str] = lambda message: message,
 ) -> AsyncIterator[None]:
     """Apply a timeout to the Swarm API calls in the block, and translate their failures into readable errors.
     The arguments are those of `engine_call`.
@@ -99,12 +101,15 @@ async def update_service(
         previous_template = spec["TaskTemplate"]
         mutate(spec)
         template = spec["TaskTemplate"]
+
         # A service keeps its stored credentials unless new ones are sent.
         headers = (
             {}
             if template is previous_template
             else await build_auth_headers(template["ContainerSpec"]["Image"])
         )
+
+        # The manager rejects the update if the service has changed since this version of it was read.
         try:
             await docker._query_json(
                 f"services/{service['ID']}/update",

@@ -76,18 +76,22 @@ async def _is_in_registry(docker: Docker, image: ImageRecord, name: str) -> bool
     digest = await find_registry_digest(docker, image.id, name)
     if digest is None:
         return False
+
     # The classic image store learns a digest only from a pull or a push. The containerd store reports the
     # ID as the digest of every image, which proves nothing.
     if digest != image.id or "@" in name:
         return True
+
     reference = f"{parse_repository(name)}@{digest}"
     if await _has_pull_record(docker, reference):
         return True
+
     if image.origin is ImageOrigin.UPLOADED:
         return False
     # A name such as `shop` would be sent to Docker Hub, which the user may never have meant.
     if _REGISTRY_HOST_PATTERN.match(name) and await _fetch_distribution(docker, reference):
         return True
+
     log.info(
         "the image is not known to be in a registry",
         code=LogCode.IMAGE_IS_LOCAL,

@@ -62,8 +62,10 @@ class ImageDistributor:
         self._fleet = fleet
         self._engines = engines
         self._poller = poller
+
         self._loaders: dict[Docker, ImageLoader] = {}
         self._upload_lock = asyncio.Lock()
+
         self._images: dict[str, dict[str, list[str]]] = {}
         """The names of each uploaded image, by node ID and image ID. A node keeps its entry while its load
         balancer is away, because its engine can still run replicas.
@@ -74,6 +76,7 @@ class ImageDistributor:
         """The node ID and the image of the tasks that have been seen with a container."""
         self._problems: dict[str, str] = {}
         """Why a node could not get its images, by node ID."""
+
         self._retained: frozenset[str] | None = None
         self._synced: frozenset[str] | None = None
         """The value of `_retained` that all nodes were last known to match."""

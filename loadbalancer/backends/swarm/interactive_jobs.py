@@ -124,12 +124,14 @@ class InteractiveJobs:
                 f"cannot start {identity.hostname}: no available node satisfies --placement",
                 code=ErrorCode.NO_ELIGIBLE_NODE,
             )
+
         template = service_config["TaskTemplate"]
         reference = template["ContainerSpec"]["Image"]
         pull = "missing" if "@" in reference else "never"
         image = await resolve_image(
             docker, version.spec.model_copy(update={"image": reference, "pull": pull})
         )
+
         config = build_container_config(identity, version, self._fleet, networks[0], token, self._service)
         config.pop("Volumes", None)
         config["Image"] = image.id
@@ -139,11 +141,13 @@ class InteractiveJobs:
         )
         config["Labels"][LABEL_INTERACTIVE] = self._labels[instance] = new_token(6)
         configure_attachment(config, attachment)
+
         try:
             container = await self._run_container(docker, instance, attachment, config, networks)
         except BaseException:
             self._abandon(instance)
             raise
+
         self._containers[instance] = container
         instance.mark_started(container.id, "", 0)
         self._watchers.start(self._report_exit(instance, attachment, container), "interactive job")

@@ -38,6 +38,7 @@ async def find_replica_network(
             f"--backend swarm: replicas cannot be reached from here: {OVERLAY_HINT}",
             code=ErrorCode.NETWORK_ERROR,
         )
+
     overlays = []
     for network in await docker.networks.list():
         is_attached = any(
@@ -46,6 +47,7 @@ async def find_replica_network(
         )
         if is_attached and network["Scope"] == "swarm" and not network["Ingress"]:
             overlays.append(ReplicaNetwork(network["Id"], network["Name"]))
+
     if len(overlays) > 1:
         names = ", ".join(sorted(overlay.name for overlay in overlays))
         raise BackendError(

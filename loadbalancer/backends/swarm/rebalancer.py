@@ -99,6 +99,7 @@ class SwarmRebalancer:
                 )
             )
             return
+
         has_single_version = len({instance.version.number for instance in node_by_instance}) == 1
         if (
             not has_single_version
@@ -110,6 +111,8 @@ class SwarmRebalancer:
             )
         ):
             return  # Wait for other changes to finish.
+
+        # Each step moves at most one replica, so that the next one sees the result.
         is_due = (
             self._rebalance_at is not None and now >= self._rebalance_at and not self._get_suspect_nodes()
         )
@@ -118,6 +121,7 @@ class SwarmRebalancer:
             if move := self._plan_move(of_type, should_spread=is_due):
                 await self._move(*move)
                 return
+
         if is_due:
             self._rebalance_at = None
 
@@ -151,6 +155,7 @@ class SwarmRebalancer:
     async def _move(self, instance: Instance, reason: str) -> None:
         service = self._services.get(instance)
         source = service.node_id if service else ""
+
         try:
             with instance.moving(reason):
                 await self._restart(instance.identity.hostname)
@@ -170,6 +175,7 @@ class SwarmRebalancer:
                 for other in self._map_instances_to_nodes()
                 if other.identity == instance.identity
             ]
+
             if any(successor.force_update for successor in successors):
                 self._record_failure(
                     instance, "the chosen node cannot run the replica, so the Swarm chose another"

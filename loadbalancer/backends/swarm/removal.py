@@ -27,6 +27,7 @@ async def find_swarm_parts(folder: Path, fleet: str, grace: float) -> AsyncItera
     """Yield the parts of the fleet in the order of their removal. See `find_docker_parts`."""
     lock, _ = await open_config_lock(fleet, in_container=False, port=0, key="")
     await check_no_leader(lock, fleet)
+
     async with connect() as docker:
         async with swarm_call("list the objects of the fleet"):
             parts = [
@@ -46,6 +47,7 @@ async def find_swarm_parts(folder: Path, fleet: str, grace: float) -> AsyncItera
                 if has_fleet_label(config["Spec"]["Labels"], fleet)
             ]
             parts += await list_local_parts(docker, folder, fleet)
+
         yield parts
 
 

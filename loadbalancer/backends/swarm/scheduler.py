@@ -95,26 +95,32 @@ class SwarmScheduler:
             for (other_fleet, other), node in others.items()
             if (other_fleet, other.process) == (fleet, replica.process) and not replica.is_job
         ]
+
+        # A replica must return to the node that has its local volumes.
         claims = self._list_claims(nodes) if mounts else []
         label = volume_claims.format_label(fleet, replica)
         required = [claim for claim in claims if claim.label == label and not replica.is_job]
+
         # Further replicas of a process type are spread, and each node then has its own copy of the volume.
         if not required and not siblings:
             related = volume_claims.select_related(claims, fleet, mounts)
             required = [claim for claim in related if satisfies_placement(nodes[claim.node_id], placement)]
+
         candidates = [nodes[claim.node_id] for claim in required] or [
             node for node in nodes.values() if supports_any(node, platforms)
         ]
-        node_id = choose_node(candidates, placement, siblings, suspect, [*others.values()])
+        node_id = choose_node(candidates, placement, siblings, suspect, list(others.values()))
         if obstacles and node_id is not None and node_id in obstacles:
             obstacle = obstacles[node_id]
             narrowed = [*placement, *exclude_nodes(obstacles)]
-            node_id = choose_node(candidates, narrowed, siblings, suspect, [*others.values()])
+            node_id = choose_node(candidates, narrowed, siblings, suspect, list(others.values()))
             if node_id is None:
                 raise NoEligibleNodeError(f"cannot start {replica.hostname}: {obstacle}")
+
         if required and node_id is None:
             problem = volume_claims.describe_unavailable(candidates[0], claims, label, mounts)
             raise NoEligibleNodeError(f"cannot start {replica.hostname}: {problem}")
+
         self._reservations[instance] = Reservation(fleet, replica, node_id or "", mounts, bool(required))
         try:
             yield self._reservations[instance]

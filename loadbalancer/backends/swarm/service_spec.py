@@ -120,10 +120,12 @@ def build_service_config(
         "StopGracePeriod": round(grace * NANOSECONDS_PER_SECOND),
         **objects,
     }
+
     if identity.is_job:  # Swarm would kill it for failing the server's health check.
         container["Healthcheck"] = {"Test": ["NONE"]}
     if identity.is_worker:
         container["Healthcheck"] = _build_worker_healthcheck(identity, version)
+
     if service.command:
         container["Args"] = build_command(service, replica_env)
     if service.entrypoint is not None:
@@ -132,13 +134,13 @@ def build_service_config(
         container["StopSignal"] = service.stop_signal
     if service.ulimit:
         container["Ulimits"] = build_ulimits(service.ulimit)
-    log_driver = {
-        "Name": "",
-        "Options": build_log_options(dict(service.log_options), {}),
-    }  # An empty name selects the node's default driver.
+
+    # An empty name selects the node's default driver.
+    log_driver = {"Name": "", "Options": build_log_options(dict(service.log_options), {})}
     limits = {"MemoryBytes": service.memory, "NanoCPUs": round(service.cpus * NANOSECONDS_PER_SECOND)}
     if service.pids_limit:
         limits["Pids"] = service.pids_limit
+
     return {
         "Labels": labels,
         "TaskTemplate": {

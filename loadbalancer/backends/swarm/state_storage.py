@@ -36,7 +36,7 @@ class ConfigStorage(EngineStateStore, StateStorage):
             records = await self._configs.list_legacy_records(legacy_state.LABEL_RECORD)
             sleeps = await self._configs.list_legacy_records(legacy_state.LABEL_SLEEP)
         converted = legacy_state.convert_legacy_state(
-            [*records.values()], [*sleeps.values()], replica_count=0
+            list(records.values()), list(sleeps.values()), replica_count=0
         )
         return legacy_state.merge_legacy_state(converted, stored)
 

@@ -198,6 +198,7 @@ class TaskStreams:
         decoder = OutputDecoder()
         for delivered in self._delivered.values():
             delivered.rewind()
+
         idle_seconds = None if follow else CALL_TIMEOUT_SECONDS
         async with (
             swarm_call("read its log", timeout=None),
@@ -208,10 +209,12 @@ class TaskStreams:
                     data = await response.content.read(READ_BYTES)
                 if not data:
                     break
+
                 for stream, output in decoder.feed(data).items():
                     if new := self._delivered[stream].take_new(output):
                         self._chunks.put_nowait((stream, new))
                 await self._chunks.join()
+
         decoder.check_end(may_drop_newlines=self._may_drop_newlines)
         for delivered in self._delivered.values():
             delivered.check_end()

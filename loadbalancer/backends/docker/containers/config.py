@@ -190,13 +190,12 @@ def needs_init(service: ServiceSpec, image_config: Mapping[str, Any]) -> bool:
 
 def build_health_command(identity: ReplicaIdentity, version: ServiceVersion) -> list[str]:
     """Return a worker's health command as an argument list, which is empty if it has none."""
-    worker, replica_env = (
-        version.spec.get_process(identity.process),
-        build_replica_env(identity, version, 0, None),
-    )
-    return [
-        expand_variables(word, replica_env) for word in shlex.split(worker.health_command if worker else "")
-    ]
+    worker = version.spec.get_process(identity.process)
+    if worker is None:
+        return []
+
+    replica_env = build_replica_env(identity, version, 0, None)
+    return [expand_variables(word, replica_env) for word in shlex.split(worker.health_command)]
 
 
 def _build_host_config(service: ServiceSpec) -> dict[str, Any]:
@@ -266,6 +265,7 @@ def read_versions(containers: Iterable[dict[str, Any]]) -> dict[str, ServiceVers
         version = version.model_copy(update={"image_id": details["Image"]})
         versions[details["Id"]] = version
         by_image.setdefault(details["Image"], version)
+
     for details in unlabeled:
         image_id = details["Image"]
         if image_id not in by_image:
@@ -274,6 +274,7 @@ def read_versions(containers: Iterable[dict[str, Any]]) -> dict[str, ServiceVers
                 number=number, spec=_infer_legacy_spec(details), image_id=image_id
             )
         versions[details["Id"]] = by_image[image_id]
+
     return versions
 
 

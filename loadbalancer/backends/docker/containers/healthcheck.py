@@ -98,6 +98,7 @@ class HealthcheckEvaluator:
         self._warned_images: set[str] = set()
         """The IDs of the images that have already caused a warning that their `HEALTHCHECK` has never passed.
         """
+
         self._suspect = ""
         """The hostname of the replica that is replaced as a trial when all containers are unhealthy."""
         self._suspect_seen_at = -math.inf
@@ -109,6 +110,7 @@ class HealthcheckEvaluator:
         """For each container, the number of failed health checks that are ignored because it was busy with a
         request.
         """
+
         self.needs_recheck = False
         """Whether `select_for_replacement` should be called again even if no health status changes, because
         it postponed a replacement, or a status is `UNKNOWN`.
@@ -126,6 +128,9 @@ class HealthcheckEvaluator:
         """
         self._passing_images.update(health.image for health in containers if health.has_passed)
         unhealthy = [health for health in containers if health.status == UNHEALTHY]
+
+        # A busy container cannot respond to checks, so all its failures are ignored. Once it is idle, its
+        # failures so far stay ignored, and only a further one counts.
         self._busy_failures = {
             health.container: math.inf if health.container in busy else health.failing_streak
             for health in unhealthy
@@ -137,6 +142,7 @@ class HealthcheckEvaluator:
             for health in unhealthy
             if health.image in self._passing_images and health.container not in self._busy_failures
         ]
+
         for health in unhealthy:
             if health.image not in self._passing_images and health.image not in self._warned_images:
                 self._warned_images.add(health.image)
@@ -149,6 +155,9 @@ class HealthcheckEvaluator:
                     remedy="fix or remove the HEALTHCHECK: "
                     "docs/guides/troubleshooting.md#replicas-keep-restarting",
                 )
+
+        # If any container is healthy or has no check, the fault lies with the failing ones. Otherwise the
+        # cause may be a service that they all depend on, so only one is replaced, as a trial.
         if any(
             not health.status or (health.status == HEALTHY and not health.failing_streak)
             for health in containers
@@ -160,6 +169,7 @@ class HealthcheckEvaluator:
         else:
             self._choose_suspect(containers, failing, now)
             chosen = [health for health in failing if health.hostname == self._suspect]
+
         self._deferred = {
             health.container: health.failing_streak for health in unhealthy if health not in chosen
         }

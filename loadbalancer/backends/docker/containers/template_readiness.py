@@ -37,6 +37,7 @@ class TemplateReadinessCheck:
             return ""
         if not instance.host:  # The container has exited, which is about to be reported.
             return Reason("it has no address", ReasonCode.HEALTH_CHECK_REFUSED)
+
         try:
             protocol = await detect_protocol(
                 instance.host, port, spec.heartbeat_path or "/", spec.heartbeat_host or TEMPLATE_HOST
@@ -46,6 +47,8 @@ class TemplateReadinessCheck:
         except OSError:
             message = f"it accepts no connection on port {port}; it must listen on all addresses (0.0.0.0)"
             return Reason(message, ReasonCode.PORT_UNREACHABLE)
+
+        # Waiting does not help a server that speaks another known protocol, so its start fails at once.
         problem = f"does not speak plain HTTP on port {port}"
         if protocol in _REMEDIES:
             message = f"{instance.identity.hostname} {problem}, but {protocol}; {_REMEDIES[protocol]}"

@@ -22,7 +22,7 @@ def build_ulimits(values: Iterable[str]) -> list[Ulimit]:
     by_name = {
         name: Ulimit(Name=name, Soft=soft, Hard=hard) for name, soft, hard in map(parse_ulimit, values)
     }
-    return [*by_name.values()]
+    return list(by_name.values())
 
 
 def find_open_files(host_config: Mapping[str, Any]) -> Ulimit | None:

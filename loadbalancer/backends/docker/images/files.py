@@ -45,6 +45,9 @@ async def copy_from_image(
         record: What that name was resolved to.
     """
     reference = await _find_image(docker, image, record)
+
+    # The engine reads files only from a container, so one is created but never started. A load balancer that
+    # was killed during a copy has left its container behind.
     async with engine_call(f"read the image '{image}'"):
         for stale in await docker.containers.list(all=True, filters={"label": [LABEL_COPY]}):
             if stale["Created"] < wall_time() - ABANDONED_AFTER_SECONDS:
@@ -57,6 +60,7 @@ async def copy_from_image(
             "HostConfig": {"NetworkMode": "none"},
         }
         container = await docker.containers.create(config)
+
     try:
         source = posixpath.normpath(posixpath.join(working_directory, path))
         async with engine_call(f"copy {source} from the image '{image}'", timeout=None):
@@ -91,6 +95,8 @@ async def _download(docker: Docker, container_id: str, source: str, archive: IO[
     ):  # Only the header is read. HEAD would do, but aiodocker fails on an error response without a body.
         status = parse_path_status(response.headers)
     source = status.get("linkTarget") or source
+
+    # The timeout applies to each block, because a large directory may take any time.
     loop = asyncio.get_running_loop()
     async with (
         asyncio.timeout(CALL_TIMEOUT_SECONDS) as timeout,

@@ -80,6 +80,7 @@ class ImageLoader:
             absent = [layer for layer in dict.fromkeys(image.layers) if not uploads.is_complete(layer)]
             if needed := [layer for layer in absent if layer in image.layers[shared:]]:
                 return ImageUploadResult([layer.digest for layer in needed])
+
             blobs = [image.config, *(layer for layer in dict.fromkeys(image.layers) if layer not in absent)]
             try:
                 image_id = await self._load(image, diff_ids, blobs, uploads)
@@ -93,9 +94,11 @@ class ImageLoader:
                     return ImageUploadResult([layer.digest for layer in absent])
                 await run_disk_io(uploads.folder, partial(uploads.remove, blobs))
                 raise
+
             await run_disk_io(uploads.folder, partial(uploads.remove, blobs))
             name = image.name or format_image_name(UNNAMED_IMAGE_REPOSITORY, self._fleet, image_id)
             await self._tag_image(image_id, name, images_in_use)
+
         log.info(
             "image loaded",
             code=LogCode.IMAGE_LOADED,
@@ -123,7 +126,7 @@ class ImageLoader:
     async def _get_layers(self, image_id: str) -> list[str]:
         async with engine_call("inspect an image"):
             with ignore_not_found():
-                return [*((await self._docker.images.inspect(image_id))["RootFS"].get("Layers") or ())]
+                return list((await self._docker.images.inspect(image_id))["RootFS"].get("Layers") or ())
         return []
 
     async def _load(
@@ -145,7 +148,7 @@ class ImageLoader:
             output = await self.load_archive(read_archive(), sum(blob.size for blob in blobs))
         # The containerd store may have an omitted layer in a different compression. Engine 26 then runs the
         # image but does not list it, so it could never be removed and its layers could not be reused.
-        for image_id in {*get_image_ids(image)} & {*await self._list_image_ids(intermediate=True)}:
+        for image_id in set(get_image_ids(image)) & set(await self._list_image_ids(intermediate=True)):
             if image_id in output and await self._get_layers(image_id) == diff_ids:
                 return image_id
         raise BackendError(

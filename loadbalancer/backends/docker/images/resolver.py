@@ -245,6 +245,7 @@ async def _pull(docker: Docker, name: str) -> None:
     started_at = reported_at = loop.time()
     layers: dict[str, dict[str, Any]] = {}
     credentials = await load_credentials(name) if "/" in name else None  # Images without a slash are public.
+
     try:
         async with engine_call(f"pull the image '{name}'", timeout=None):
             async for progress in _iter_progress(docker.images.pull(name, auth=credentials, stream=True)):
@@ -261,6 +262,7 @@ async def _pull(docker: Docker, name: str) -> None:
             "start with --pull missing to use the local image" if local_id else describe_missing_image(name)
         )
         raise BackendError(f"--image: {error}: {hint}", code=ErrorCode.IMAGE_PULL_FAILED) from error
+
     log.info(
         "image pulled", code=LogCode.IMAGE_PULLED, image=name, seconds=round(loop.time() - started_at, 1)
     )

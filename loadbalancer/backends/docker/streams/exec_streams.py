@@ -61,7 +61,7 @@ class ExecStreams(EngineStreams):
         cls, container: DockerContainer, job: Instance, replica: Instance, attachment: Attachment
     ) -> Self:
         """Start the job's command in the replica's container, or raise `BackendError`."""
-        env = dict({*job.version.spec.env} - {*replica.version.spec.env})
+        env = dict(set(job.version.spec.env) - set(replica.version.spec.env))
         env[_JOB_VARIABLE] = job.identity.hostname
         if attachment.terminal:
             env["TERM"] = attachment.term

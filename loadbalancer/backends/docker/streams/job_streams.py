@@ -46,7 +46,7 @@ def configure_attachment(config: dict[str, Any], attachment: Attachment) -> None
     config["Env"].append("TINI_KILL_PROCESS_GROUP=1")  # Ctrl-C reaches the children too, as in a shell.
     if attachment.terminal is not None:
         config["Env"].append(f"TERM={attachment.term}")
-        config["HostConfig"]["ConsoleSize"] = [*attachment.terminal]
+        config["HostConfig"]["ConsoleSize"] = list(attachment.terminal)
 
 
 class EngineStreams(ABC):

@@ -72,7 +72,7 @@ def list_anonymous_targets(spec: ServiceSpec, declared: Collection[str]) -> list
     if spec.container_template is not None:  # It lists those of its image too.
         return sorted(_normalize(volume) for volume in spec.all_volumes if ":" not in volume)
     targets = {*declared, *(volume for volume in spec.volumes if ":" not in volume)}
-    return sorted({*map(_normalize, targets)} - _collect_configured_targets(spec))
+    return sorted(set(map(_normalize, targets)) - _collect_configured_targets(spec))
 
 
 def find_anonymous_mounts(spec: ServiceSpec, details: dict[str, Any]) -> dict[str, str]:
@@ -147,7 +147,7 @@ def _collect_configured_targets(spec: ServiceSpec) -> set[str]:
     """Return the mount points of the named volumes, the bind mounts and the tmpfs mounts."""
     targets = [volume.split(":")[1] for volume in spec.volumes if ":" in volume]
     targets += [mount.partition(":")[0] for mount in spec.tmpfs]
-    return {*map(_normalize, targets)}
+    return set(map(_normalize, targets))
 
 
 def _normalize(path: str) -> str:
@@ -184,14 +184,17 @@ class AnonymousVolumes:
         targets = list_anonymous_targets(spec, declared)
         if instance.identity.is_job or not (targets or declared or spec.volumes):
             return []
+
         await self._read_markers(instance.identity)
         marker = self._get_last_marker(instance.identity)
         is_resumed = instance.has_hostname and marker.accepts(instance.version.image_record)
         if not (instance.inherits_volumes or is_resumed or spec.container_template):
             return []
+
         mounts = marker.mounts
         if spec.container_template and instance.identity.number == 1 and not instance.identity.is_worker:
             mounts = mounts | {target: name for target, name in self._own_mounts.items() if target in targets}
+
         binds = []
         for target, name in mounts.items():
             exists = await self._exists(name)
