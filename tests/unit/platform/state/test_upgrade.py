@@ -50,7 +50,10 @@ async def test_empty_lists_are_not_mistaken_for_an_earlier_format() -> None:
 
 async def test_state_of_a_downgrade_takes_its_members_from_the_instances() -> None:
     before_downgrade = load("{}", 1).serialize()
-    assert len(load(merge_legacy_state("{}", before_downgrade), 1, 1).members) == 2
+    merged = merge_legacy_state("{}", before_downgrade)
+
+    assert len(load(merged, 1, 1).members) == 2
+    assert SavedFleet.model_validate_json(merged).applied_replicas == OPTIONS.size
 
 
 def test_member_with_an_omitted_version_gets_the_current_one() -> None:
