@@ -71,9 +71,11 @@ class FileChannel(UpstreamChannel):
         only the end of the body. It sets this once it has sent the head, unless it has to transform the body.
         """
         self.bypassed_bytes = 0
+
         self._session = session
         self._path, self._offset, self._remaining = path, offset, length
         self._loop = asyncio.get_running_loop()
+
         self._socket = -1
         """A duplicate of the client's socket for `sendfile`, or -1. The original may be closed, and its
         number reused, while a thread is sending.
@@ -81,12 +83,14 @@ class FileChannel(UpstreamChannel):
         self._supports_sendfile = True
         self._unsent_limit: UnsentLimit
         """Exists while `_socket` is open."""
+
         self._may_read_on_loop = length > BLOCK_BYTES
         """False after the first miss in the page cache. Later hits would be pages that the kernel has read
         ahead, and reading those starts more disk access.
         """
         self._cached_end, self._checked_at = 0, 0.0
         """The end of the range that was last found in the page cache, and the time of that lookup."""
+
         self._is_busy = self._is_paused = self._is_closed = False
 
     @property

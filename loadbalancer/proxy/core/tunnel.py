@@ -28,16 +28,24 @@ def run_tunnel(
     head, upstream = response.head, session.upstream
     session.send_response(ResponseChunk(head=head))
     session.stage = RequestStage.TUNNEL
+
+    # A close frame in the middle of another frame would corrupt the stream, so the tracker follows the
+    # boundaries of the replica's frames.
     is_websocket = head is not None and head.info.upgrade.lower() == b"websocket"
     frames = WebSocketFrameTracker() if is_websocket and upstream is not None else None
+
+    # The client may have sent data, or ended its direction, before the 101 arrived.
     early_data = session.start_tunnel()
     if early_data:
         channel.send_body(early_data, None)
     if session.is_half_closed:
         channel.half_close()
+
+    # An idle tunnel gets no chunks, so an empty one makes the loop notice that its replica is overdue.
     wake = partial(session.resume, ResponseChunk())
     if upstream is not None:
         upstream.on_overdue.add(wake)
+
     try:
         upstream_closed = False
         chunk = ResponseChunk(body=response.body, trailers=response.trailers)
@@ -49,12 +57,14 @@ def run_tunnel(
                 session.extend_tunnel_deadline()
                 if frames is not None:
                     frames.feed(chunk.body)
+
             if chunk.error is not None or (
                 upstream is not None and upstream.is_stopping and not is_websocket
             ):
                 # If the replica has ended its direction, the client still gets all of it.
                 session.close_tunnel(graceful=upstream_closed)
                 return
+
             if chunk.is_complete:
                 if channel.is_closing:
                     break
@@ -62,14 +72,17 @@ def run_tunnel(
                 session.half_close()
             if upstream_closed and session.is_half_closed:
                 break
+
             if upstream is not None and upstream.overdue and frames is not None and frames.is_at_boundary:
                 if not upstream_closed:  # Nothing can be written after the end of the stream.
                     session.send_tunnel_data(GOING_AWAY_FRAME)
                 break
+
             chunk = yield
     finally:
         if upstream is not None:
             upstream.on_overdue.discard(wake)
+
     session.channel = None
     # A WebSocket has close frames, which show the replica whether the client had finished.
     channel.finish(is_request_complete=client_closed or is_websocket)

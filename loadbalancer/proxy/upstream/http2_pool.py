@@ -158,6 +158,8 @@ class Http2Pool(UpstreamConnector[Http2UpstreamConnection, Http2UpstreamStream])
     async def _connect(self) -> None:
         try:
             connection = await self._open_with_timeout()
+
+            # An open socket does not show that the replica speaks HTTP/2. Only its first SETTINGS frame does.
             timeout = self._limits.connect_timeout
             done, _ = await asyncio.wait({connection.ready}, timeout=timeout)
             if not done:
