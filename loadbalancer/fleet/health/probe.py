@@ -155,6 +155,7 @@ class HeartbeatProber:
         config = self._config.for_spec(spec)
         if spec is not None and spec.has_connect_heartbeat:
             return await self._probe_connection(host, port, config)
+
         exchange = HeartbeatProtocol(_format_request(config, host, port, connection="close"))
         try:
             async with self.make_timeout():
@@ -170,6 +171,7 @@ class HeartbeatProber:
             return make_refused_miss(host, port, error)
         finally:
             exchange.close()
+
         if (response := exchange.response) is None:
             return make_timeout_miss(config)
         if isinstance(response, str):

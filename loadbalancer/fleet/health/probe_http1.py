@@ -54,24 +54,30 @@ def parse_response_head(data: bytes) -> HeartbeatResponse | str | None:
             return _describe_wrong_protocol(data)
         if (end := _HEAD_END.search(data)) is None:
             return None
+
         head, data = data[: end.start() + 1], data[end.end() :]
         if (line := _STATUS_LINE.match(head)) is None:
             return _describe_wrong_protocol(head)
         if _MALFORMED_HEADER.search(head):
             return "its response is malformed: a header has no colon"
-        if (status := int(line[1])) >= 200 or status == 101:  # Skip interim responses.
-            load, length = _LOAD_HEADER.search(head), _CONTENT_LENGTH.search(head)
-            is_complete = length is not None and len(data) >= int(length[1])
-            error = _ERROR_CODE_HEADER.search(head) if status >= 500 else None
-            location = _LOCATION_HEADER.search(head) if 300 <= status < 400 else None
-            return HeartbeatResponse(
-                status,
-                load[1].decode("latin-1") if load else "",
-                is_complete,
-                error[1].decode() if error else "",
-                location[1].decode() if location else "",
-                length is not None and not is_complete and status not in (204, 304),
-            )
+
+        # Any number of interim responses, such as 103 Early Hints, may precede the final one.
+        status = int(line[1])
+        if status >= 200 or status == 101:
+            break
+
+    load, length = _LOAD_HEADER.search(head), _CONTENT_LENGTH.search(head)
+    is_complete = length is not None and len(data) >= int(length[1])
+    error = _ERROR_CODE_HEADER.search(head) if status >= 500 else None
+    location = _LOCATION_HEADER.search(head) if 300 <= status < 400 else None
+    return HeartbeatResponse(
+        status=status,
+        load=load[1].decode("latin-1") if load else "",
+        is_complete=is_complete,
+        error_code=error[1].decode() if error else "",
+        location=location[1].decode() if location else "",
+        lacks_body=length is not None and not is_complete and status not in (204, 304),
+    )
 
 
 def _describe_wrong_protocol(data: bytes) -> str:

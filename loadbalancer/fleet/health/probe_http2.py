@@ -106,6 +106,7 @@ async def probe_http2(config: HeartbeatConfig, service: str, host: str, port: in
         return HeartbeatMiss(
             Reason(f"heartbeat broken: {error.strerror or error}", ReasonCode.HEALTH_CHECK_BROKEN)
         )
+
     if service:
         return _classify_grpc_health(response, service)
     if response.reset_code is not None:
@@ -145,11 +146,13 @@ async def send_http2_request(
     try:
         connection = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="latin-1"))
         connection.initiate_connection()
+
         # The request leaves before the replica's SETTINGS arrive, and only this size fits every limit.
         connection.encoder.header_table_size = 0
         connection.send_headers(1, headers, end_stream=not body)
         if body:
             connection.send_data(1, body, end_stream=True)
+
         response = _ProbeResponse()
         while True:
             writer.write(connection.data_to_send())
@@ -202,15 +205,15 @@ def _classify_grpc_health(response: _ProbeResponse, service: str) -> HeartbeatOu
     """Classify a response from the gRPC health service (grpc.health.v1)."""
     status = response.headers.get("grpc-status", "")
     if status == GRPC_OK:
-        return (
-            None
-            if response.body[5:] == GRPC_SERVING
-            else HeartbeatNotReady("the gRPC health service reports that it is not serving")
-        )
+        if response.body[5:] == GRPC_SERVING:  # The message follows a flag and its length.
+            return None
+        return HeartbeatNotReady("the gRPC health service reports that it is not serving")
+
     if status == GRPC_NOT_FOUND:
         return HeartbeatMiss(f"heartbeat refused: the health service does not know '{service}'")
     if status == GRPC_UNIMPLEMENTED or (not status and response.headers.get(":status") == "404"):
         return None  # There is no health service. gRPC clients treat 404 as UNIMPLEMENTED.
+
     if response.reset_code is not None:
         return HeartbeatMiss(
             Reason(

@@ -75,16 +75,20 @@ def plan_workers(
     changes.removed += [
         worker for worker in workers if worker.is_member and worker.identity.process not in versions
     ]
+
     for name, version in versions.items():
         if (process := version.spec.get_process(name)) is None:
             continue
         members = [worker for worker in workers if worker.identity.process == name and worker.is_member]
         wanted = counts.get(name, process.replicas)
+
+        # The surplus is taken from the end, so the workers to keep are sorted to the front.
         if has_per_replica_data(members):
             members.sort(key=rank_for_keeping)
         else:
             members.sort(key=lambda worker: (worker.serving_instance is None, worker.number))
         changes.removed += members[wanted:]
+
         if (missing := wanted - len(members)) > 0:
             # A Procfile may have both `a_b` and `a-b`, which share a hostname prefix.
             taken = {replica.hostname.lower() for replica in replicas}
