@@ -2,8 +2,8 @@
 
 A server that handles one request at a time, such as gunicorn with one worker or a blocking `async` handler,
 cannot respond to heartbeats while it works and looks hung. Timeouts therefore prove nothing while a request
-is in flight. Such a replica gets no new requests, and is kept until it responds or other evidence shows that
-it is dead.
+is in flight or a stream is open. Such a replica gets no new requests, and is kept until it responds or other
+evidence shows that it is dead.
 """
 
 from dataclasses import dataclass
@@ -31,10 +31,12 @@ class ProbeHistory:
         missed: Number of consecutive missed heartbeats.
         timed_out: Whether the last heartbeat timed out. A timeout is weaker evidence of a failure than a
             refused connection or a bad status.
-        idle: Whether any missed heartbeat timed out while the replica had no request in flight.
+        idle: Whether any missed heartbeat timed out while the replica had no request or stream to work on.
         stopped: Whether the replica's processes are suspended.
         overdue: Whether a request to the replica has exceeded `--response-timeout` in the meantime.
         reason: Why the last heartbeat was missed.
+        streaming: Whether the replica has sent data on an open stream since its last successful heartbeat,
+            and within `--response-timeout`.
     """
 
     missed: int = 0
@@ -43,18 +45,24 @@ class ProbeHistory:
     stopped: bool = False
     overdue: bool = False
     reason: str = ""
+    streaming: bool = False
 
     @property
     def suggests_busy(self) -> bool:
         """Whether the heartbeats are timing out, and the likely cause is that the replica is handling a
         request.
         """
-        return self.timed_out and not (self.idle or self.stopped or self.overdue)
+        if not self.timed_out or self.stopped:
+            return False
+
+        # Data outweighs the signs of a hang. A request that waits behind a long stream times out, for
+        # example, although the replica works all the time.
+        return self.streaming or not (self.idle or self.overdue)
 
 
 def classify_liveness(history: ProbeHistory, max_fail_count: int) -> Liveness:
     """Return `ALIVE` until a replica has missed `max_fail_count` consecutive heartbeats. After that, return
-    `BUSY` if a request in flight explains the misses, and `DEAD` otherwise.
+    `BUSY` if a request or a stream explains the misses, and `DEAD` otherwise.
     """
     if history.missed < max_fail_count:
         return Liveness.ALIVE
