@@ -213,7 +213,7 @@ class ConcurrencyQueue:
 
     def _on_snapshot_changed(self) -> None:
         snapshot = self._source.snapshot
-        for upstream in snapshot.upstreams:
+        for upstream in snapshot.upstreams + snapshot.ejected:
             upstream.on_release = self._on_released
         if not self._queue:
             return
