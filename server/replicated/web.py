@@ -15,7 +15,7 @@ from server.cluster.http_transport import MAX_QUEUED_BYTES, MESSAGES_CONTENT_TYP
 from server.cluster.members import parse_members
 from server.greeting import format_greeting
 from server.rejection import RequestRejectedError, describe_http_error
-from server.replicated.fault_injection import STATUSES
+from server.replicated.fault_injection import OFFLINE, STATUSES
 from server.replicated.responses import error_response, json_response, rejection_response
 from server.replicated.service import ReplicatedService
 from server.replicated.standalone_cluster import JOIN_PATH
@@ -106,9 +106,11 @@ def _add_health_routes(app: Quart, service: ReplicatedService) -> None:
 
     @app.get("/heartbeat")
     async def heartbeat() -> Response:
-        node = service.node
+        node = service.joined_node
         headers = {"X-Node": node.id}
-        if service.is_leaving:
+
+        # An offline replica must not respond with 503, or it would be replaced after the start timeout.
+        if service.is_leaving or node.status == OFFLINE:
             headers["X-Load"] = "draining"
         elif in_flight > OVERLOAD_THRESHOLD_REQUESTS or node.status == "overloaded":
             headers["X-Load"] = "overloaded"

@@ -87,7 +87,7 @@ async def test_offline_replica_is_invisible_to_clients(likes: str, page: Page) -
     def notices() -> bool:
         """Whether the load balancer knows it, by a heartbeat. The page repeats what is refused before."""
         rows = get(port, "GET", "/lb/replicas").json["message"]["replicas"]
-        return any(row["hostname"] == "Server-2" and row["load"] == "unready" for row in rows)
+        return any(row["hostname"] == "Server-2" and row["load"] == "draining" for row in rows)
 
     await asyncio.to_thread(eventually, notices, "Server-2 is out of rotation")
     for number in range(1, 6):

@@ -338,7 +338,9 @@ def test_a_status_is_set_through_any_replica(pair: list[ReplicaProcess]) -> None
     set_status(a, "Server-2", "overloaded")
     assert b.send("GET", "/heartbeat").headers["X-Load"] == "overloaded"
     set_status(a, "Server-2", "offline")
-    assert (b.heartbeat(), b.send("GET", "/likes/x").status) == (503, 503)
+    heartbeat = b.send("GET", "/heartbeat")
+    assert (heartbeat.status, heartbeat.headers["X-Load"]) == (200, "draining"), "a 503 would get it replaced"
+    assert b.send("GET", "/likes/x").status == 503
     assert b.send("GET", "/likes/x", X_Forwarded_For="192.0.2.1").status == 200
     assert a.send("POST", "/likes/offline").status == 201, "it goes on to keep copies"
     refused = a.send("PUT", "/replicas/Server-1", {"status": "offline"})
@@ -346,7 +348,7 @@ def test_a_status_is_set_through_any_replica(pair: list[ReplicaProcess]) -> None
     assert "Server-1" in refused.json["message"]
     set_status(a, "Server-2", "active")
     eventually(lambda: a.statuses() == {"Server-1": "active", "Server-2": "active"}, "both are active")
-    assert b.heartbeat() == 200
+    assert "X-Load" not in b.send("GET", "/heartbeat").headers
     assert a.send("PUT", "/replicas/Server-9", {"status": "active"}).status == 404
     impossible: tuple[object, ...] = ({"status": "away"}, {}, [], b"{")
     for wrong in impossible:
