@@ -1,20 +1,31 @@
 """A WSGI application that serves one request at a time, standalone or in gunicorn.
 
 `/slow?SECONDS` takes that many seconds. `/until?FILE` appends a line to the file and blocks until the file is
-removed.
+removed. `/events?FILE` streams events for as long as the file exists.
 """
 
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 from wsgiref.simple_server import WSGIServer, make_server
 
 
-def app(environ: dict[str, Any], start_response: Callable[..., object]) -> list[bytes]:
+def send_events(path: Path) -> Iterator[bytes]:
+    while path.exists():
+        yield b"data: more\n\n"
+        time.sleep(0.05)
+    yield b"data: end\n\n"
+
+
+def app(environ: dict[str, Any], start_response: Callable[..., object]) -> Iterable[bytes]:
     name, query = os.environ["HOSTNAME"], environ["QUERY_STRING"]
     environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0))
+    if environ["PATH_INFO"] == "/events":
+        start_response("200 OK", [("Content-Type", "text/event-stream")])
+        return send_events(Path(query))
+
     if environ["PATH_INFO"] == "/slow":
         time.sleep(float(query))
     elif environ["PATH_INFO"] == "/until":

@@ -36,7 +36,7 @@ class ProbeHistory:
         overdue: Whether a request to the replica has exceeded `--response-timeout` in the meantime.
         reason: Why the last heartbeat was missed.
         streaming: Whether the replica has sent data on an open stream since its last successful heartbeat,
-            and within `--response-timeout`.
+            and within `--response-timeout`. That clears `idle` and `overdue`.
     """
 
     missed: int = 0
@@ -52,12 +52,7 @@ class ProbeHistory:
         """Whether the heartbeats are timing out, and the likely cause is that the replica is handling a
         request.
         """
-        if not self.timed_out or self.stopped:
-            return False
-
-        # Data outweighs the signs of a hang. A request that waits behind a long stream times out, for
-        # example, although the replica works all the time.
-        return self.streaming or not (self.idle or self.overdue)
+        return self.timed_out and not (self.idle or self.stopped or self.overdue)
 
 
 def classify_liveness(history: ProbeHistory, max_fail_count: int) -> Liveness:

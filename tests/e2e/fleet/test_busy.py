@@ -72,6 +72,23 @@ def test_waits_for_busy_replica_after_client_disconnects(way: tuple[str, str], t
         assert (health.status, "busy" in health.json["message"]) == (200, True)
 
 
+def test_event_stream_of_a_proxy_process_keeps_its_replica(tmp_path: Path) -> None:
+    running_file = tmp_path / "running"
+    running_file.touch()
+    lb = LoadBalancer(*BLOCKING, "--workers", "2", replicas=1)
+    gate = TimeoutGate(lb)
+    with lb, ThreadPoolExecutor() as clients:
+        stream = clients.submit(lb.call, "GET", f"/events?{running_file}")
+        eventually(lambda: lb.state()["Server-1"]["in_flight"] == 1, "the stream begins")
+        gate.open("Server-1")
+        eventually(lambda: lb.state()["Server-1"]["missed"] >= 3, "it misses too many heartbeats")
+        gate.close()
+
+        running_file.unlink()
+        assert stream.result().body.endswith(b"data: end\n\n")
+        assert not replica_failures(lb)
+
+
 def test_replaces_hung_replica_after_response_timeout() -> None:
     with LoadBalancer(*BLOCKING, "--workers", "2", "--response-timeout", "4", replicas=1) as lb:
         assert lb.call("GET", "/slow?600").status == 504

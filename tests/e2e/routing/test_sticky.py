@@ -16,7 +16,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.loader.sources import load_settings
 from loadbalancer.platform.control.service_settings import describe_affinity_risk
 from loadbalancer.proxy.dispatch.sticky import compute_cookie_value
-from tests.support.harness import WAIT_TIMEOUT, HttpResponse, LoadBalancer
+from tests.support.harness import WAIT_TIMEOUT, HttpResponse, LoadBalancer, eventually
 from tests.support.messages import parse_error
 from tests.support.raw import read_all, send_and_read_all
 from tests.support.sticky import OPTIONS, make_sticky_headers
@@ -135,6 +135,20 @@ def test_retries_post_only_with_idempotency_key(lb: LoadBalancer) -> None:
     assert get_sticky_cookie(done) is None, "its replica is in rotation: the client goes back to it"
     large = lb.call("POST", "/order?break=Server-1", bytes(500_000), headers=key)
     assert large.status == 502, "the body is too large to be kept"
+
+
+def test_ejection_moves_only_the_visitors_whose_requests_fail() -> None:
+    with LoadBalancer(*OPTIONS, "--eject-after", "1", "--eject-time", "300", "--workers", "2") as lb:
+        (user,) = log_in(lb, 1)
+        name = get_session_replica(user, 0)
+
+        def is_released() -> bool:
+            reply = lb.call("GET", "/?status=500", headers=make_sticky_headers(name))
+            return "Max-Age=0" in (get_sticky_cookie(reply) or "")
+
+        eventually(is_released, "a visitor whose request fails on the ejected replica may leave it")
+        assert lb.state()[name]["state"] == "down"
+        assert {get_session_replica(user, 0) for _ in range(10)} == {name}
 
 
 # Private paths

@@ -1,9 +1,9 @@
-"""A request that keeps a simulated replica busy."""
+"""A request or a stream that keeps a simulated replica busy."""
 
 from unittest import mock
 
 from loadbalancer.platform.service.service import Fleet
-from tests.support.fleet.fakes import FakeBackend, now
+from tests.support.fleet.fakes import FakeBackend, advance_time, now
 
 
 class BlockingRequest:
@@ -20,3 +20,21 @@ class BlockingRequest:
     def finish(self) -> None:
         self.upstream.work.held.clear()
         self.engine.hung.discard(self.container)
+
+
+class BlockingStream(BlockingRequest):
+    """A `BlockingRequest` whose response has begun, and is an event stream."""
+
+    def __init__(self, fleet: Fleet, backend: FakeBackend, hostname: str = "Server-1") -> None:
+        super().__init__(fleet, backend, hostname)
+        self.upstream.work.held.clear()
+        self.upstream.work.streams[self] = now()
+
+    async def send_events(self, count: int, interval: float) -> None:
+        for _ in range(count):
+            await advance_time(interval)
+            self.upstream.work.streams[self] = now()
+
+    def finish(self) -> None:
+        del self.upstream.work.streams[self]
+        super().finish()
