@@ -57,8 +57,14 @@ def test_computes_rates_and_windowed_latencies() -> None:
     assert none.errors == 0.5, "the first error of a series counts, too"
     assert rates.get_latest().in_flight == 4
     assert (rates.get_latest().rate, rates.get_latest().errors) == (11.0, 1.0)
+
+    rates.record(3.0, metrics.get_totals(), {"a": 0, "b": 0}, 0)
+    assert rates.get_latest_by_replica()["a"].rate == 7.0, (
+        "one quiet second does not make a replica look idle"
+    )
+
     for second in range(LATENCY_WINDOW_SAMPLES):
-        rates.record(3.0 + second, metrics.get_totals(), {"a": 0, "b": 0}, 0)
+        rates.record(4.0 + second, metrics.get_totals(), {"a": 0, "b": 0}, 0)
     assert rates.get_latest_by_replica()["a"] == (0, 0.0, 0.0, None, None)
 
 
