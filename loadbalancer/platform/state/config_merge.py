@@ -115,7 +115,7 @@ def inherit_commit(new: ServiceVersion, base: ServiceVersion) -> ServiceVersion:
 def describe_version_changes(
     older: ServiceVersion, newer: ServiceVersion, keys: Sequence[str] = ()
 ) -> list[str]:
-    """Return a short phrase for each difference between two versions, such as "another --image". The values
+    """Return a short phrase for each difference between two versions, such as "image changed". The values
     of environment variables are left out.
 
     Args:
@@ -133,7 +133,7 @@ def describe_version_changes(
     has_new_upload = "--image" in options and newer.spec.image.startswith(f"{UNNAMED_IMAGE_REPOSITORY}:")
     if has_new_upload:
         described.append("--image")
-    changes = [f"another {option}" for option in options if option not in described]
+    changes = [f"{option.removeprefix('--')} changed" for option in options if option not in described]
     old_types, new_types = older.spec.process_types, newer.spec.process_types
     for name in dict.fromkeys((*old_types, *new_types)):
         if name not in old_types or name not in new_types:
@@ -160,7 +160,7 @@ def describe_version_changes(
     changes += [f"{format_keys([key])} changed" for key in keys if f"--{key}" not in options]
     if changes:
         return changes
-    return ["another --start-timeout" if has_new_timeout else "a restart"]
+    return ["start-timeout changed" if has_new_timeout else "a restart"]
 
 
 def select_deployed_variables(version: ServiceVersion, applied: ServiceSpec | None) -> NameValuePairs:
