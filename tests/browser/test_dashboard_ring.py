@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from playwright.async_api import Page
+from playwright.async_api import Page, expect
 
 from analysis.harness.chromium import TOLERANT_HEARTBEATS
 from loadbalancer.routing.ring import PRESETS
@@ -50,4 +50,15 @@ async def test_marked_replica_is_the_one_that_responds(page: Page, preset: str) 
             number = response.json["message"].rpartition("-")[2]
             assert await page.evaluate(FIND_MARKED_REPLICAS, key) == [number] * marks, key
 
+        await page.goto("about:blank")
+
+
+@pytest.mark.wording
+async def test_classic_ring_explains_its_differences(page: Page) -> None:
+    with LoadBalancer(*TOLERANT_HEARTBEATS, "--ring", "classic", "--load-factor", "0") as lb:
+        await open_dashboard(page, lb)
+        await expect(page.locator("[data-step=next] dt")).to_have_text("If that one is down")
+
+        await asyncio.to_thread(lb.call, "DELETE", "/rm", {"n": 1, "hostnames": ["Server-2"]})
+        await expect(page.locator("#ring-changes .probing")).to_be_visible()
         await page.goto("about:blank")

@@ -28,7 +28,16 @@ function renderChange(change, verb, effect) {
   const events = [describeReplicas(change.joined, verb), describeReplicas(change.left, "left")];
   const when = element("time", { text: time(1000 * change.at) });
   const title = element("h3", {}, `${events.filter(Boolean).join(", and ")} `, when);
-  return element("li", { "data-share": change.share }, title, effect, renderTransfers(change));
+  return element("li", { "data-share": change.share }, title, effect, renderTransfers(change), explainProbing(change));
+}
+
+/** Explain keys that have moved between two replicas that neither joined nor left, which an ideal ring never does. */
+function explainProbing({ transfers, joined, left }) {
+  if (transfers.every(({ source, target }) => source in left || target in joined)) return "";
+
+  const text = "Keys also moved between replicas that stayed. Virtual servers that want the same slot are placed by probing, "
+    + "so one that comes or goes can shift others.";
+  return element("p", { class: "hint probing", text });
 }
 
 function describeReplicas(hostnamesByNumber, verb) {

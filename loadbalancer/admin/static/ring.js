@@ -107,7 +107,9 @@ function renderWay(ring) {
     step("virtual-server", "Next virtual server", `slot ${number(findKeyArc(ring).slot)}`),
     step("replica", "Its replica", replicaName(owner)),
   ];
-  if (next) steps.push(step("next", "If that one is busy", replicaName(next)));
+
+  // Without a bound on the loads, a key stays with its replica however busy that is.
+  if (next) steps.push(step("next", ring.load_factor ? "If that one is busy" : "If that one is down", replicaName(next)));
   return steps;
 }
 
