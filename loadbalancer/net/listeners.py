@@ -89,7 +89,10 @@ class ListeningPort:
         """Reset the connections that have not been accepted yet, and refuse new ones until `listen` is
         called. Do nothing while an earlier process serves the port.
         """
-        for listener in () if self.is_served else self.listeners:
+        if self.is_served:
+            return
+
+        for listener in self.listeners:
             with suppress(OSError):  # On macOS, only `close` stops a listening socket.
                 listener.shutdown(socket.SHUT_RDWR)
 
@@ -122,23 +125,28 @@ def open_port(
     with ExitStack() as stack:
         try:
             address = _resolve(host, port)
-            listeners = [*map(stack.enter_context, _select_bound(inherited, address.sockaddr))]
+            listeners = [stack.enter_context(sock) for sock in _select_bound(inherited, address.sockaddr)]
             is_inherited = bool(listeners)
-            # The earlier process may have had no proxy processes.
-            for listener in listeners if workers > 1 else ():
-                listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+
+            # The earlier process may have had no proxy processes, and so no reason to share its socket.
+            if workers > 1:
+                for listener in listeners:
+                    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             while len(listeners) < workers:
                 listeners.append(stack.enter_context(_bind(address, shared=workers > 1)))
+
             lock = None
             if workers > 1:
                 locks = _select_bound(inherited, _get_lock_name(address.sockaddr).encode())
                 lock = stack.enter_context(locks[0] if locks else acquire_port_lock(address.sockaddr))
+
             is_served = is_inherited or (lock is not None and _is_served(address, lock))
             opened = ListeningPort(listeners, lock, is_served)
             opened.listen()
         except OSError as error:
             reason = f"{error.strerror}{format_bind_hint(error, option)}"
             raise ListenError(f"cannot listen on {authority(host, port)}: {reason}") from error
+
         yield opened
 
 

@@ -130,6 +130,7 @@ class TlsTransport:
         self._is_client = bool(server_name)
         self._protocol = protocol
         self._shutdown_timeout = shutdown_timeout
+
         self._buffers = _get_shared_buffers()
         self._tls = context.wrap_bio(
             self._buffers.incoming,
@@ -138,10 +139,12 @@ class TlsTransport:
             server_hostname=server_name or None,
             session=session,
         )
+
         # The methods of `SSLObject` only forward to this object, in Python.
         native: Any = getattr(self._tls, "_sslobj", self._tls)
         self._decrypt: Any = native.read
         self._encrypt: Any = native.write
+
         self._tcp: Any = None
         self._is_established = False
         self._has_close_notify = False
@@ -170,12 +173,14 @@ class TlsTransport:
         was_established = self._is_established
         parts: list[bytes] = []
         output, error = self._read_packet(data, parts)
+
         if error is not None:
             self._is_established = was_established  # The protocol never learns of a connection that fails.
             if was_established and parts and not self._is_closing:
                 self._protocol.data_received(b"".join(parts))  # The records before the error are authentic.
             self._fail(error, output)
             return
+
         if output:
             if was_established:
                 self._unsolicited_bytes += len(output)
@@ -183,6 +188,7 @@ class TlsTransport:
                 self.abort()
                 return
             self._send(output)
+
         if self._is_established and not was_established:
             self._end_handshake(None)
             self._protocol.connection_made(self)

@@ -59,6 +59,7 @@ class UdpPort:
         self._pktinfo_option = (
             (socket.IPPROTO_IPV6, socket.IPV6_PKTINFO) if is_ipv6 else (socket.IPPROTO_IP, _IP_PKTINFO)
         )
+
         self._socket = socket.socket(listener.family, socket.SOCK_DGRAM)
         self._socket.setblocking(False)
         for direction in (socket.SO_RCVBUF, socket.SO_SNDBUF):
@@ -66,10 +67,14 @@ class UdpPort:
                 self._socket.setsockopt(socket.SOL_SOCKET, direction, SOCKET_BUFFER_BYTES)
         if shared:
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+
+        # A socket that is bound to all addresses must learn to which one each datagram was sent, because the
+        # client expects the reply from the same one.
         if ipaddress.ip_address(address[0]).is_unspecified:
             self._socket.setsockopt(
                 self._pktinfo_option[0], socket.IPV6_RECVPKTINFO if is_ipv6 else _IP_PKTINFO, 1
             )
+
         try:
             self._socket.bind(address)
         except OSError as error:

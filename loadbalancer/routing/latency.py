@@ -113,6 +113,7 @@ class RecentLatency:
             self._drop_oldest()
         if not samples:
             return self._latest if in_flight else 0.0  # A trial request may already be in flight.
+
         # The search moves outward from `in_flight`. At equal distances, the lower latency wins.
         above = bisect_left(self._ascending, (in_flight,))
         below = len(samples) - above
@@ -127,6 +128,7 @@ class RecentLatency:
             else:
                 nearest.append(seconds_below)
                 below += 1
+
         nearest.sort()
         return nearest[len(nearest) // 2]
 

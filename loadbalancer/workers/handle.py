@@ -223,6 +223,7 @@ class WorkerHandle:
         """
         if self._state is WorkerState.STOPPING:  # `kill` was called while the process was being spawned.
             _kill(process)
+
         certificate = self._context.certificate
         self._is_text_for_samples = is_text_for_samples()
         self._send(
@@ -239,12 +240,15 @@ class WorkerHandle:
         self.send_services()
         self._sockets = [self.number - 1]
         self._send(messages.AcceptCommand(listeners=self._sockets))
+
+        # A process that has closed its channel is normally about to exit, and gets some time for that.
         error = await self._receive_messages(reader)
         if not error:
             with suppress(TimeoutError):
                 async with asyncio.timeout(EXIT_TIMEOUT_SECONDS):
                     return _describe_exit(await process.wait())
             error = "closed its control channel but did not exit"
+
         _kill(process)
         await process.wait()
         return f"{error}, and was killed"
@@ -274,6 +278,7 @@ class WorkerHandle:
                         )
                         self._set_state(WorkerState.SILENT)
                     continue
+
                 if not line:
                     return ""
                 ticks = 0

@@ -125,11 +125,13 @@ class Http3Endpoint:
         if int.from_bytes(data[1:5]) not in self._options.supported_versions:
             self._negotiate_version(data, path)
             return None
+
         try:
             header = packet.pull_quic_header(Buffer(data=data))
         except ValueError:
             return None
         destination_id, source_id = header.destination_cid, header.source_cid
+
         if (
             header.packet_type is packet.QuicPacketType.HANDSHAKE
             and len(destination_id) == CONNECTION_ID_BYTES
@@ -137,6 +139,7 @@ class Http3Endpoint:
             self._send_stateless_reset(data, path)  # Its proxy process exited during the handshake.
         if len(data) < 1200 or not header.version or header.packet_type is not packet.QuicPacketType.INITIAL:
             return None  # See RFC 9000, section 14.1.
+
         address, token_args = normalize_ip(path[0][0]), {"address": path[0], "now": now}
         if self._should_reject(address):
             reply = encode_connection_refused(header)
@@ -146,10 +149,14 @@ class Http3Endpoint:
                     **token_args, destination_cid=destination_id, token=header.token
                 )
                 return self._connect(destination_id, address, original_id)
+
+            # Without a token, the source address may be forged. Such a handshake saves a round trip, but it
+            # starts only while there are few of them.
             with suppress(Http2ConnectionError):
                 self._unvalidated_budget.consume(now, FloodKind.HANDSHAKES)
                 if len(self.handshakes) < RETRY_THRESHOLD:
                     return self._connect(destination_id, address, None)
+
             retry_id = self._new_id()  # The client must come back with a token (RFC 9000, section 8.1.2).
             token = self._retry.create_token(
                 **token_args,
@@ -157,6 +164,7 @@ class Http3Endpoint:
                 retry_source_connection_id=retry_id,
             )
             reply = packet.encode_quic_retry(header.version, retry_id, source_id, destination_id, token)
+
         self.port.send([(reply, path)])
         return None
 

@@ -103,9 +103,13 @@ class ChunkedReader:
         if self._partial and b"\n" not in data:
             self._buffer_partial(self._partial + data)
             return b"", b""
+
+        # `position` may lie beyond the end of the data, in the middle of a chunk. `_remaining` carries that
+        # distance over to the next call, whose first bytes are then body data.
         data, self._partial = self._partial + data, b""
         grammar, position, end = self._grammar, self._remaining, len(data)
         parts = [data[:position]]
+
         while position < end and self.trailers is None:
             line = self._next_pattern.match(data, position, position + self._limit)
             if line is None:
@@ -119,6 +123,7 @@ class ChunkedReader:
                 position = start + int(line[1], 16)
                 parts.append(data[start:position])
                 self._next_pattern = grammar.next_size if position > start else grammar.trailer
+
         self._remaining = position - end
         return b"".join(parts), data[position:]
 

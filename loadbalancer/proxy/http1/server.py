@@ -105,6 +105,7 @@ class Http1ServerState(Http1Framing):
             else:
                 self.state = HEAD if self.partial_head else IDLE
                 return None
+
             self.state = RESPONSE_PENDING
             if request.body is not None:
                 self.state, self._remaining, self._body_bytes = BODY, request.length, 0
@@ -115,6 +116,7 @@ class Http1ServerState(Http1Framing):
         except LoadBalancerError:
             self.rejected = RejectedRequest.from_bytes(partial_head + data)
             raise
+
         return request
 
     def read_body(self, data: bytes) -> tuple[bytes, list[Header] | None]:

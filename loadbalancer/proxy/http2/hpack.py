@@ -92,6 +92,7 @@ class HpackDecoder:
                 fields.append(field)
                 if len(fields) * FIELD_OVERHEAD_BYTES > self._max_list_bytes:
                     break
+
         # This cheap upper estimate holds because no entry is larger than the table, and Huffman decoding less
         # than doubles a string.
         may_exceed = len(fields) * MAX_TABLE_BYTES + 2 * end > self._max_list_bytes

@@ -68,6 +68,7 @@ class Http2ServerState(Http2ConnectionState):
             FloodBudget(),
             blocks,
         )
+
         self.writer = ResponseHeadEncoder()
         self._limits = limits
         self._reader = Http2RequestDecoder(reader)
@@ -143,6 +144,9 @@ class Http2ServerState(Http2ConnectionState):
             raise Http2StreamError(block.stream_id, Http2ErrorCode.REFUSED_STREAM)
         if block.stream_error is not None:
             raise Http2StreamError(block.stream_id, block.stream_error)
+
+        # A malformed header block only resets the stream. A well-formed request that the proxy rejects keeps
+        # its stream, so that the client gets an error response.
         chunk = RequestChunk()
         try:
             chunk.request = self._reader.read(block.fields, block.ends_stream)
@@ -150,6 +154,7 @@ class Http2ServerState(Http2ConnectionState):
             raise Http2StreamError(block.stream_id, Http2ErrorCode.PROTOCOL_ERROR) from None
         except LoadBalancerError as error:
             chunk.error, chunk.rejected = error, RejectedRequest.from_fields(block.fields)
+
         stream, request = self.streams.add(block.stream_id), chunk.request
         self._chunks[stream] = chunk
         if block.ends_stream:

@@ -68,12 +68,14 @@ class ForwardAuthClient:
         dispatcher = self._find_dispatcher(url.host or "")
         if dispatcher is None:
             raise AuthServiceError(f"the service {url.host} has no route yet")
+
         retry_state, started_at = RetryState(new_token(8)), precise_time()
         dispatcher.metrics.in_flight += 1
         try:
             if (upstream := dispatcher.pick(retry_state)) is None:
                 async with asyncio.timeout_at(deadline):
                     upstream = await dispatcher.wait_for_upstream(retry_state)
+
             try:
                 response = await self._get_from_upstream(
                     retry_state, upstream, url, header_lines, host, deadline
@@ -88,6 +90,7 @@ class ForwardAuthClient:
                 )
         finally:
             dispatcher.metrics.in_flight -= 1
+
         dispatcher.metrics.record_request(upstream.hostname, response.status, precise_time() - started_at)
         return response
 

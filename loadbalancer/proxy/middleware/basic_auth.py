@@ -66,7 +66,7 @@ class BasicAuth(RequestMiddleware):
 
     def __init__(self, users: Iterable[str], realm: str) -> None:
         self._hashes = dict(line.encode().split(b":") for line in users)
-        self._decoys = [*self._hashes.values()]
+        self._decoys = list(self._hashes.values())
         challenge = ("WWW-Authenticate", f'Basic realm="{realm}", charset="UTF-8"')
         self._unauthorized = failure_response(
             401,

@@ -121,6 +121,9 @@ class ForwardAuth(RequestMiddleware):
                 "authentication loop: the authentication service is itself behind --forward-auth",
                 code=ErrorCode.FORWARD_AUTH_LOOP,
             )
+
+        # The authentication service decides by the path. A request is refused if the replica might take it
+        # for another path than that service does.
         path = context.request.target.partition(b"?")[0]
         if not (self._ignores_path or is_plain_path(path)) and normalize_path(path).is_ambiguous:
             return response_for_error(
@@ -132,6 +135,7 @@ class ForwardAuth(RequestMiddleware):
             and get_script_names(context.request.outgoing)
         ):
             return response_for_error(ScriptNameError(path))
+
         if context.skips_auth:
             self._strip_identity_headers(context)
             return None
@@ -146,6 +150,7 @@ class ForwardAuth(RequestMiddleware):
         replaced = self._replaced_credentials
         credentials = b"" if replaced is None else replaced.extract_lines(request.outgoing)
         self._strip_identity_headers(context)
+
         try:
             status, head, body = await context.auth_client.get(
                 self._url, _build_subrequest_headers(request) + credentials, request.info.host
@@ -157,6 +162,8 @@ class ForwardAuth(RequestMiddleware):
                 "the authentication service returned no valid response; see the log for details",
                 code=ErrorCode.FORWARD_AUTH_FAILED,
             )
+
+        # An approval need not be parsed if it has none of the headers that the proxy uses.
         is_approved = 200 <= status < 300
         if is_approved and self._response_filter is not None:
             lines = self._response_filter.select(head)
@@ -164,6 +171,7 @@ class ForwardAuth(RequestMiddleware):
                 context.cookies = ()
                 return None
             head = b"\r%b\n" % lines
+
         headers = parse_headers(head)
         context.cookies = [header for header in headers if header[0].lower() == b"set-cookie"]
         if not is_approved:

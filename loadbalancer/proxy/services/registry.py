@@ -95,16 +95,16 @@ class RegisteredService:
             sibling = next(iter(self._proxied.values()), None)  # All routes share one queue and retry budget.
             accounting = HttpVersionAccounting if settings.http3 else RequestAccounting
             self._proxied[stripped] = ProxiedService.from_settings(
-                sibling.dispatcher
+                dispatcher=sibling.dispatcher
                 if sibling
                 else Dispatcher.from_settings(self.switch, settings, self.metrics),
-                settings,
-                accounting(self.metrics, recorder and replace(recorder, service=self._label)),
-                self.service.name,
-                StripPrefix(stripped) if stripped else None,
-                self._middleware,
-                self._static,
-                self.service.admin_matcher,
+                settings=settings,
+                accounting=accounting(self.metrics, recorder and replace(recorder, service=self._label)),
+                name=self.service.name,
+                strip_prefix=StripPrefix(stripped) if stripped else None,
+                middleware=self._middleware,
+                static=self._static,
+                admin_matcher=self.service.admin_matcher,
             )
         return self._proxied[stripped]
 
@@ -121,22 +121,27 @@ class ServiceRegistry:
         self.metrics = ServiceMetrics()
         """The global metrics, which are also those of the `default` service."""
         self._rng = rng
+
         self.services: dict[str, RegisteredService] = {}
         """The current services by name."""
+
         self.on_change: list[Callable[[], None]] = []
         """Callbacks that run after `set_services`."""
         self.pause_ack_waiters: list[Callable[[], Awaitable[None]]] = []
         """One function for each supervisor of proxy processes. It waits until those proxy processes have
         confirmed which services are paused.
         """
+
         self._snapshot_changed = asyncio.Event()
         """Set whenever the snapshot of any service changes."""
         self._all_registered: dict[str, RegisteredService] = {}
         """Current and removed services. Removed ones are retained so that their counters do not reset."""
+
         self.recorder: RequestRecorder | None = None
         """Writes this process's access log and traces. It is None until startup has finished, or if both are
         disabled.
         """
+
         self.set_services(services)
 
     @property

@@ -104,11 +104,13 @@ class CertificateCache:
             entry.version = ()
             return entry.certificate
         self._entries[subject] = entry
+
         version = (status.st_mtime_ns, status.st_ino, status.st_size)
         if version != entry.version:
             try:
                 entry.certificate = load_certificate(KeyPair.from_combined_file(entry.path), subject)
             except CertificateError as error:
+                # A file that is invalid is read again each time, but the same error is logged only once.
                 if entry.error != str(error):
                     in_use = "the last valid certificate" if entry.certificate is not None else "none"
                     log.error(
@@ -122,4 +124,5 @@ class CertificateCache:
                 entry.version, entry.error = (), str(error)
             else:
                 entry.version, entry.error = version, ""
+
         return entry.certificate

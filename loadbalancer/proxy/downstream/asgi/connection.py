@@ -84,6 +84,7 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
     def _on_connected(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._writer, self.transport = writer, writer.transport
         fail_unless_finished(self.transport)
+
         tls = writer.get_extra_info("ssl_object")
         self.peer = self.context.make_peer(weakref.proxy(writer), self._source, tls)
         is_http2 = tls is not None and tls.selected_alpn_protocol() == "h2"
@@ -91,6 +92,7 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
         self._deadline = self.context.now + (
             LINGER_SECONDS if self.context.is_draining else self.context.limits.idle_timeout
         )
+
         try:
             self.context.admit(self)
         except LoadBalancerError as error:
@@ -102,6 +104,7 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
                 encode_goaway(0, Http2ErrorCode.ENHANCE_YOUR_CALM, str(error)) if is_http2 else rejection
             )
             self.close_gracefully()
+
         if is_http2:
             self.context.set_connection_kind(self, "http2")
         self.spawn(self._read_loop, reader)
