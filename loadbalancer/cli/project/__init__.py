@@ -9,7 +9,10 @@ The modules, in reading order:
 - `detection`: the rules of `init`.
 - `guess`: the result of such a rule.
 - `python_rules`: the rules for Python projects.
+- `django_rules`: the rules for the settings of Django.
 - `node_rules`: the rules for a `package.json`.
+- `dockerfile`: reads what those rules need from a Dockerfile.
+- `data_rules`: the rules for `persist` and `volume`.
 - `ignore_file`: the `.dockerignore` that `init` writes.
 - `file`: reads a project's file, and resolves its paths on the client.
 - `destination`: keeps a destination from inheriting the secrets, data and names of production.

@@ -7,24 +7,38 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-from loadbalancer.api.defaults import DEFAULT_REPLICAS
-from loadbalancer.cli.project import node_rules, python_rules
-from loadbalancer.cli.project.guess import Guess, list_files, read_source
+from loadbalancer.cli.project import data_rules, django_rules, node_rules, python_rules
+from loadbalancer.cli.project.dockerfile import find_exposed_port, read_image
+from loadbalancer.cli.project.guess import (
+    BROWSER_SUFFIXES,
+    Guess,
+    list_files,
+    list_program_files,
+    read_source,
+)
 from loadbalancer.config.values.text_file import read_text
 
 _GO_BUILD = "go build -o bin/"
 
+_MIGRATION = re.compile(r"(?m)^(?!\s*#|RUN\b).*\b(migrate|(alembic|db)\W+upgrade)\b")
 
-def guess_service(directory: Path, backend: str | None = None, host: str | None = None) -> Guess | None:
-    """Apply the rules. Raise `ValueError` if a file that they need is unreadable.
+_SERVER_FILES = ("config.ru", "composer.json", "server.js", "server.mjs", "server.ts")
+"""A project with one of these has a server, for which its `public` directory is only the static part."""
+
+
+def guess_service(
+    directory: Path, backend: str | None = None, host: str | None = None, service: str = "web"
+) -> Guess | None:
+    """Apply the rules. Raise `ValueError` if a file is unreadable, or if a program looks like a static site.
 
     Args:
         backend: The server's backend, or None if it is unknown.
         host: The host that the service will have.
+        service: The name that it will have.
     """
     guess = None
     if backend != "process":
-        guess = _guess_dockerfile(directory)
+        guess = _guess_dockerfile(directory, service)
     guess = guess or _guess_folder(directory, host)
 
     if guess is None and (directory / "Dockerfile").is_file():
@@ -35,26 +49,40 @@ def guess_service(directory: Path, backend: str | None = None, host: str | None 
 
     if backend not in (None, "process") and "folder" in guess.options:
         guess = _adapt_to_containers(guess)
+
+    # No rule can tell whether a program keeps data in its memory, of which each replica would have its own.
     if guess.has_replicas:
-        guess.options.setdefault("replicas", DEFAULT_REPLICAS)
+        guess.options["replicas"] = 1
     return guess
 
 
-def find_exposed_port(dockerfile: Path) -> int | None:
-    """Return the first TCP port that the last stage exposes, or else the one in its command."""
-    stage = re.split(r"(?im)^\s*FROM\s", read_source(dockerfile))[-1]
-    match = re.search(r"(?im)^\s*EXPOSE\s+(\d{1,5})(?:/tcp)?(?!\S)", stage)
-    match = match or re.search(r"(?im)^\s*CMD\s.*(?:--port\W+|0\.0\.0\.0:)(\d{1,5})\b", stage)
-    return int(match[1]) if match else None
-
-
-def _guess_dockerfile(directory: Path) -> Guess | None:
-    if not (directory / "Dockerfile").is_file():
+def _guess_dockerfile(directory: Path, service: str) -> Guess | None:
+    dockerfile = directory / "Dockerfile"
+    if not dockerfile.is_file():
         return None
-    if port := find_exposed_port(directory / "Dockerfile"):
-        return Guess(f"a Dockerfile that exposes port {port}", {"build": ".", "replica-port": port})
-    step = "set `replica-port` in lb.toml to the program's port, unless the program listens on $PORT"
-    return Guess("a Dockerfile", {"build": "."}, [step])
+
+    if port := find_exposed_port(dockerfile):
+        guess = Guess(f"a Dockerfile that exposes port {port}", {"build": ".", "replica-port": port})
+    else:
+        step = "set `replica-port` in lb.toml to the program's port, unless the program listens on $PORT"
+        guess = Guess("a Dockerfile", {"build": "."}, [step])
+
+    image = read_image(dockerfile)
+    migration = python_rules.find_migration(directory)
+    start_scripts = read_source(
+        dockerfile, *list_files(directory, ("*.sh", "*/*entrypoint*", "*/*start*.sh"))
+    )
+    if migration and not _MIGRATION.search(start_scripts):
+        # An entry point would get the command as its arguments, and a launcher hides the project's Python.
+        if image.has_entrypoint or re.search(r"\b(uv|poetry|pipenv)\W+run\b", start_scripts):
+            guess.steps.append(
+                f"set `release-command` in lb.toml to what runs this in the image: {migration}"
+            )
+        else:
+            guess.options["release-command"] = migration
+
+    data_rules.add_volumes(guess, directory, image, service)
+    return guess
 
 
 def _guess_folder(directory: Path, host: str | None) -> Guess | None:
@@ -64,7 +92,14 @@ def _guess_folder(directory: Path, host: str | None) -> Guess | None:
         return None
 
     if guess.has_replicas:
-        python_rules.add_python_data(guess, directory, host)
+        procfile = read_source(*list_files(directory, ("Procfile",)))
+        is_migrated = re.search(r"(?m)^release\s*:", procfile) or _MIGRATION.search(procfile)
+        if not is_migrated and (migration := python_rules.find_migration(directory)):
+            guess.options["release-command"] = migration
+
+        if (directory / "manage.py").is_file():
+            django_rules.add_settings(guess, directory, host)
+        data_rules.add_persistent_paths(guess, directory)
 
     if guess.build:
         guess.options = {"folder": ".", "build-command": " && ".join(guess.build), **guess.options}
@@ -77,8 +112,7 @@ def _adapt_to_containers(guess: Guess) -> Guess:
     """Return what a server of containers needs in place of a folder. It runs no `build-command`."""
     if guess.has_replicas:
         step = "the server runs containers, so add a Dockerfile whose program listens on 0.0.0.0:$PORT"
-        options = {key: value for key, value in guess.options.items() if key == "replicas"}
-        return Guess(guess.found, {"build": ".", **options}, [step])
+        return Guess(guess.found, {"build": "."}, [step])
 
     step = f"the server runs containers, so build the site here before each `up`: {guess.build[-1]}"
     options = {key: value for key, value in guess.options.items() if key in ("static", "spa")}
@@ -93,8 +127,6 @@ def _guess_procfile(directory: Path) -> Guess | None:
     match = re.search(r"(?m)^web\s*:\s*(.*)", text)
     web = match[1].strip() if match else ""
     guess = Guess("a Procfile", {"procfile": "Procfile"})
-    if (directory / "manage.py").is_file() and not re.search(r"(?m)^release\s*:|^[^#\n]*migrate", text):
-        guess.options["release-command"] = python_rules.DJANGO_MIGRATION
 
     servers = re.findall(r"\b(gunicorn|uvicorn)\b", web)[:1]
     guess.build = [
@@ -177,8 +209,22 @@ def _find_go_programs(directory: Path) -> dict[str, str]:
 
 def _guess_static(directory: Path) -> Guess | None:
     for name in ("dist", "build", "_site", "public", "."):
-        if (directory / name / "index.html").is_file():
-            return Guess(Path(name, "index.html").as_posix(), {"static": name})
+        page = Path(name, "index.html").as_posix()
+        if not (directory / page).is_file():
+            continue
+
+        # A static site sends each file as it is, so visitors could read a program and the passwords in it.
+        programs = [
+            file for file in list_program_files(directory / name) if file.suffix not in BROWSER_SUFFIXES
+        ]
+        programs += list_files(directory, _SERVER_FILES)
+        if programs:
+            raise ValueError(
+                f"{page} looks like a static site, but {programs[0].relative_to(directory).as_posix()} is a "
+                "program; to run it, add a Dockerfile, or a Procfile with the line `web: COMMAND`; to "
+                "publish only the pages, run `init` in a directory that has nothing else"
+            )
+        return Guess(page, {"static": name})
     return None
 
 

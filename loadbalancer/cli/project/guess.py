@@ -1,12 +1,24 @@
 """The result of a rule of `init`, and what several rules share."""
 
+import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from loadbalancer.artifacts.file_selection import EXCLUDED_FOLDER_MARKERS, EXCLUDED_NAMES
+
 Value = str | int | bool | list[str] | dict[str, str]
 
 COMMAND_STEP = "set `command` in lb.toml to a command that serves HTTP on $PORT"
+
+BROWSER_SUFFIXES = (".js", ".mjs", ".ts")
+"""A program with one of these may run in a browser as well as on a server."""
+
+_PROGRAM_SUFFIXES = (
+    *BROWSER_SUFFIXES,
+    *(".cjs", ".py", ".go", ".rb", ".ru", ".erb", ".php", ".phtml", ".pl", ".cgi"),
+    *(".java", ".jsp", ".cs", ".cshtml", ".asp", ".aspx", ".rs", ".ex"),
+)
 
 
 @dataclass
@@ -40,6 +52,22 @@ def list_files(directory: Path, patterns: Iterable[str]) -> list[Path]:
     """Return the files that match, in the order of the patterns. Hidden directories are left out."""
     files = [file for pattern in patterns for file in sorted(directory.glob(pattern)) if file.is_file()]
     return [file for file in files if file.parent == directory or not file.parent.name.startswith(".")]
+
+
+def list_program_files(path: Path) -> list[Path]:
+    """Return the source files at or below a path, except hidden ones and installed dependencies."""
+    if path.is_file():
+        return [path] if path.name.endswith(_PROGRAM_SUFFIXES) else []
+
+    programs = []
+    for parent, directories, names in os.walk(path):
+        if not set(names).isdisjoint(EXCLUDED_FOLDER_MARKERS):
+            directories.clear()
+            continue
+
+        directories[:] = [name for name in directories if name[0] != "." and name not in EXCLUDED_NAMES]
+        programs += [Path(parent, name) for name in names if name.lower().endswith(_PROGRAM_SUFFIXES)]
+    return sorted(file for file in programs if file.is_file() and not file.name.startswith("."))
 
 
 def read_source(*files: Path) -> str:

@@ -47,7 +47,7 @@ def package(scripts: dict[str, str], **fields: object) -> dict[str, str]:
 @pytest.mark.parametrize(
     ("files", "keys"),
     [
-        ({"Dockerfile": "FROM a\nEXPOSE 1\nFROM b\nexpose 8000/tcp"}, {"replica-port": 8000, "replicas": 3}),
+        ({"Dockerfile": "FROM a\nEXPOSE 1\nFROM b\nexpose 8000/tcp"}, {"replica-port": 8000, "replicas": 1}),
         ({"Procfile": "web: run", "requirements.txt": ""}, {"procfile": "Procfile"}),
         ({"public/index.html": ""}, {"static": "public", "replicas": None, "folder": None}),
         (package({"start": "node ."}), {"command": "npm start"}),
@@ -81,6 +81,29 @@ def package(scripts: dict[str, str], **fields: object) -> dict[str, str]:
         ),
         ({**FLASK, "db.py": "connect('jobs.db')", "tests/db.py": "'test.db'"}, {"persist": ["jobs.db"]}),
         ({"chart.py": "import streamlit as st"}, {"replicas": 1, "heartbeat-path": "/_stcore/health"}),
+        (
+            {
+                "app/main.py": "app = FastAPI()",
+                "app/core/config.py": "url: str = 'sqlite+aiosqlite:///./notes.db'",
+                "alembic.ini": "",
+            },
+            {"release-command": "python -m alembic upgrade head", "persist": ["notes.db"]},
+        ),
+        (
+            {**FLASK, "migrations/env.py": "from flask import current_app"},
+            {"release-command": "flask --app app:app db upgrade"},
+        ),
+        ({"Procfile": "web: alembic upgrade head && run", "alembic.ini": ""}, {"release-command": None}),
+        (
+            {**FLASK, "a.py": "UPLOAD_DIR = join(top, 'var', 'in')\nDB = top / 'var' / 'a.db'\nx=self.db"},
+            {"persist": ["var/a.db", "var/in/"]},
+        ),
+        (
+            package({"start": "json-server --port $PORT data/db.json"}),
+            {"persist": ["data/"], "update-order": "stop-first", "replicas": 1},
+        ),
+        ({**DJANGO, "Dockerfile": "FROM a"}, {"release-command": "python manage.py migrate --noinput"}),
+        ({**DJANGO, "Dockerfile": "CMD ./run.sh", "run.sh": "manage.py migrate"}, {"release-command": None}),
     ],
 )
 def test_writes_a_valid_file_once(files: dict[str, str], keys: dict[str, object]) -> None:
@@ -117,6 +140,60 @@ STATIC_ROOT = BASE_DIR / "assets"
     table = read_valid_table()
     assert (table["persist"], table["static"]) == (["db.sqlite3", "var/media/"], {"/static": "assets"})
     assert_mentions(table["build-command"], "collectstatic")
+
+
+def test_collects_static_files_although_the_settings_name_no_directory() -> None:
+    manage = "os.environ.setdefault('DJANGO_SETTINGS_MODULE', 'shop.settings')"
+    settings = "INSTALLED_APPS = ['django.contrib.staticfiles']\nSTATIC_URL = 'static/'"
+    init({**DJANGO, "manage.py": manage, "shop/settings.py": settings})
+
+    table = read_valid_table()
+    assert table["static"] == {"/static": "staticfiles"}
+    assert_mentions(table["build-command"], "shop.settings", "staticfiles", "collectstatic")
+
+
+@pytest.mark.parametrize("files", [{"poetry.lock": ""}, {}])
+def test_poetry_installs_only_the_dependencies(files: dict[str, str]) -> None:
+    init({"app.py": "app = Flask()", "pyproject.toml": "[tool.poetry]", **files})
+    assert_mentions(read_valid_table()["build-command"], "poetry install", "--no-root")
+
+
+@pytest.mark.parametrize(
+    ("instructions", "program", "volumes", "step"),
+    [
+        ("", "", None, ""),
+        ('ENV D="/srv/db"\nVOLUME ["${D}", "/tmp"]', "open('/srv/db/a.db')", ["shop-db:/srv/db"], ""),
+        ("VOLUME /a/db \\\n /b/db", "", ["shop-db:/a/db", "shop-b-db:/b/db"], ""),
+        ("FROM base\nCOPY data data", "open('data/a.db')", ["shop-data:/app/data"], ""),
+        ("", "UPLOAD_FOLDER = 'uploads'", ["shop-uploads:/app/uploads"], ""),
+        ("ENV DATABASE=/data/a.db\nUSER app", "", ["shop-data:/data"], "chown app /data"),
+        ("", "open('a.db')", ["shop-data:/data"], "/data/a.db"),
+        ("", "open('lib/a.db')", ["shop-data:/data"], "/data/a.db"),
+        ("VOLUME /app", "", None, "remove VOLUME /app"),
+    ],
+)
+def test_volumes_hold_the_data_and_never_the_code(
+    instructions: str, program: str, volumes: list[str] | None, step: str
+) -> None:
+    dockerfile = f"FROM a AS base\nWORKDIR /app\nCOPY . .\n{instructions}\nEXPOSE 80"
+    result = init({"Dockerfile": dockerfile, "app.py": program, "lib/code.py": "", "data/a.json": ""})
+
+    assert read_valid_table().get("volume") == volumes
+    steps = result.stdout.partition("Before you deploy")[2]
+    assert step in steps
+    assert bool(steps) == bool(step)
+
+
+@pytest.mark.parametrize(
+    ("page", "program"),
+    [("index.html", "inc/config.php"), ("index.html", "server.js"), ("public/index.html", "config.ru")],
+)
+def test_program_is_no_static_site(page: str, program: str) -> None:
+    result = init({page: "", "app.js": "", program: ""})
+
+    assert result.returncode == 1
+    assert_mentions(result.stderr, program, "Procfile")
+    assert not Path("lb.toml").exists()
 
 
 def test_committed_database_is_not_persistent() -> None:

@@ -1,0 +1,90 @@
+"""Reads from a Dockerfile what `init` needs to know about its image. What a base image sets stays unknown."""
+
+import re
+from dataclasses import dataclass, field
+from pathlib import Path, PurePosixPath
+from posixpath import normpath
+
+from loadbalancer.cli.project.guess import list_program_files, read_source
+
+
+@dataclass
+class Image:
+    """The last stage of a Dockerfile.
+
+    Args:
+        user: The user that runs the program, or an empty string for root.
+        code: The paths to which the Dockerfile copies programs.
+    """
+
+    workdir: PurePosixPath = field(default_factory=lambda: PurePosixPath("/"))
+    user: str = ""
+    has_entrypoint: bool = False
+    volumes: list[str] = field(default_factory=list)
+    code: list[PurePosixPath] = field(default_factory=list)
+
+    def resolve(self, path: str) -> PurePosixPath:
+        return PurePosixPath(normpath(self.workdir / path))
+
+
+def find_exposed_port(dockerfile: Path) -> int | None:
+    """Return the first TCP port that the last stage exposes, or else the one in its command."""
+    stage = re.split(r"(?im)^\s*FROM\s", read_source(dockerfile))[-1]
+    match = re.search(r"(?im)^\s*EXPOSE\s+(\d{1,5})(?:/tcp)?(?!\S)", stage)
+    match = match or re.search(r"(?im)^\s*CMD\s.*(?:--port\W+|0\.0\.0\.0:)(\d{1,5})\b", stage)
+    return int(match[1]) if match else None
+
+
+def read_image(dockerfile: Path) -> Image:
+    """Return the image that a Dockerfile builds from its own directory."""
+    image = Image()
+    for instruction, words in _list_instructions(dockerfile):
+        if instruction == "WORKDIR":
+            image.workdir = image.resolve(words[0])
+        elif instruction == "USER":
+            image.user = "" if words[0].partition(":")[0] in ("root", "0") else words[0]
+        elif instruction == "ENTRYPOINT":
+            image.has_entrypoint = True
+        elif instruction == "VOLUME":
+            image.volumes += words
+        elif instruction in ("COPY", "ADD") and _copies_code(dockerfile.parent, words[:-1]):
+            image.code.append(image.resolve(words[-1]))
+    return image
+
+
+def _list_instructions(dockerfile: Path) -> list[tuple[str, list[str]]]:
+    """Return the instructions of the last stage and of those that it extends, with their arguments."""
+    text = re.sub(r"(?m)^\s*#.*\n", "", read_source(dockerfile))
+    text = re.sub(r"\\[ \t]*\n", " ", text)
+
+    stages: dict[str, list[tuple[str, list[str]]]] = {}
+    instructions: list[tuple[str, list[str]]] = []
+    variables: dict[str, str] = {}
+    for line in text.splitlines():
+        expanded = re.sub(r"\$\{?(\w+)\}?", lambda match: variables.get(match[1], match[0]), line)
+        words = re.sub(r"""["'\[\],]""", " ", re.sub(r"""=["']""", "=", expanded)).split()
+        if len(words) < 2:
+            continue
+
+        instruction, *arguments = words
+        instruction = instruction.upper()
+        if instruction == "FROM":
+            names = [word for word in arguments if not word.startswith("--")] or [""]
+            instructions = list(stages.get(names[0], ()))
+            stages[names[-1]] = instructions
+        elif instruction in ("ARG", "ENV") and "=" in arguments[0]:
+            variables.update(re.findall(r"(\w+)=(\S*)", " ".join(arguments)))
+        elif instruction == "ENV":
+            variables[arguments[0]] = " ".join(arguments[1:])
+        else:
+            instructions.append((instruction, arguments))
+    return instructions
+
+
+def _copies_code(context: Path, arguments: list[str]) -> bool:
+    """Return whether a COPY may bring programs, and not only the first data of a volume."""
+    if any(argument.startswith("--from") for argument in arguments):
+        return True
+
+    sources = [context / argument.lstrip("/") for argument in arguments if not argument.startswith("--")]
+    return any(source == context or list_program_files(source) for source in sources)
