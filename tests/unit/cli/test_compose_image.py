@@ -77,7 +77,7 @@ def test_context_exposes_no_port_and_can_carry_the_compiled_modules(package: Pat
     install_module(package, FITTING)
     files = read_context()
     assert b"EXPOSE" not in files["Dockerfile"]
-    assert "loadbalancer/app/main.py" in files
+    assert "loadbalancer/app.py" in files
     assert read_context(with_modules=True).keys() - files.keys() == {f"compiled/{FITTING}"}
 
 
