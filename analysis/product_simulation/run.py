@@ -188,7 +188,7 @@ class ProductWorld:
             self._run = SimulatedBalancerProcess.create(self._engine, self._setup, rng, self.append_log)
             self._run.on_attempt = self._clients.on_attempt
             self._clients.run = self._run
-            opening = self._run.start(self._run.fleet.open())
+            opening = self._run.start(self._run.service.open())
             await asyncio.wait({opening})
             if (error := opening.exception()) is None:
                 break
@@ -196,7 +196,7 @@ class ProductWorld:
             self.append_log(f"the load balancer failed to start: {error}")
             await self._kill()
             await asyncio.sleep(1.0)
-        self._expected = len(await self._run.start(self._run.fleet.members()))
+        self._expected = len(await self._run.start(self._run.service.fleet.members()))
         require(not (asleep and self._expected), "the start woke a service that was scaled to zero")
         self._run.listens = True
         self.append_log(f"the load balancer runs with {self._expected} replicas")
@@ -247,7 +247,7 @@ class ProductWorld:
             require(not lost, f"requests failed in a schedule without faults: {lost}")
 
     def _should_respond(self) -> bool:
-        return self._scaling is not None or bool(self._run.fleet.snapshot.upstreams)
+        return self._scaling is not None or bool(self._run.service.fleet.snapshot.upstreams)
 
     def _check(self) -> None:
         self._check_faults()
@@ -274,14 +274,14 @@ class ProductWorld:
         self._operations.append((n, operation))
 
     async def _do_add(self, n: float) -> None:
-        self._submit_operation(int(n), self._run.fleet.add(int(n)))
+        self._submit_operation(int(n), self._run.service.fleet.add(int(n)))
 
     async def _do_remove(self, n: float) -> None:
         if self._schedule.is_harmless and self._scaling is None:
-            n = min(n, len(self._run.fleet.snapshot.upstreams) - 1 - self._count_pending_removals())
+            n = min(n, len(self._run.service.fleet.snapshot.upstreams) - 1 - self._count_pending_removals())
             if n < 1:
                 return  # Removing the last replica would lose requests.
-        self._submit_operation(-int(n), self._run.fleet.remove(int(n)))
+        self._submit_operation(-int(n), self._run.service.fleet.remove(int(n)))
 
     def _count_pending_removals(self) -> int:
         return sum(-n for n, task in self._operations if n < 0 and not task.done())
@@ -291,7 +291,7 @@ class ProductWorld:
         request = DeploymentRequest(
             env={"RELEASE": str(self._deployments)}, batch=int(batch), canary=int(canary), bake=bake
         )
-        self._submit_operation(0, self._run.fleet.deploy(request))
+        self._submit_operation(0, self._run.service.deployer.deploy(request))
 
     async def _do_bad_version(self, batch: float, canary: float, bake: float) -> None:
         newest = max((container.version.number for container in self._engine.containers.values()), default=1)
@@ -305,9 +305,9 @@ class ProductWorld:
 
     async def _do_renew(self, index: float) -> None:
         """Restart the replica at `index`, modulo the number of replicas in rotation."""
-        if upstreams := self._run.fleet.snapshot.upstreams:
+        if upstreams := self._run.service.fleet.snapshot.upstreams:
             hostname = upstreams[int(index) % len(upstreams)].hostname
-            self._submit_operation(0, self._run.fleet.restart(hostname))
+            self._submit_operation(0, self._run.service.fleet.restart(hostname))
 
     async def _do_apply(self, release: float) -> None:
         """Apply a configuration with `release` in the environment. A new value starts a deployment."""
@@ -316,16 +316,16 @@ class ProductWorld:
         self._submit_operation(0, self._run.apply(service))
 
     async def _do_rollback(self) -> None:
-        self._submit_operation(0, self._run.fleet.roll_back())
+        self._submit_operation(0, self._run.service.roll_back())
 
     async def _do_pause(self, seconds: float) -> None:
         if self._schedule.is_harmless and self._clients.is_busy:
             # A request waits only as long as the first pause that it meets, so a second one could fail it.
             return
-        self._submit_operation(0, self._run.fleet.pause(seconds))
+        self._submit_operation(0, self._run.service.fleet.pauses.pause(seconds))
 
     async def _do_resume(self) -> None:
-        self._run.context.run(self._run.fleet._pause_controller.resume, "a user asked for it")
+        self._run.context.run(self._run.service.fleet.pauses.resume, "a user asked for it")
 
     async def _do_kill(self, seconds: float) -> None:
         await self._kill()
@@ -341,7 +341,7 @@ class ProductWorld:
         """Restart the load balancer gracefully, leaving the replicas for the new process to adopt."""
         run = self._run
         run.listens = False
-        closing = run.start(run.fleet.close(keep=True))
+        closing = run.start(run.service.close(keep=True))
         await asyncio.wait({closing}, timeout=SETTLE_TIMEOUT_SECONDS)
         require(closing.done(), "the shutdown that keeps the replicas did not finish")
         require(

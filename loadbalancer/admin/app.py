@@ -287,7 +287,7 @@ def _relative_location(url: str) -> str:
     """
     location = urlsplit(url)._replace(scheme="", netloc="").geturl()
     return (
-        SERVICE_PATH_PREFIX + current_service().service.name + location.removeprefix("/lb")
+        SERVICE_PATH_PREFIX + current_service().published.name + location.removeprefix("/lb")
         if has_service_prefix()
         else location
     )
@@ -300,10 +300,9 @@ def _collect_readiness(context: AdminContext) -> list[Readiness]:
     others = () if has_service_prefix() else context.services.values()
     services = [current, *(managed for managed in others if managed.fleet is not current.fleet)]
     # Healthy workers must not hide that no request can be served.
-    if routed := [managed.fleet for managed in services if _takes_requests(managed)]:
-        return [get_readiness(fleet.publisher, fleet.problem) for fleet in routed]
-    fleets = (managed.fleet for managed in services)
-    return [get_worker_readiness(fleet.describe_processes(), fleet.problem) for fleet in fleets]
+    if routed := [managed.service for managed in services if _takes_requests(managed)]:
+        return [get_readiness(service.fleet.publisher, service.problem) for service in routed]
+    return [get_worker_readiness(one.fleet.describe_processes(), one.service.problem) for one in services]
 
 
 def _find_diagnosis() -> Diagnosis | None:
@@ -314,11 +313,11 @@ def _find_diagnosis() -> Diagnosis | None:
 def _takes_requests(managed: ManagedService) -> bool:
     """Return whether a service is meant to serve requests. Its Procfile may turn out to have no `web`."""
     spec = managed.fleet.running_spec
-    return managed.service.settings.web and (spec.has_web or bool(spec.static))
+    return managed.published.settings.web and (spec.has_web or bool(spec.static))
 
 
 def _collect_status_inputs(context: AdminContext) -> StatusInputs:
-    services = [(managed.service, managed.sampler) for managed in context.services.values()]
+    services = [(managed.published, managed.sampler) for managed in context.services.values()]
     return StatusInputs(
         services,
         context.certificates.list_states(),

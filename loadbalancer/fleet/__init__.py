@@ -11,6 +11,7 @@ The modules, in reading order:
 
 - `model`: the types that the fleet and the backends share.
 - `state`: the desired state and its persistence.
+- `fleet`: the commands and queries that other packages call. It wires the parts together.
 - `api_views`: the immutable values that describe a fleet to the admin API.
 - `replica_count`: applies the configured replica count.
 - `replica_manager`: membership changes (`/add`, `/rm`, scaling) and restarts.

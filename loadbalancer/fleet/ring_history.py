@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from loadbalancer.platform.service.view import FleetView
+from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.routing.ring import Ring
 from loadbalancer.util.clock_and_random import wall_time
 
@@ -30,20 +30,20 @@ class MembershipChange:
 class RingHistory:
     """Records each change in the replicas that are on a fleet's ring."""
 
-    def __init__(self, fleet: FleetView) -> None:
+    def __init__(self, replica_set: ReplicaSet) -> None:
         self.changes: deque[MembershipChange] = deque(maxlen=MAX_CHANGES)
         """The latest changes, oldest first."""
-        self._fleet = fleet
+        self._replica_set = replica_set
         self._ring: Ring | None = None
         self._hostnames: dict[int, str] = {}
         self._starting: set[int] = set()
         """The numbers of the first replicas that have not reached the ring yet."""
 
         self._record()
-        fleet.add_snapshot_observer(self._record)
+        replica_set.publisher.on_change.append(self._record)
 
     def _record(self) -> None:
-        snapshot = self._fleet.snapshot
+        snapshot = self._replica_set.publisher.snapshot
         if snapshot.ring is self._ring:
             return
 
@@ -54,7 +54,7 @@ class RingHistory:
         # Keys can only move between two rings of one kind that both have members.
         if old_ring is None or ring is None or old_ring.preset != ring.preset or not before or not after:
             self.changes.clear()
-            self._starting = {replica.number for replica in self._fleet.web_members} - after.keys()
+            self._starting = {replica.number for replica in self._replica_set.members()} - after.keys()
             return
 
         # The first replicas of a service reach the ring one by one. That is its start, and not a change.

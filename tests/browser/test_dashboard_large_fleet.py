@@ -16,17 +16,18 @@ from playwright.async_api import Page, expect
 
 from loadbalancer.admin.server import create_internal_server
 from loadbalancer.config.settings import Settings
+from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.rules.timing import FleetTiming
 from loadbalancer.platform.service.event_recorder import EventRecorder
-from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler, run_samplers
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin
 from tests.support.browser.pages import in_order
-from tests.support.fleet.fakes import FakeBackend
+from tests.support.fleet.fakes import FakeBackend, make_options
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
 
@@ -46,7 +47,7 @@ async def _generate_traffic(fleet: Fleet, metrics: ServiceMetrics) -> None:
     """Count requests of all replicas, so that each row changes each second."""
     rng = random.Random(1)
     while True:
-        for hostname in fleet.count_in_flight():
+        for hostname in fleet.replica_set.count_in_flight():
             metrics.record_request(hostname, rng.choice((200, 200, 200, 503)), rng.expovariate(50))
         await asyncio.sleep(0.1)
 
@@ -54,32 +55,34 @@ async def _generate_traffic(fleet: Fleet, metrics: ServiceMetrics) -> None:
 @pytest_asyncio.fixture(loop_scope="session")
 async def crowd(chromium: str) -> AsyncIterator[LargeFleet]:
     backend, events, metrics = FakeBackend(), EventStream(), ServiceMetrics()
-    fleet = Fleet(
+    service = Service(
         backend,
         backend,
         EventRecorder(events, metrics),
-        FleetOptions(
-            snapshot_maker("consistent-hash", "default", 1.25, random.Random(1)),
-            replicas=REPLICA_COUNT,
-            capacity=REPLICA_COUNT,
-            timing=FleetTiming(interval=5.0),
+        make_options(
+            FleetOptions(
+                snapshot_maker("consistent-hash", "default", 1.25, random.Random(1)),
+                replicas=REPLICA_COUNT,
+                capacity=REPLICA_COUNT,
+                timing=FleetTiming(interval=5.0),
+            )
         ),
     )
-    recorder = TrafficSampler(fleet, metrics)
-    admin = create_admin(fleet, metrics, events, None, recorder=recorder)
+    recorder = TrafficSampler(service, metrics)
+    admin = create_admin(service, metrics, events, None, recorder=recorder)
     listener, stop = socket.create_server(("127.0.0.1", 0)), asyncio.Event()
     port = listener.getsockname()[1]
     server = create_internal_server(Settings.model_validate({}), admin, listener, stop.wait, "admin server")
     server.start()
     tasks = [
         asyncio.ensure_future(run_samplers(lambda: [recorder], metrics.counters)),
-        asyncio.ensure_future(_generate_traffic(fleet, metrics)),
+        asyncio.ensure_future(_generate_traffic(service.fleet, metrics)),
     ]
-    await fleet.open()
-    yield LargeFleet(port, fleet, backend)
+    await service.open()
+    yield LargeFleet(port, service.fleet, backend)
     events.close()
     stop.set()
-    await fleet.close()
+    await service.close()
     await server.stop()
     for task in tasks:
         task.cancel()

@@ -14,7 +14,8 @@ from loadbalancer.api.plan import PlanNote
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.errors import BackendError, LoadBalancerError
-from loadbalancer.platform.service.service import Fleet
+from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 
@@ -33,12 +34,13 @@ class ManagedService(Protocol):
     implements this protocol.
     """
 
+    service: Service
     fleet: Fleet
     events: EventStream
     sampler: TrafficSampler
 
     @property
-    def service(self) -> ServiceSettings:
+    def published(self) -> ServiceSettings:
         """The active options and routes."""
 
     @property
@@ -89,7 +91,7 @@ def current_service() -> ManagedService:
 def get_current_service_name() -> str:
     """Return the name of the service that the current admin request addresses, or "" if there is none."""
     service = find_current_service()
-    return "" if service is None else service.service.name
+    return "" if service is None else service.published.name
 
 
 def check_saved(change: str) -> None:
@@ -100,7 +102,7 @@ def check_saved(change: str) -> None:
     Args:
         change: The subject of the message, such as "the new replica count".
     """
-    if problem := current_service().fleet.storage_problem:
+    if problem := current_service().fleet.store.problem:
         raise BackendError(
             f"{change} is in effect, but it could not be saved: {problem}. A restart of the load balancer "
             "would undo it. Free some space or restore access; the load balancer keeps trying to save it",

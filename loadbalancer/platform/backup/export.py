@@ -45,7 +45,7 @@ class BackupExporter:
         reject_compose_project(desired.wanted)
         active = index_by_name(desired.services)
         started = {
-            name: (controller.backend, controller.fleet.desired)
+            name: (controller.backend, controller.service.desired)
             for name, controller in self._manager.controllers.items()
             if controller.is_open
         }
@@ -83,12 +83,12 @@ class BackupExporter:
 
     def export(self, service: str, artifact: str) -> AsyncGenerator[bytes]:
         controller = self._manager.controllers.get(service)
-        if controller is None or artifact not in controller.fleet.desired.retained_images:
+        if controller is None or artifact not in controller.service.desired.retained_images:
             raise ConflictError(
                 "no retained version has this code; if a deployment has removed it, run the backup again",
                 code=ErrorCode.INCOMPLETE_BACKUP,
             )
-        if any(version.image_id == artifact for version in controller.fleet.desired.versions):
+        if any(version.image_id == artifact for version in controller.service.desired.versions):
             return controller.backend.backup_driver().export_image(artifact)
         return _export_folder(controller.backend.folders(), artifact)
 

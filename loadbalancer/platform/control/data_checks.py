@@ -15,7 +15,7 @@ from loadbalancer.platform.deploy.version_folder import make_data_rules
 from loadbalancer.platform.plan import data_notes, renaming
 from loadbalancer.platform.plan.data_notes import ServiceData
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
-from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.state.upgrade import SavedFleet
 from loadbalancer.util.time_slicing import yield_if_needed
 
@@ -31,19 +31,19 @@ class DataInspector:
     """Finds the data of running and removed services, for a plan.
 
     Args:
-        fleets: The fleet of each existing service, by name.
+        services: The existing services, by name.
     """
 
     def __init__(
         self,
         state: DesiredServices,
-        fleets: Mapping[str, Fleet],
+        services: Mapping[str, Service],
         settings: GlobalOptions,
         make_backend: Callable[[ServiceSettings], Backend],
     ) -> None:
         self._state = state
         self._active = index_by_name(state.services)
-        self._fleets = fleets
+        self._services = services
         self._settings = settings
         self._make_backend = make_backend
 
@@ -78,8 +78,10 @@ class DataInspector:
         return ServiceData(service.spec, own, others, self._active.get(entry.name))
 
     async def _find_folders(self, name: str) -> _ServiceFolders:
-        if name in self._fleets:
-            return _ServiceFolders(self._fleets[name].running_spec, self._fleets[name].folders)
+        if name in self._services:
+            return _ServiceFolders(
+                self._services[name].fleet.running_spec, self._services[name].backend.folders
+            )
         if name not in self._state.retired:
             return _ServiceFolders(ServiceSpec(), None)
 
@@ -106,17 +108,17 @@ async def _compare(
     return await service.get_manager().compare_data(service.spec.files, folder, rules)
 
 
-async def check_switch(fleet: Fleet, running: ServiceSpec, new: ServiceSpec) -> list[PlanNote]:
+async def check_switch(service: Service, running: ServiceSpec, new: ServiceSpec) -> list[PlanNote]:
     """Return the warnings for `deploy` and `rollback`, which ask nothing."""
     notes = list(data_notes.check_detached_volumes("", running, new, running))
     if running.files and running.files != new.files:
-        options = fleet.options
-        rules = make_data_rules(options.persist, options.disposable, running)
+        options = service.options
+        rules = make_data_rules(options.settings.persist, options.settings.disposable, running)
         try:
-            data = await fleet.folders().compare_data(running.files, new.files, rules)
+            data = await service.backend.folders().compare_data(running.files, new.files, rules)
         except LoadBalancerError as error:
             message = f"cannot check whether files are left behind: {error}"
             notes.append(PlanNote(service="", code="leaves_files", message=message))
         else:
-            notes += data_notes.check_new_folder("", options.persist, data)
+            notes += data_notes.check_new_folder("", options.settings.persist, data)
     return [{**note, "needs_confirmation": False} for note in notes]

@@ -60,15 +60,15 @@ def _list_needed(controller: ServiceController) -> set[str]:
 
 
 def _observe(name: str, controller: ServiceController) -> DependencyState:
-    fleet = controller.fleet
-    if fleet.phase is FleetPhase.CLOSING:
+    service = controller.service
+    if service.fleet.replica_set.phase is FleetPhase.CLOSING:
         return DependencyState(name, is_healthy=False, failure="it is stopping")
 
     # A first version that waits for the other services of its change is not current yet, but it does serve.
-    if not (controller.has_version or fleet.is_rollout_complete):
-        failure = "" if fleet.is_deploying else strip_log_tail(controller.status.message)
+    if not (controller.has_version or service.rollouts.is_complete):
+        failure = "" if service.deployer.is_running else strip_log_tail(controller.status.message)
         return DependencyState(name, is_healthy=False, failure=failure)
-    members = fleet.all_members
+    members = service.fleet.replica_set.all_members()
     healthy_types = {replica.identity.process for replica in members if _is_healthy(replica)}
     lacking = [replica for replica in members if replica.identity.process not in healthy_types]
     failed = [replica for replica in lacking if replica.down_count or replica.serving_instance]
@@ -81,13 +81,13 @@ def _observe(name: str, controller: ServiceController) -> DependencyState:
 
 
 def _is_changing(controller: ServiceController) -> bool:
-    fleet = controller.fleet
+    service = controller.service
 
     # A service that waits for the others in its change must not make them wait in turn.
-    if fleet.is_deploying:
-        deployment = fleet.desired.running
+    if service.deployer.is_running:
+        deployment = service.desired.running
         is_baking = deployment is not None and deployment.stage is DeploymentStage.BAKING
-        return not (is_baking or fleet.is_waiting_for_group)
+        return not (is_baking or service.rollouts.is_waiting_for_group)
 
     # One `apply` changes all services at once, and this one may not have had its turn yet.
     return controller.wanted is not None and controller.change is None and controller.failure is None

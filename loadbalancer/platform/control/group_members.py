@@ -52,7 +52,7 @@ def _find_change_stage(controller: ServiceController) -> MemberStage:
     if change.stage is ChangeStage.ABORTED:
         return MemberStage.ABORTED if change.group == controller.group else MemberStage.DONE
 
-    deployment = controller.fleet.desired.follow("", change.deployment)
+    deployment = controller.service.desired.follow("", change.deployment)
     if deployment is None:
         if change.stage is ChangeStage.RUNNING:
             return MemberStage.COMPLETE
@@ -62,7 +62,7 @@ def _find_change_stage(controller: ServiceController) -> MemberStage:
 
 
 def _find_rollback_stage(controller: ServiceController, key: str) -> MemberStage:
-    deployment = controller.fleet.desired.follow(key)
+    deployment = controller.service.desired.follow(key)
     if deployment is None:
         return MemberStage.FAILED
     if deployment.stage is DeploymentStage.DONE:
@@ -84,6 +84,6 @@ def _find_deployment_stage(
     if deployment.has_failed or has_failed:
         return MemberStage.FAILED
 
-    if controller.fleet.is_rollout_complete:
+    if controller.service.rollouts.is_complete:
         return MemberStage.COMPLETE
-    return MemberStage.PREPARED if controller.fleet.is_rollout_prepared else MemberStage.WORKING
+    return MemberStage.PREPARED if controller.service.rollouts.is_prepared else MemberStage.WORKING

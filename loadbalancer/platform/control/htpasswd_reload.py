@@ -9,7 +9,7 @@ from loadbalancer.config.services import FileSource
 from loadbalancer.config.values.htpasswd import LOCKED_ENTRY, parse_htpasswd
 from loadbalancer.config.values.text_file import decode_text, detect_encoding
 from loadbalancer.platform.plan.desired_state import DesiredServices, LoadedConfig
-from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.status.summary import ServiceConfigProblem
 from loadbalancer.util.time_slicing import yield_if_needed
 
@@ -47,14 +47,14 @@ async def reload_users(
     return desired.model_copy(update={"wanted": tuple(services)}), errors
 
 
-async def reload_stored_users(fleet: Fleet) -> None:
+async def reload_stored_users(service: Service) -> None:
     """Reread the htpasswd files of a service's versions. `reload_users` reports the errors in them."""
-    stored = fleet.desired.settings.values()
+    stored = service.desired.settings.values()
     for source in {settings.effective.users_file for settings in stored}:
         if source is not None:
             await yield_if_needed()
             with suppress(OSError):
-                await fleet.replace_users(source, _read_valid_users(source)[0])
+                await service.replace_users(source, _read_valid_users(source)[0])
 
 
 def _read_valid_users(source: FileSource) -> tuple[list[str], list[str]]:

@@ -7,29 +7,33 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.platform.state import config_merge
+from loadbalancer.platform.state.service_config import ResolvedConfig
 
 log = structlog.get_logger(__name__)
 
 
-def _list_drifted_options(replica_set: ReplicaSet, version: ServiceVersion) -> list[str]:
+def _list_drifted_options(
+    replica_set: ReplicaSet, options: ResolvedConfig, version: ServiceVersion
+) -> list[str]:
     """Return the command-line options whose configured values differ from what is running, as happens after
     `deploy` or `add`.
     """
-    options = replica_set.options
     if options.project:  # The configuration is elsewhere, and `status` reports the difference.
         return []
-    is_fixed = options.scaling is None and version.spec.has_web
-    size = ["--replicas"] if is_fixed and replica_set.size != options.size else []
-    return [*config_merge.diff_options(version.spec, options.service), *size]
+    is_fixed = options.fleet.scaling is None and version.spec.has_web
+    size = ["--replicas"] if is_fixed and replica_set.size != options.fleet.size else []
+    return [*config_merge.diff_options(version.spec, options.spec), *size]
 
 
-def log_restored_state(replica_set: ReplicaSet, version: ServiceVersion, *, has_moved_tag: bool) -> None:
+def log_restored_state(
+    replica_set: ReplicaSet, options: ResolvedConfig, version: ServiceVersion, *, has_moved_tag: bool
+) -> None:
     """After resuming from a saved state, log where the running replicas differ from the configuration,
     and the commands that would make them match.
     """
-    name, size, options = replica_set.name, replica_set.size, replica_set.options
-    if changed := _list_drifted_options(replica_set, version):
-        deploy = cli_hint(config_merge.format_deploy_command(version.spec, options.service), name)
+    name, size = replica_set.name, replica_set.size
+    if changed := _list_drifted_options(replica_set, options, version):
+        deploy = cli_hint(config_merge.format_deploy_command(version.spec, options.spec), name)
         deploy_hint = "" if changed == ["--replicas"] else f"to match the configuration, run: {deploy}; "
         log.info(
             "resuming from saved state",
@@ -48,12 +52,12 @@ def log_restored_state(replica_set: ReplicaSet, version: ServiceVersion, *, has_
             "saved state, run: serve --fresh",
         )
     if "--replicas" in changed:
-        missing = options.size - size
+        missing = options.fleet.size - size
         resize_hint = cli_hint(f"add {missing}" if missing > 0 else f"rm {-missing}", name)
         log.warning(
             "replicas left unchanged",
             code=LogCode.REPLICAS_UNCHANGED,
-            reason=f"there are {size} replicas, not {options.size}; to resize, run: {resize_hint}",
+            reason=f"there are {size} replicas, not {options.fleet.size}; to resize, run: {resize_hint}",
         )
     if has_moved_tag:
         log.warning(
@@ -66,9 +70,11 @@ def log_restored_state(replica_set: ReplicaSet, version: ServiceVersion, *, has_
         )
 
 
-def log_retained_state(replica_set: ReplicaSet, version: ServiceVersion, reset_command: str) -> None:
+def log_retained_state(
+    replica_set: ReplicaSet, options: ResolvedConfig, version: ServiceVersion, reset_command: str
+) -> None:
     """At shutdown, log how to discard a saved state that differs from the configuration."""
-    if _list_drifted_options(replica_set, version):
+    if _list_drifted_options(replica_set, options, version):
         log.info(
             "desired state saved for the next start",
             code=LogCode.DESIRED_STATE_RETAINED,

@@ -9,7 +9,6 @@ from collections.abc import Collection
 
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.values.mounts import list_data_mounts
-from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.platform.deploy.deployer import Deployer
@@ -18,6 +17,7 @@ from loadbalancer.platform.deploy.runner import RolloutRunner
 from loadbalancer.platform.state import reconfiguration
 from loadbalancer.platform.state.desired import DesiredFleet, RollbackCause
 from loadbalancer.platform.state.rollback import RollbackRequest
+from loadbalancer.platform.state.service_config import ResolvedConfig
 
 
 class GroupFollower:
@@ -66,7 +66,7 @@ class GroupFollower:
     def _end_waiting_change(self, desired: DesiredFleet) -> DesiredFleet:
         """Finish or fail a change that needs no version, once the other services have decided it."""
         change = desired.change
-        group = self._runner.switch.requested.group
+        group = self._runner.group
         if change is None or not change.is_waiting_for(None) or not group or change.group != group:
             return desired
 
@@ -113,14 +113,15 @@ class GroupFollower:
         if run.keeps_replicas or self._store.desired.is_removed:
             return False
 
-        options = self._replica_set.options
+        options = self._runner.switch.options
         for replica in self._replica_set.all_replicas:
             # A replica without an old instance, as after a reboot, has the new version from the start. A
             # rollback would first let it come up, and then run the old version on the data that it leaves.
             started = [replica.version, *(instance.version for instance in replica.instances if instance.id)]
             for version in started:
                 if version.number == run.new.number and (
-                    _has_own_volume(version.spec, options.shared_volumes) or _is_database_process(options)
+                    _has_own_volume(version.spec, options.settings.shared_volume)
+                    or _is_database_process(options)
                 ):
                     return True
         return False
@@ -132,6 +133,6 @@ def _has_own_volume(spec: ServiceSpec, shared: Collection[str]) -> bool:
     )
 
 
-def _is_database_process(options: FleetOptions) -> bool:
+def _is_database_process(options: ResolvedConfig) -> bool:
     """Processes have no volumes. A service that gets no requests uses its persistent paths as one."""
-    return bool(options.persist) and not options.service.has_web
+    return bool(options.settings.persist) and not options.spec.has_web

@@ -21,13 +21,13 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_sp
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backend import Backend, resolve_version
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
-from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.platform.deploy.new_hosts import NewHostCheck
 from loadbalancer.platform.deploy.static_files import StaticFilePublisher
 from loadbalancer.platform.deploy.version_folder import describe_build, renew_folder, take_over_data
 from loadbalancer.platform.jobs.runner import Job, JobKind, JobRequest, JobRunner, JobStatus
 from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_config import ResolvedConfig
 from loadbalancer.platform.state.shared_replicas import inherit_replicas
 from loadbalancer.util.waiting import wait_for_first
 
@@ -43,7 +43,7 @@ log = structlog.get_logger(__name__)
 
 
 def plan_commands(
-    options: FleetOptions,
+    options: ResolvedConfig,
     version: ServiceVersion,
     before: str,
     built_folders: Collection[str] = (),
@@ -60,12 +60,12 @@ def plan_commands(
         return []
     is_new_folder = bool(version.spec.files) and version.spec.files not in built_folders
     commands = {
-        JobKind.BUILD: options.build_command if is_new_folder else "",
+        JobKind.BUILD: options.settings.build_command if is_new_folder else "",
         JobKind.BEFORE: before,
-        JobKind.RELEASE: options.release_command or version.spec.release_command,
+        JobKind.RELEASE: options.settings.release_command or version.spec.release_command,
     }
     return [
-        JobRequest(kind, command, timeout or options.timing.before)
+        JobRequest(kind, command, timeout or options.fleet.timing.before)
         for kind, command in commands.items()
         if command
     ]
@@ -124,7 +124,7 @@ class VersionPreparation:
         self,
         new: ServiceVersion,
         desired: DesiredFleet,
-        options: FleetOptions,
+        options: ResolvedConfig,
         before: str | None = None,
         timeout: float | None = None,
     ) -> ServiceVersion:
@@ -145,8 +145,8 @@ class VersionPreparation:
         is_fresh_copy = new.cause == "config" and new.spec.needs_folder_copy
         needs_setup = base is None or is_fresh_copy or (renewed is not new and bool(new.spec.folder))
         new = renewed
-        before = before or (options.before if needs_setup else "")
-        self.note = BEFORE_SKIPPED_NOTE if options.before and not before else None
+        before = before or (needs_setup and options.settings.before) or ""
+        self.note = BEFORE_SKIPPED_NOTE if options.settings.before and not before else None
         await wait_for_first(self.cancelled, work=self._resolve(new, base))
         new = self.resolved or new
         await self._obtain_certificates(new, desired)
@@ -224,7 +224,7 @@ class VersionPreparation:
             await wait_for_first(self.cancelled, work=self._static_files.prepare(version))
 
     async def _run_commands(
-        self, requests: Sequence[JobRequest], version: ServiceVersion, options: FleetOptions
+        self, requests: Sequence[JobRequest], version: ServiceVersion, options: ResolvedConfig
     ) -> None:
         """Run the commands one after the other, once the service's dependencies are ready."""
         log.info("pre-deploy command started", code=LogCode.PRE_DEPLOY_STARTED, version=version.number)
@@ -238,8 +238,8 @@ class VersionPreparation:
                     return
             for request in requests:
                 if request.kind is JobKind.BUILD:
-                    await self._backend.folders().begin_build(version.spec.files, options.persist)
-                job = self._job_runner.start(request, version, options.timing.stop)
+                    await self._backend.folders().begin_build(version.spec.files, options.settings.persist)
+                job = self._job_runner.start(request, version, options.fleet.timing.stop)
                 self.jobs.append(job)
                 try:
                     await wait_for_first(job.finished, self.cancelled)

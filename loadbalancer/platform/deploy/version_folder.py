@@ -8,18 +8,18 @@ from loadbalancer.artifacts.folders.data_comparison import DataRules
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.values.data_paths import FormerName
 from loadbalancer.fleet.model.backend import Backend
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.platform.state.service_config import ResolvedConfig
 
 MAX_LISTED_FILES = 3
 
 
-async def take_over_data(backend: Backend, options: FleetOptions, current: ServiceSpec) -> None:
+async def take_over_data(backend: Backend, options: ResolvedConfig, current: ServiceSpec) -> None:
     """Make the files at the paths of `persist` the service's data, before a new version can use them."""
-    await backend.persist(options.persist, current)
+    await backend.persist(options.settings.persist, current)
 
-    former = FormerName.parse(options.renamed_from).service
-    if former and options.persist:
-        await backend.folders().inherit(former, options.persist, current.files)
+    former = FormerName.parse(options.settings.renamed_from or "").service
+    if former and options.settings.persist:
+        await backend.folders().inherit(former, options.settings.persist, current.files)
 
 
 def make_data_rules(persist: Sequence[str], disposable: Sequence[str], running: ServiceSpec) -> DataRules:
@@ -32,7 +32,7 @@ def needs_rebuild(running: ServiceSpec, new: ServiceSpec, build_command: str) ->
 
 
 async def renew_folder(
-    backend: Backend, options: FleetOptions, new: ServiceVersion, base: ServiceVersion | None
+    backend: Backend, options: ResolvedConfig, new: ServiceVersion, base: ServiceVersion | None
 ) -> tuple[ServiceVersion, str]:
     """Give a version a folder of its own if that of `base` was built with other variables.
 
@@ -44,14 +44,14 @@ async def renew_folder(
     """
     if base is None or new.spec.files != base.spec.files:
         return new, ""
-    if not needs_rebuild(base.spec, new.spec, options.build_command):
+    if not needs_rebuild(base.spec, new.spec, options.settings.build_command or ""):
         return new, ""
 
     # The plan of `up` has asked about the files that the new folder lacks. No other command asks, so its
     # version stays with the data.
     folders = backend.folders()
     if not (options.project and new.cause == "config"):
-        rules = make_data_rules(options.persist, options.disposable, base.spec)
+        rules = make_data_rules(options.settings.persist, options.settings.disposable, base.spec)
         data = await folders.compare_data(base.spec.files, "", rules)
         if left := [*data.written, *data.unknown, *data.unlinked]:
             return new, (

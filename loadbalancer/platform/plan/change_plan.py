@@ -5,24 +5,23 @@ version with the function that the plan has used, `reconfiguration.plan_deployme
 """
 
 from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from loadbalancer.api.plan import Action, NoteCode, PlanNote, ServiceChange, list_keys
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE
-from loadbalancer.fleet.model.options import ServiceConfig
 from loadbalancer.platform.plan import data_notes, projects
 from loadbalancer.platform.plan.data_notes import ServiceData
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.state.desired import DesiredFleet
-from loadbalancer.platform.state.reconfiguration import ConfigRequest, plan_deployment
+from loadbalancer.platform.state.reconfiguration import plan_deployment
 from loadbalancer.platform.state.shared_replicas import restarts_replicas
 from loadbalancer.platform.state.version_plan import VersionPlan
 
 
 @dataclass(frozen=True, slots=True)
-class ChangeRequest:
+class ProjectChangeRequest:
     """What `serve`, `apply`, `up` or `down` asks for.
 
     Args:
@@ -83,7 +82,7 @@ class ChangePlan:
 def plan_change(
     state: DesiredServices,
     observed: Mapping[str, ObservedService],
-    request: ChangeRequest,
+    request: ProjectChangeRequest,
     data: Mapping[str, ServiceData],
 ) -> Generator[None, None, ChangePlan]:
     """Return the plan of `request`, yielding after each service so that the event loop can run.
@@ -120,11 +119,8 @@ def plan_change(
                 changes.append(_make_change(name, "add", keys))
                 continue
             spec = request.specs[name]
-            config = ConfigRequest(
-                spec=spec,
-                config=ServiceConfig(settings=entry.request_settings, operation=entry.operation),
-                fingerprint=entry.compute_fingerprint(),
-                project=entry.project,
+            config = replace(
+                entry.to_request(spec, entry.to_config()),
                 force=request.force,
                 has_other_code=service.has_other_code,
             )
@@ -170,7 +166,7 @@ def list_edits(before: Sequence[ServiceEntry], after: Sequence[ServiceEntry]) ->
 
 
 def _plan_services(
-    state: DesiredServices, observed: Mapping[str, ObservedService], request: ChangeRequest
+    state: DesiredServices, observed: Mapping[str, ObservedService], request: ProjectChangeRequest
 ) -> list[ServiceEntry]:
     if not request.project:
         return projects.replace_own_services(state, request.services)

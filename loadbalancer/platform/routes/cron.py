@@ -22,7 +22,7 @@ def add_cron_routes(app: Quart) -> None:
     @document_response(CronResponse)
     async def list_cron_jobs() -> Response:
         """List the cron jobs with their last results and next times."""
-        jobs = current_service().fleet.describe_cron()
+        jobs = current_service().service.cron.describe()
         return success_response(CronJobList(jobs=jobs))
 
     @app.post("/lb/cron/<name>/run")
@@ -30,5 +30,5 @@ def add_cron_routes(app: Quart) -> None:
     @document_errors(403, 409)
     async def run_cron_job(name: str) -> Response:
         """Start a cron job now, unless it is running."""
-        job = await current_service().fleet.run_cron_job(name)
+        job = await current_service().service.cron.run_now(name)
         return success_response(StartedJob(id=job.id), 202)

@@ -63,5 +63,5 @@ def add_rollback_route(app: Quart, routes: RollbackRoutes) -> None:
         fields = parse_json_object(body, example='{"version": 3}') if body.strip() else {}
         options = validate_fields(RollbackOptions, fields)
 
-        name = current_service().service.name
+        name = current_service().published.name
         return success_response(await routes.roll_back(name, options, await read_idempotency_key()))

@@ -77,7 +77,7 @@ def add_owner_hint(error: UnknownReplicaError, services: Mapping[str, ManagedSer
     for name, managed in services.items():
         if managed is current_service():
             continue
-        if any(replica.hostname == error.hostname for replica in managed.fleet.all_members):
+        if any(replica.hostname == error.hostname for replica in managed.fleet.replica_set.all_members()):
             return BadRequestError(
                 f"{error}: it belongs to the service '{name}' (--service {name})",
                 code=ErrorCode.REPLICA_IN_OTHER_SERVICE,
@@ -149,7 +149,7 @@ def add_service_routes(
 
 
 async def _describe_service(managed: ManagedService) -> ServiceState:
-    service, fleet = managed.service, managed.fleet
+    service, fleet = managed.published, managed.fleet
     version = describe_version(fleet.version)
     return {
         "service": service.name,
@@ -159,7 +159,7 @@ async def _describe_service(managed: ManagedService) -> ServiceState:
         "up": len(fleet.snapshot.upstreams),
         "version": version["version"],
         "image": version["image"],
-        "trouble": fleet.problem or None,
+        "trouble": managed.service.problem or None,
         "project": managed.project or None,
         "waiting": not service.routes and service.settings.web,
     }

@@ -26,6 +26,7 @@ from loadbalancer.api.status import BufferingSummary, StatusReport, TrafficStats
 from loadbalancer.artifacts.disk import LOW_SPACE_BYTES, read_free_space
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.services import ConfigWarning, ServiceSettings
+from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.platform.certificates.status import CertificateState, describe_missing_host
 from loadbalancer.platform.routes.serializers import (
@@ -35,7 +36,7 @@ from loadbalancer.platform.routes.serializers import (
     serialize_traffic,
 )
 from loadbalancer.platform.routes.services import has_service_prefix
-from loadbalancer.platform.service.view import FleetView
+from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.status import summary
 from loadbalancer.platform.status.cron_problems import list_cron_problems
 from loadbalancer.platform.status.diagnosis import Diagnosis
@@ -87,7 +88,7 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
     @document_response(UsageResponse)
     async def usage() -> Response:
         """Measure the memory and CPU of each replica and worker."""
-        measured = await current_service().fleet.measure_usage()
+        measured = await current_service().fleet.resources.get_usage()
         return success_response(UsageReport(replicas=measured))
 
     @app.get("/lb/status")
@@ -107,8 +108,8 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
             _summarize_service(service, sampler, diagnosis, inputs.certificates, all_services)
             for (service, sampler), diagnosis in diagnosed
         )
-        fleets = [sampler.fleet for _, sampler in inputs.services]
-        rows = await asyncio.gather(*map(start_task, map(_add_drift, rows, fleets)))
+        running = [sampler.service for _, sampler in inputs.services]
+        rows = await asyncio.gather(*map(start_task, map(_add_drift, rows, running)))
         unmatched = [
             entry for entry in inputs.unmatched_requests if wall_time() - entry.at < SAMPLES_PER_MINUTE
         ]
@@ -118,7 +119,7 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
         failed = {
             service.name: deployment
             for service, sampler in inputs.services
-            if (deployment := summary.find_failed_change(sampler.fleet.desired))
+            if (deployment := summary.find_failed_change(sampler.service.desired))
         }
         config_errors = _list_current_config_errors(inputs)
         problems = summary.list_problems(
@@ -144,13 +145,13 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
         return success_response(report)
 
 
-async def _add_drift(row: ServiceSummary, fleet: FleetView) -> ServiceSummary:
-    drift = await fleet.find_drift(TAG_CACHE_SECONDS)
-    drift += await fleet.history.find_folder_drift(fleet.desired.current_version, FOLDER_CACHE_SECONDS)
-    advice = advise_on_drift(fleet.name, drift, is_project=bool(row.project))
+async def _add_drift(row: ServiceSummary, service: Service) -> ServiceSummary:
+    drift = await service.find_drift(TAG_CACHE_SECONDS)
+    drift += await service.history.find_folder_drift(service.desired.current_version, FOLDER_CACHE_SECONDS)
+    advice = advise_on_drift(service.name, drift, is_project=bool(row.project))
     # A deployment is about to remove the difference, and a failed one is a problem with advice of its own.
-    has_failed = summary.find_failed_change(fleet.desired) and not summary.find_outdated_failure(
-        fleet.desired
+    has_failed = summary.find_failed_change(service.desired) and not summary.find_outdated_failure(
+        service.desired
     )
     if row.deploying is not None or has_failed:
         advice = []
@@ -162,7 +163,7 @@ def _get_replica_traffic() -> dict[str, TrafficStats]:
         return {}
     return {
         replica.hostname: serialize_traffic(current.sampler.rates.get_replica_traffic(replica.hostname))
-        for replica in current.fleet.web_replicas
+        for replica in current.fleet.replica_set.replicas
     }
 
 
@@ -171,7 +172,7 @@ def _list_current_config_errors(inputs: StatusInputs) -> list[str]:
     outdated = {
         (service.name, deployment.id)
         for service, sampler in inputs.services
-        if (deployment := summary.find_outdated_failure(sampler.fleet.desired))
+        if (deployment := summary.find_outdated_failure(sampler.service.desired))
     }
 
     errors = []
@@ -210,49 +211,49 @@ def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iter
     for (service, sampler), row in zip(inputs.services, rows, strict=True):
         exposed = [
             (replica.hostname, instance.exposed_addresses)
-            for replica in sampler.fleet.web_replicas
+            for replica in sampler.service.fleet.replica_set.replicas
             for instance in replica.instances
             if instance.exposed_addresses
         ]
         if row.certificate == describe_missing_host():
             yield summary.describe_missing_host(service.name)
-        if problem := sampler.fleet.storage_problem:
+        if problem := sampler.service.fleet.store.problem:
             hint = (
                 "free some space or restore access; until then, deployments wait and a restart loses changes"
             )
             yield StatusProblem(
                 Severity.WARN, "the state is not saved", problem, hint, services=(service.name,)
             )
-        if recovery := sampler.fleet.desired.recovery:
-            yield summary.describe_recovered_service(service.name, sampler.fleet.name, recovery)
-        if failed := sampler.fleet.desired.failed_rollback:
-            yield summary.describe_failed_rollback(service.name, sampler.fleet.name, failed)
-        if held := sampler.fleet.desired.list_kept_controls():
+        if recovery := sampler.service.desired.recovery:
+            yield summary.describe_recovered_service(service.name, sampler.service.name, recovery)
+        if failed := sampler.service.desired.failed_rollback:
+            yield summary.describe_failed_rollback(service.name, sampler.service.name, failed)
+        if held := sampler.service.desired.list_kept_controls():
             yield summary.describe_held_controls(
-                service.name, sampler.fleet.name, held, sampler.fleet.desired.current or 0
+                service.name, sampler.service.name, held, sampler.service.desired.current or 0
             )
-        if reverted := summary.find_reverted_rollback(sampler.fleet.desired):
-            yield summary.describe_reverted_rollback(service.name, sampler.fleet.name, reverted)
-        yield from list_cron_problems(service.name, sampler.fleet.name, row.cron)
+        if reverted := summary.find_reverted_rollback(sampler.service.desired):
+            yield summary.describe_reverted_rollback(service.name, sampler.service.name, reverted)
+        yield from list_cron_problems(service.name, sampler.service.name, row.cron)
         if exposed:
             yield summary.describe_exposure(service.name, exposed)
 
 
-def _classify_web(service: ServiceSettings, fleet: FleetView) -> ServedBy:
+def _classify_web(service: ServiceSettings, fleet: Fleet) -> ServedBy:
     version = fleet.version
     if fleet.running_spec.upstream:
         return ServedBy.UPSTREAM
     if version is None:
         return ServedBy.REPLICAS if service.settings.web else ServedBy.NOTHING
-    if fleet.size or WEB in fleet.process_types:
+    if fleet.size or WEB in fleet.versions.process_versions:
         return ServedBy.REPLICAS
     return ServedBy.STATIC if version.spec.static else ServedBy.NOTHING
 
 
-def _summarize_buffering(option: str, fleet: FleetView) -> BufferingSummary | None:
+def _summarize_buffering(option: str, fleet: Fleet) -> BufferingSummary | None:
     decisions = [
         is_buffered(option, instance.upstream.server_kind)
-        for replica in fleet.web_replicas
+        for replica in fleet.replica_set.replicas
         for instance in replica.instances
         if instance.upstream is not None
     ]
@@ -266,7 +267,7 @@ def _summarize_service(
     certificates: Sequence[CertificateState],
     all_services: Sequence[ServiceSettings],
 ) -> ServiceSummary:
-    fleet = sampler.fleet
+    fleet, desired = sampler.service.fleet, sampler.service.desired
     served_by = _classify_web(service, fleet)
     urls: tuple[str, ...] = ()
     certificate = None
@@ -277,7 +278,7 @@ def _summarize_service(
             certificate = describe_missing_host()
 
     state = summary.get_effective_status(diagnosis.state, certificate)
-    deployment = fleet.desired.preparing or fleet.desired.running
+    deployment = desired.preparing or desired.running
     return ServiceSummary(
         service=service.name,
         addresses=summary.format_routes(service),
@@ -286,18 +287,18 @@ def _summarize_service(
         deploying=deployment.target if deployment else None,
         level=summary.get_severity(state),
         N=fleet.size,
-        up=fleet.count_by_state()["up"],
+        up=fleet.replica_set.count_by_state()["up"],
         version=fleet.version.number if fleet.version else 0,
         traffic=sampler.rates.get_traffic(),
         certificate=certificate,
         has_web=served_by is not ServedBy.NOTHING,
         served_by=served_by,
         buffering=_summarize_buffering(service.settings.buffering, fleet),
-        cron=tuple(fleet.describe_cron()),
+        cron=tuple(sampler.service.cron.describe()),
         commit=fleet.version.commit if fleet.version else None,
-        project=fleet.options.project or None,
+        project=sampler.service.options.project or None,
         workers=tuple(process for process in fleet.describe_processes() if process["name"] != WEB)
-        if fleet.workers or fleet.running_spec.processes
+        if fleet.replica_set.workers or fleet.running_spec.processes
         else (),
         front=summary.summarize_middleware(
             service, sampler.rejections, maintenance=fleet.snapshot.maintenance

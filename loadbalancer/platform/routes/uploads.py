@@ -30,7 +30,7 @@ from loadbalancer.config.settings import get_state_folder
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.platform.routes.serializers import serialize_folder_upload, serialize_image_upload
-from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.service.service import Service
 
 
 class UploadChunkQuery(Blob):
@@ -85,7 +85,7 @@ def add_upload_routes(app: Quart) -> None:
     async def platform() -> Response:
         """Get the platform for which images must be built."""
         return success_response(
-            ImagePlatform(platform=await _get_deployable_fleet().image_loader().platform())
+            ImagePlatform(platform=await _get_deployable_service().backend.image_loader().platform())
         )
 
     @app.post("/lb/images")
@@ -97,9 +97,9 @@ def add_upload_routes(app: Quart) -> None:
         image = validate_fields(
             ImageUpload, parse_json_object(await request.body, example='{"config": …, "layers": […]}')
         )
-        fleet = _get_open_fleet()
-        images_in_use = {version.spec.image for version in fleet.desired.versions}
-        result = await fleet.image_loader().import_upload(image, get_upload_store(), images_in_use)
+        service = _get_open_service()
+        images_in_use = {version.spec.image for version in service.desired.versions}
+        result = await service.backend.image_loader().import_upload(image, get_upload_store(), images_in_use)
         return success_response(serialize_image_upload(result))
 
     @app.post("/lb/images/reuse")
@@ -111,23 +111,25 @@ def add_upload_routes(app: Quart) -> None:
         image = validate_fields(
             ImageReuse, parse_json_object(await request.body, example='{"id": "sha256:…"}')
         )
-        fleet = _get_open_fleet()
-        images_in_use = {version.spec.image for version in fleet.desired.versions}
+        service = _get_open_service()
+        images_in_use = {version.spec.image for version in service.desired.versions}
         return success_response(
-            serialize_image_upload(await fleet.image_loader().reuse(image, images_in_use))
+            serialize_image_upload(await service.backend.image_loader().reuse(image, images_in_use))
         )
 
     @app.get("/lb/folders")
     @document_response(FolderRootResponse)
     async def root() -> Response:
         """Get the directory that contains the uploaded folders."""
-        fleet = _get_deployable_fleet()
-        if fleet.running_spec.image:  # `deploy --folder` asks here first, and could not use its upload.
+        service = _get_deployable_service()
+        if (
+            service.fleet.running_spec.image
+        ):  # `deploy --folder` asks here first, and could not use its upload.
             raise BadRequestError(
                 "container replicas get their files from their image; deploy an image instead",
                 code=ErrorCode.UNSUPPORTED_BY_BACKEND,
             )
-        return success_response(FolderRoot(root=str(fleet.folders().root)))
+        return success_response(FolderRoot(root=str(service.backend.folders().root)))
 
     @app.post("/lb/folders")
     @document_request(FolderUpload)
@@ -138,9 +140,9 @@ def add_upload_routes(app: Quart) -> None:
         folder = validate_fields(
             FolderUpload, parse_json_object(await request.body, example='{"listing": …}')
         )
-        fleet = _get_open_fleet()
-        is_idle = fleet.running_spec.is_static_only
-        result = await fleet.folders().import_upload(folder, get_upload_store(), is_idle=is_idle)
+        service = _get_open_service()
+        is_idle = service.fleet.running_spec.is_static_only
+        result = await service.backend.folders().import_upload(folder, get_upload_store(), is_idle=is_idle)
         return success_response(serialize_folder_upload(result))
 
 
@@ -149,14 +151,14 @@ def get_upload_store() -> UploadStore:
     return UploadStore(get_state_folder() / "uploads", get_current_service_name() or DEFAULT_SERVICE)
 
 
-def _get_open_fleet() -> Fleet:
-    fleet = current_service().fleet
-    fleet.check_open()
-    return fleet
+def _get_open_service() -> Service:
+    service = current_service().service
+    service.fleet.replica_set.check_open()
+    return service
 
 
-def _get_deployable_fleet() -> Fleet:
-    """Like `_get_open_fleet`, but spare `deploy` an upload that it could not use. `up` can use any."""
-    fleet = _get_open_fleet()
-    check_own_replicas(fleet.version, "uploading")
-    return fleet
+def _get_deployable_service() -> Service:
+    """Like `_get_open_service`, but spare `deploy` an upload that it could not use. `up` can use any."""
+    service = _get_open_service()
+    check_own_replicas(service.fleet.version, "uploading")
+    return service

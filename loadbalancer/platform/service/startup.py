@@ -1,4 +1,4 @@
-"""Determines the state in which a fleet opens: the saved one, or a new one with the first version."""
+"""Determines the state in which a service opens: the saved one, or a new one with the first version."""
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
@@ -9,7 +9,6 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
 from loadbalancer.fleet.replica_count import check_capacity, compute_replica_count
 from loadbalancer.fleet.rules.exit_reasons import NOT_STARTED_REASON, strip_log_tail
@@ -17,11 +16,13 @@ from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.state.adoption import restore_process_types
 from loadbalancer.platform.deploy.preparation import VersionPreparation
 from loadbalancer.platform.deploy.static_files import MISSING_STATIC_FILES_ERRORS
+from loadbalancer.platform.deploy.switch import SettingsSwitch
 from loadbalancer.platform.jobs.runner import JobRunner
 from loadbalancer.platform.state import reconfiguration, recovery
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.desired import DesiredFleet
-from loadbalancer.platform.state.reconfiguration import ConfigRequest
+from loadbalancer.platform.state.reconfiguration import ServiceChangeRequest
+from loadbalancer.platform.state.service_config import ResolvedConfig
 from loadbalancer.platform.state.shared_replicas import restore_inherited_version
 from loadbalancer.platform.state.upgrade import SavedFleet, complete_version, upgrade_state
 from loadbalancer.platform.state.version_plan import plan_version
@@ -43,19 +44,21 @@ its release command has failed, typically because the code or the secrets have n
 """
 
 
-class FleetStartup:
-    """The steps of `Fleet.open` that precede the first replica. They may be repeated after a failure."""
+class ServiceStartup:
+    """The steps of `Service.open` that precede the first replica. They may be repeated after a failure."""
 
     def __init__(
         self,
         backend: Backend,
         replica_set: ReplicaSet,
+        switch: SettingsSwitch,
         jobs: JobRunner,
         make_preparation: Callable[[], VersionPreparation],
         wall_clock: WallClock,
     ) -> None:
         self._backend = backend
         self._replica_set = replica_set
+        self._switch = switch
         self._jobs = jobs
         self._make_preparation = make_preparation
         self._wall_clock = wall_clock
@@ -71,7 +74,7 @@ class FleetStartup:
         """The ID of the last deployment whose failure `_problem` supersedes."""
 
     def record_failure(self, error: LoadBalancerError) -> None:
-        """Record why the fleet could not open."""
+        """Record why the service could not open."""
         self._problem = strip_log_tail(str(error))
 
     def record_missing_version(self, failure: LoadBalancerError, desired: DesiredFleet) -> None:
@@ -80,7 +83,7 @@ class FleetStartup:
         self._explained_deployment = desired.latest.id if desired.latest else 0
 
     def describe_problem(self, desired: DesiredFleet) -> str:
-        """Return why the fleet has not opened, or has no version yet."""
+        """Return why the service has not opened, or has no version yet."""
         latest = desired.latest
         change = desired.change
         if (
@@ -100,11 +103,16 @@ class FleetStartup:
         return failure.wrap("its first deployment has failed: ", code=ReasonCode.AWAITING_DEPLOYMENT)
 
     async def load_state(
-        self, serving: Collection[str], new_options: FleetOptions, *, fresh: bool
+        self,
+        serving: Collection[str],
+        new_options: ResolvedConfig,
+        request: ServiceChangeRequest,
+        *,
+        fresh: bool,
     ) -> DesiredFleet | None:
         """Return the saved state merged with the instances found, or None if there is nothing to resume."""
         found = await self._find_instances(was_watched=bool(serving))
-        options = self._replica_set.options
+        options = self._switch.options
         now = to_datetime(self._wall_clock())
         self._was_waiting = False
         saved = None if fresh else await SavedFleet.load(self._backend.storage)
@@ -112,54 +120,53 @@ class FleetStartup:
             return None
         saved = saved or SavedFleet()
         self._recovery = saved.recovery
-        stored = upgrade_state(saved, options, now, found, serving, new_options)
+        stored = upgrade_state(saved, options, now, found, serving, request)
         if not saved.is_partial and _has_nothing_to_resume(stored, new_options, found):
             self._was_waiting = not stored.current
             return None
         for instance in found:
             instance.complete_version(restore_inherited_version(instance, stored))
             instance.complete_version(restore_process_types(instance, stored))
-            instance.complete_version(complete_version(instance.version, stored, options.service))
+            instance.complete_version(complete_version(instance.version, stored, options.spec))
         desired = recovery.adopt_instances(stored, found, serving, now)
-        if compute_replica_count(desired, options) > options.capacity:
-            check_capacity(compute_replica_count(desired, new_options), new_options)
+        if compute_replica_count(desired, options.fleet) > options.fleet.capacity:
+            check_capacity(compute_replica_count(desired, new_options.fleet), new_options.fleet)
         return desired
 
     async def load_history(self) -> DesiredFleet | None:
         """Return the saved state of a fleet that has no instances left, or None if there is none."""
         saved = await SavedFleet.load(self._backend.storage)
-        return saved and upgrade_state(saved, self._replica_set.options, to_datetime(self._wall_clock()))
+        return saved and upgrade_state(saved, self._switch.options, to_datetime(self._wall_clock()))
 
     async def create_state(
-        self, options: FleetOptions, *, may_wait: bool
+        self, options: ResolvedConfig, request: ServiceChangeRequest, *, may_wait: bool
     ) -> tuple[DesiredFleet, BackendError | None]:
         """Prepare the first version, remove existing instances, and return (the new state, None).
 
         If the service may wait for a `deploy` that would fix a failure, return (a state without a version,
         the error) instead of raising that error.
         """
-        check_capacity(options.size, options)
+        check_capacity(options.fleet.size, options.fleet)
         desired = DesiredFleet(recovery=self._recovery)
         failure = None
         now = to_datetime(self._wall_clock())
-        request = ConfigRequest.from_options(options)
 
-        # Such a first version must be able to return if another service fails, so `Fleet.configure` deploys
+        # Such a first version must be able to return if another service fails, so `Service.configure` deploys
         # it.
-        if options.group:
+        if request.group:
             await self.remove_instances()
             return desired, None
 
         plan = plan_version(desired, request.to_version_request())
         version = plan.version.model_copy(update={"created_at": now})
-        self._replica_set.options = options
+        self._switch.use(options)
         try:
             version = await self._make_preparation().run(version, desired, options)
-            desired = desired.copy_with([version], current=version.number, applied=options.service)
+            desired = desired.copy_with([version], current=version.number, applied=options.spec)
             desired = desired.with_settings(version.number, VersionSettings(effective=plan.settings))
         except BackendError as error:
             failure = explain_missing_version(
-                error, options.service, self._replica_set.name, is_project=bool(options.project)
+                error, options.spec, self._replica_set.name, is_project=bool(options.project)
             )
             if failure is None or not (may_wait or self._was_waiting):
                 raise
@@ -230,7 +237,7 @@ def explain_missing_version(
     return BackendError(reason, code=error.code)
 
 
-def _has_nothing_to_resume(stored: DesiredFleet, options: FleetOptions, found: Sequence[Instance]) -> bool:
+def _has_nothing_to_resume(stored: DesiredFleet, options: ResolvedConfig, found: Sequence[Instance]) -> bool:
     """Return whether the saved state can be discarded because none of its versions has ever served.
 
     The service then starts over with a first version built from the current, possibly corrected, options and
@@ -244,6 +251,6 @@ def _has_nothing_to_resume(stored: DesiredFleet, options: FleetOptions, found: S
         stage = stored.change.stage if stored.change else None
         return stage is not ChangeStage.ABORTED and not (stage is ChangeStage.FAILED and options.project)
 
-    spec = options.service
+    spec = options.spec
     is_changed = bool(spec.folder) or stored.applied != spec
     return is_changed and not stored.deployments and all(instance.exited.done() for instance in found)

@@ -5,14 +5,13 @@ These transitions start a change. `DesiredFleet.record` ends it together with it
 
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Self
 
 from loadbalancer.config.options.middleware import to_key
 from loadbalancer.config.service_spec import ServiceSpec, get_spec
-from loadbalancer.fleet.model.options import FleetOptions, ServiceConfig
 from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.changes import ChangeStage, ConfigChange
 from loadbalancer.platform.state.desired import DeploymentStage, DesiredFleet
+from loadbalancer.platform.state.service_config import ResolvedConfig, ServiceConfig
 from loadbalancer.platform.state.version_plan import (
     VersionPlan,
     VersionRequest,
@@ -23,10 +22,16 @@ from loadbalancer.platform.state.version_settings import VersionSettings
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ConfigRequest:
-    """What a configuration asks of one fleet. `FleetOptions` describes the fields that come from it.
+class ServiceChangeRequest:
+    """What a configuration asks of one service.
 
     Args:
+        fingerprint: Identifies the configuration (see `ConfigChange`).
+        group: The ID of the change that the service shares with other services, or empty if it changes alone.
+        project: The project whose `up` makes the request, or empty.
+        commit: The Git commit of the code that `up` has uploaded.
+        commit_subject: The first line of that commit's message.
+        is_leaving: Whether the configuration has dropped the service, so that it begins no change.
         force: Whether to undo what `deploy` and `rollback` have changed.
         has_other_code: Whether the configured tag or folder holds other code than the running version.
     """
@@ -42,19 +47,6 @@ class ConfigRequest:
     force: bool = False
     has_other_code: bool = False
 
-    @classmethod
-    def from_options(cls, options: FleetOptions) -> Self:
-        return cls(
-            spec=options.service,
-            fingerprint=options.fingerprint,
-            config=options.config,
-            group=options.group,
-            project=options.project,
-            commit=options.commit,
-            commit_subject=options.commit_subject,
-            is_leaving=options.is_leaving,
-        )
-
     def to_version_request(self) -> VersionRequest:
         return VersionRequest(
             spec=self.spec,
@@ -68,14 +60,19 @@ class ConfigRequest:
         )
 
 
-def find_change(desired: DesiredFleet, request: ConfigRequest) -> ConfigChange | None:
+def request_options(options: ResolvedConfig) -> ServiceChangeRequest:
+    """Return a request for options that do not come from an entry in the list of services."""
+    return ServiceChangeRequest(spec=options.spec, fingerprint="", config=options.stored)
+
+
+def find_change(desired: DesiredFleet, request: ServiceChangeRequest) -> ConfigChange | None:
     """Return the record of the change for `request`, or None if the latest change is another one."""
     change = desired.change
     is_same = change and (change.fingerprint, change.spec) == (request.fingerprint, request.spec)
     return change if is_same else None
 
 
-def needs_attempt(desired: DesiredFleet, request: ConfigRequest) -> bool:
+def needs_attempt(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
     """Return whether `request` is new or forced, or its change may be tried again now."""
     if request.force:
         return True
@@ -98,7 +95,7 @@ def needs_attempt(desired: DesiredFleet, request: ConfigRequest) -> bool:
     )
 
 
-def has_interrupted_force(desired: DesiredFleet, request: ConfigRequest) -> bool:
+def has_interrupted_force(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
     """Return whether a shutdown has interrupted a forced change whose forced fields do not serve yet."""
     change = find_change(desired, request)
     if change is None or not change.is_waiting_for(None) or not desired.current:
@@ -107,13 +104,13 @@ def has_interrupted_force(desired: DesiredFleet, request: ConfigRequest) -> bool
     return not forced.isdisjoint(desired.list_missing_fields(desired.current))
 
 
-def _list_edited_fields(desired: DesiredFleet, request: ConfigRequest) -> list[str]:
+def _list_edited_fields(desired: DesiredFleet, request: ServiceChangeRequest) -> list[str]:
     """Return the fields of a version that `request` edits, compared with the last applied configuration."""
     fields = config_merge.diff_fields(desired.applied or request.spec, request.spec)
     return fields + (desired.config or request.config).settings.diff(request.config.settings)
 
 
-def list_operation_keys(desired: DesiredFleet, request: ConfigRequest) -> list[str]:
+def list_operation_keys(desired: DesiredFleet, request: ServiceChangeRequest) -> list[str]:
     """Return the keys of operation and of data that `request` edits."""
     if desired.config is None or desired.active is None:
         return []
@@ -132,7 +129,7 @@ def list_operation_keys(desired: DesiredFleet, request: ConfigRequest) -> list[s
     return keys
 
 
-def has_undeployed_options(desired: DesiredFleet, request: ConfigRequest) -> bool:
+def has_undeployed_options(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
     """Return whether `request` edits the version in a way that no deployment has covered or is covering."""
     if not desired.current and desired.in_progress is None:
         return True
@@ -145,12 +142,12 @@ def has_undeployed_options(desired: DesiredFleet, request: ConfigRequest) -> boo
     return bool(config_merge.diff_options(spec, request.spec))
 
 
-def may_deploy(desired: DesiredFleet, request: ConfigRequest) -> bool:
+def may_deploy(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
     """Return whether `request` may need a version, and so must wait for one that is being prepared."""
     return needs_attempt(desired, request) and (request.force or has_undeployed_options(desired, request))
 
 
-def plan_deployment(desired: DesiredFleet, request: ConfigRequest) -> VersionPlan | None:
+def plan_deployment(desired: DesiredFleet, request: ServiceChangeRequest) -> VersionPlan | None:
     """Return the plan of the version that `request` deploys now, or None if it deploys none."""
     if not may_deploy(desired, request):
         return None
@@ -175,7 +172,9 @@ def find_completed_change(desired: DesiredFleet, spec: ServiceSpec) -> ConfigCha
     return None
 
 
-def begin_change(desired: DesiredFleet, request: ConfigRequest, now: datetime | None = None) -> DesiredFleet:
+def begin_change(
+    desired: DesiredFleet, request: ServiceChangeRequest, now: datetime | None = None
+) -> DesiredFleet:
     """Return a copy of `desired` with a running change for `request`. If it is forced, the fields that
     `deploy` or `rollback` have overridden count as edited too.
     """
@@ -201,7 +200,7 @@ def begin_change(desired: DesiredFleet, request: ConfigRequest, now: datetime | 
     return desired.with_change(change)
 
 
-def _list_undecided_fields(desired: DesiredFleet, request: ConfigRequest) -> list[str]:
+def _list_undecided_fields(desired: DesiredFleet, request: ServiceChangeRequest) -> list[str]:
     """Return the fields that match `request` only if the deployment in progress succeeds.
 
     They need no version of their own, but the change must not be reported as done before they serve.
@@ -212,7 +211,9 @@ def _list_undecided_fields(desired: DesiredFleet, request: ConfigRequest) -> lis
     return [name for name in deploying if name not in differing]
 
 
-def record_without_deployment(desired: DesiredFleet, request: ConfigRequest, now: datetime) -> DesiredFleet:
+def record_without_deployment(
+    desired: DesiredFleet, request: ServiceChangeRequest, now: datetime
+) -> DesiredFleet:
     """Return a copy of `desired` with a change for `request`, which needs no version of its own."""
     desired = begin_change(_complete_current_settings(desired, request), request, now)
     change = desired.change
@@ -257,7 +258,7 @@ def finish_without_deployment(desired: DesiredFleet) -> DesiredFleet:
     return desired.attach_configuration(desired.change).finish_change()
 
 
-def _complete_current_settings(desired: DesiredFleet, request: ConfigRequest) -> DesiredFleet:
+def _complete_current_settings(desired: DesiredFleet, request: ServiceChangeRequest) -> DesiredFleet:
     current = desired.current_version
     stored = desired.settings.get(desired.current or 0)
     if current is None or stored is None or not stored.is_partial:
@@ -267,7 +268,7 @@ def _complete_current_settings(desired: DesiredFleet, request: ConfigRequest) ->
 
 
 def record_refusal(
-    desired: DesiredFleet, request: ConfigRequest, reason: str, now: datetime | None = None
+    desired: DesiredFleet, request: ServiceChangeRequest, reason: str, now: datetime | None = None
 ) -> DesiredFleet:
     """Return a copy of `desired` in which the change for `request` has failed without a deployment."""
     return begin_change(desired, request, now).fail_change(reason)

@@ -11,7 +11,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.rules.reason_codes import Reason
-from loadbalancer.platform.service.view import FleetView
+from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.state.rollback import find_default_target
 from loadbalancer.platform.status.diagnosis import (
     CRASH_WINDOW_SECONDS,
@@ -55,13 +55,13 @@ class StatusMonitor:
     """Diagnoses one service from its replicas and traffic, and logs lasting problems and recoveries.
 
     Args:
-        fleet: The service's replicas.
         rates: The service's request rates.
         counters: Provides the recent failed requests.
     """
 
-    def __init__(self, fleet: FleetView, rates: RateTracker, counters: Counters) -> None:
-        self._fleet = fleet
+    def __init__(self, service: Service, rates: RateTracker, counters: Counters) -> None:
+        self._service = service
+        self._fleet = fleet = service.fleet
         self._rates = rates
         self._counters = counters
         self._clock = asyncio.get_running_loop().time
@@ -83,7 +83,7 @@ class StatusMonitor:
         """The event loop time at which the current problem began, or None if there is none."""
         self._logged_states: set[ServiceStatus] = set()
         """The statuses that were logged since the service was last healthy."""
-        fleet.add_observer(self)
+        fleet.replica_set.observers.append(self)
 
     def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
         """Update a replica's crash history when the replica set reports an event for it. Consecutive failed
@@ -109,7 +109,9 @@ class StatusMonitor:
         if diagnosis.output or not diagnosis.affected_replica or inputs.is_external:
             return diagnosis
         since = self._estimate_problem_start() if self._problem_since is None else self._problem_since
-        output = await self._fleet.log_reader.read_log_tail(diagnosis.affected_replica, self._clock() - since)
+        output = await self._service.log_reader.read_log_tail(
+            diagnosis.affected_replica, self._clock() - since
+        )
         if output is None:
             return diagnosis
         return diagnose(replace(inputs, output=output)) if output else replace(diagnosis, output=NO_OUTPUT)
@@ -118,7 +120,7 @@ class StatusMonitor:
         """Diagnose the service, and log a problem or a recovery once it has lasted for `STABLE_CHECK_COUNT`
         checks.
         """
-        fingerprint = self._fleet.revision, self._counters.failure_count
+        fingerprint = self._fleet.replica_set.changed, self._counters.failure_count
         if (
             fingerprint == self._healthy_fingerprint and self._skipped_checks < STABLE_CHECK_COUNT
         ):  # This is the common case, and skipping it matters with hundreds of services.
@@ -161,11 +163,11 @@ class StatusMonitor:
 
     def _collect_inputs(self) -> DiagnosisInputs:
         fleet, snapshot = self._fleet, self._fleet.snapshot
-        members, spec = fleet.web_members, fleet.running_spec
-        workers = [worker for worker in fleet.workers if worker.is_member]
+        members, spec = fleet.replica_set.members(), fleet.running_spec
+        workers = [worker for worker in fleet.replica_set.workers if worker.is_member]
         wait_reasons = {
             ServiceStatus.MAINTENANCE: snapshot.maintenance,
-            ServiceStatus.ASLEEP: fleet.is_asleep and not any(one.is_in_gap for one in members),
+            ServiceStatus.ASLEEP: fleet.publisher.asleep and not any(one.is_in_gap for one in members),
             ServiceStatus.PAUSED: snapshot.paused,
             ServiceStatus.BUSY: snapshot.busy,
         }
@@ -174,8 +176,10 @@ class StatusMonitor:
             desired=len(members),
             up=len(snapshot.upstreams),
             wait_reason=next((state for state, applies in wait_reasons.items() if applies), None),
-            blocker=problem if (problem := fleet.problem) and problem != fleet.replica_problem else "",
-            blocker_output="" if fleet.version else Reason.from_source(fleet.version_problem).output,
+            blocker=problem
+            if (problem := self._service.problem) and problem != fleet.replica_set.problem
+            else "",
+            blocker_output="" if fleet.version else Reason.from_source(self._service.version_problem).output,
             replica_problems=[
                 self._build_problem(replica, reason)
                 for replica in members
@@ -183,7 +187,8 @@ class StatusMonitor:
             ],
             traffic=self._rates.get_traffic(),
             last_failure=self._find_last_failure(),
-            can_roll_back=find_default_target(fleet.desired) is not None and not self._is_rolling_back,
+            can_roll_back=find_default_target(self._service.desired) is not None
+            and not self._is_rolling_back,
             worker_problems=[
                 ReplicaProblem(
                     worker.hostname,
@@ -207,7 +212,7 @@ class StatusMonitor:
 
     @property
     def _is_rolling_back(self) -> bool:
-        running = self._fleet.desired.running
+        running = self._service.desired.running
         return running is not None and (running.is_manual_rollback or not running.is_rolling_forward)
 
     def _build_problem(self, replica: Replica, reason: str) -> ReplicaProblem:

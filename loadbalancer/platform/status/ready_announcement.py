@@ -11,8 +11,9 @@ from yarl import URL
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.services import is_sample
+from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.fleet.model.replica_set import FleetPhase
-from loadbalancer.platform.service.view import FleetView
+from loadbalancer.platform.service.service import Service
 from loadbalancer.proxy.services.registry import ServiceRegistry
 
 POLL_SECONDS = 1.0
@@ -35,16 +36,20 @@ class PublicUrls:
 
 
 async def announce_ready(
-    get_fleets: Callable[[], Mapping[str, FleetView] | None], registry: ServiceRegistry, urls: PublicUrls
+    get_services: Callable[[], Mapping[str, Service] | None], registry: ServiceRegistry, urls: PublicUrls
 ) -> None:
     """Wait until no replica is in its first start and a service serves, and log that.
 
     Args:
-        get_fleets: Returns the fleet of each service, or None on a standby, which announces nothing.
+        get_services: Returns the services by name, or None on a standby, which announces nothing.
     """
     while True:
-        fleets = get_fleets()
-        if fleets is None or any(fleet.phase is FleetPhase.CLOSING for fleet in fleets.values()):
+        services = get_services()
+        if services is None:
+            return
+
+        fleets = {name: service.fleet for name, service in services.items()}
+        if any(fleet.replica_set.phase is FleetPhase.CLOSING for fleet in fleets.values()):
             return
 
         not_serving = [name for name, fleet in fleets.items() if not _is_serving(fleet)]
@@ -60,25 +65,27 @@ async def announce_ready(
         dashboard=f"{urls.admin}/lb/" if urls.admin else None,
         services=len(fleets),
         not_serving=not_serving,
-        in_maintenance=[name for name, fleet in fleets.items() if fleet.desired.maintenance],
+        in_maintenance=[name for name, fleet in fleets.items() if fleet.store.desired.maintenance],
         replicas=sum(len(fleet.snapshot.upstreams) for fleet in fleets.values()),
         desired=sum(fleet.size for fleet in fleets.values()),
     )
 
 
-def _is_starting(fleet: FleetView) -> bool:
+def _is_starting(fleet: Fleet) -> bool:
     """Return whether a replica has neither served nor failed yet."""
-    return any(replica.serving_instance is None and not replica.down_count for replica in fleet.web_members)
+    return any(
+        replica.serving_instance is None and not replica.down_count for replica in fleet.replica_set.members()
+    )
 
 
-def _is_serving(fleet: FleetView) -> bool:
+def _is_serving(fleet: Fleet) -> bool:
     """Return whether a service has a replica in rotation or, like a static site, needs none."""
-    if fleet.phase is not FleetPhase.OPEN or fleet.version is None:
+    if fleet.replica_set.phase is not FleetPhase.OPEN or fleet.version is None:
         return False
     return bool(fleet.snapshot.upstreams) or fleet.size == 0
 
 
-def _build_site_url(origin: str, fleets: Mapping[str, FleetView], registry: ServiceRegistry) -> str:
+def _build_site_url(origin: str, fleets: Mapping[str, Fleet], registry: ServiceRegistry) -> str:
     """Return a URL that the only service responds to. For several services, return `origin`."""
     if len(fleets) != 1 or registry.primary is None or not registry.primary.service.routes:
         return origin

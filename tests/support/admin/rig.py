@@ -14,7 +14,7 @@ from loadbalancer.admin.common.service_context import bind_service
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.platform.certificates.manager import CertificateManager
-from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
@@ -30,7 +30,7 @@ class DirectPeer:
 
 
 def create_admin(
-    fleet: Fleet,
+    service: Service,
     metrics: ServiceMetrics,
     events: EventStream,
     token: SecretStr | None,
@@ -40,13 +40,14 @@ def create_admin(
     **options: Any,
 ) -> Quart:
     """Make the application. `options` are those of the service."""
-    service = ServiceSettings(DEFAULT_SERVICE, Settings.model_construct(**options))
+    published = ServiceSettings(DEFAULT_SERVICE, Settings.model_construct(**options))
     controller = SimpleNamespace(
-        service=service,
+        published=published,
         project=None,
-        fleet=fleet,
+        service=service,
+        fleet=service.fleet,
         events=events,
-        sampler=recorder or TrafficSampler(fleet, metrics),
+        sampler=recorder or TrafficSampler(service, metrics),
     )
 
     def reject_change(*_: object) -> NoReturn:

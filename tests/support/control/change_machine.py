@@ -274,11 +274,11 @@ class ChangeMachine:
     def _is_settled(self, name: str) -> bool:
         controller = self.world.controllers[name]
         fleet = controller.fleet
-        if fleet.is_deploying or controller.status.stage == "running":
+        if controller.service.deployer.is_running or controller.status.stage == "running":
             return False
-        if any(member.serving_instance is None for member in fleet.all_members):
+        if any(member.serving_instance is None for member in fleet.replica_set.all_members()):
             return False
-        return len(self.world.engines[name].running) <= len(fleet.all_members)
+        return len(self.world.engines[name].running) <= len(fleet.replica_set.all_members())
 
     async def _expect(self, project: model.Project) -> None:
         await self._settle()

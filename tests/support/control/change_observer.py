@@ -21,11 +21,14 @@ Facts = dict[str, Any]
 _NOT_OF_REPLICAS = {"cron", "start_timeout", "pull", "processes", "files", "procfile_commands"}
 """The fields of a spec that can change under a running replica, or that follow from other fields."""
 
-_OPERATION_FIELDS = (
-    *("replicas", "capacity", "timing", "weights", "scaling", "keep_versions", "log_size", "copies_state"),
-    *("before", "build_command", "release_command", "persist", "shared_volumes", "canary", "bake", "batch"),
-)
+_FLEET_FIELDS = ("replicas", "capacity", "timing", "weights", "scaling", "copies_state")
 """The fields of `FleetOptions` through which keys act."""
+
+_DEPLOYMENT_FIELDS = (
+    *("keep_versions", "log_size", "before", "build_command", "release_command", "persist", "shared_volume"),
+    *("canary", "bake", "batch"),
+)
+"""The keys that a service reads from the settings in effect."""
 
 
 def describe_request_settings(service: ServiceSettings) -> Facts:
@@ -132,7 +135,7 @@ class Observer:
 
     def _find_spec(self, name: str, upstream: Upstream) -> ServiceSpec | None:
         if upstream.origin is not None:
-            return self._world.controllers[name].fleet.desired.get_version(upstream.version).spec
+            return self._world.controllers[name].service.desired.get_version(upstream.version).spec
 
         container = self._world.engines[name].find_by_port(upstream.port)
         if container is None or container.identity.hostname != upstream.hostname:
@@ -176,8 +179,14 @@ class Observer:
                 *({key: getattr(one.settings, key)} for one in (registered.service, expected))
             )
         options = build_fleet_options(expected.settings, self._world.rng)
-        for key in _OPERATION_FIELDS:
-            yield from diff_facts(*({f"fleet.{key}": getattr(one, key)} for one in (fleet.options, options)))
+        in_effect = self._world.controllers[name].service.options
+        for key in _DEPLOYMENT_FIELDS:
+            pair = in_effect.settings, expected.settings
+            yield from diff_facts(*({f"service.{key}": getattr(one, key)} for one in pair))
+        for key in _FLEET_FIELDS:
+            yield from diff_facts(
+                *({f"fleet.{key}": getattr(one, key)} for one in (in_effect.fleet, options))
+            )
         for key in ("cron", "start_timeout"):
             yield from diff_facts(*({key: getattr(one, key)} for one in (fleet.running_spec, spec)))
         grace = self._world.lb.backends[name].grace

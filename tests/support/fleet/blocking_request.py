@@ -2,16 +2,16 @@
 
 from unittest import mock
 
-from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.service.service import Service
 from tests.support.fleet.fakes import FakeBackend, now
 
 
 class BlockingRequest:
     """A request that blocks the replica in rotation with a hostname."""
 
-    def __init__(self, fleet: Fleet, backend: FakeBackend, hostname: str = "Server-1") -> None:
+    def __init__(self, service: Service, backend: FakeBackend, hostname: str = "Server-1") -> None:
         self.upstream = next(
-            upstream for upstream in fleet.snapshot.upstreams if upstream.hostname == hostname
+            upstream for upstream in service.fleet.snapshot.upstreams if upstream.hostname == hostname
         )
         self.engine, self.container = backend.engine, backend.container(hostname).id
         self.upstream.work.held[mock.Mock()] = now()

@@ -9,7 +9,7 @@ from loadbalancer.admin.routes.dashboard import CONTENT_SECURITY_POLICY, load_as
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin
-from tests.support.fleet.fakes import FakeBackend, make_fleet
+from tests.support.fleet.fakes import FakeBackend, make_service
 
 FILES = load_assets()
 MAX_DASHBOARD_BYTES = 175_000
@@ -51,7 +51,7 @@ def test_vendored_library_has_license_and_version() -> None:
 
 
 async def test_files_are_cached_and_compressed() -> None:
-    client = create_admin(make_fleet(FakeBackend())[0], ServiceMetrics(), EventStream(), None).test_client()
+    client = create_admin(make_service(FakeBackend())[0], ServiceMetrics(), EventStream(), None).test_client()
     plain = await client.get("/lb/")
     assert plain.headers["Content-Security-Policy"] == CONTENT_SECURITY_POLICY
     assert plain.headers["X-Content-Type-Options"] == "nosniff"
@@ -70,5 +70,5 @@ async def test_files_are_cached_and_compressed() -> None:
     "name", ["x.js", "../guard.py", "..%2Fguard.py", "%2e%2e/guard.py", "", "__init__.py"]
 )
 async def test_unknown_files_return_404(name: str) -> None:
-    client = create_admin(make_fleet(FakeBackend())[0], ServiceMetrics(), EventStream(), None).test_client()
+    client = create_admin(make_service(FakeBackend())[0], ServiceMetrics(), EventStream(), None).test_client()
     assert (await client.get(f"/lb/page/{name}")).status_code == 404

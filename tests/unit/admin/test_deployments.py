@@ -11,7 +11,7 @@ from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin
 from tests.support.assertions import assert_mentions, expect_error
-from tests.support.fleet.fakes import FakeBackend, make_fleet
+from tests.support.fleet.fakes import FakeBackend, make_service
 
 
 @pytest.mark.parametrize(
@@ -104,8 +104,8 @@ def test_errors_do_not_leak_secrets() -> None:
 
 
 async def test_requires_token_and_same_origin() -> None:
-    fleet = make_fleet(FakeBackend())[0]
-    client = create_admin(fleet, ServiceMetrics(), EventStream(), SecretStr("s3cret")).test_client()
+    service = make_service(FakeBackend())[0]
+    client = create_admin(service, ServiceMetrics(), EventStream(), SecretStr("s3cret")).test_client()
     for method in ("GET", "POST", "DELETE"):
         ask = {"GET": client.get, "POST": client.post, "DELETE": client.delete}[method]
         assert (await ask("/lb/deploy")).status_code == 401
@@ -121,7 +121,7 @@ async def test_requires_token_and_same_origin() -> None:
 
 
 async def test_openapi_uses_wire_field_names() -> None:
-    app = create_admin(make_fleet(FakeBackend())[0], ServiceMetrics(), EventStream(), None)
+    app = create_admin(make_service(FakeBackend())[0], ServiceMetrics(), EventStream(), None)
     document = await (await app.test_client().get("/lb/openapi.json")).get_json()
     assert set(document["paths"]["/lb/deploy"]) == {"get", "post", "delete"}
     fields = document["components"]["schemas"]["DeploymentSchema"]["properties"]
@@ -152,7 +152,7 @@ async def test_openapi_uses_wire_field_names() -> None:
 
 
 async def test_rejects_invalid_rollback_version() -> None:
-    client = create_admin(make_fleet(FakeBackend())[0], ServiceMetrics(), EventStream(), None).test_client()
+    client = create_admin(make_service(FakeBackend())[0], ServiceMetrics(), EventStream(), None).test_client()
     for body, code, value in [
         ({"version": 7}, ErrorCode.UNKNOWN_VERSION, "7"),
         ({"version": 7, "image": "shop:1"}, ErrorCode.CONFLICTING_PARAMETERS, "version"),

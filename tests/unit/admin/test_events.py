@@ -13,7 +13,7 @@ from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin
-from tests.support.fleet.fakes import FakeBackend, make_fleet
+from tests.support.fleet.fakes import FakeBackend, make_service
 from tests.support.harness import WAIT_TIMEOUT
 
 
@@ -45,9 +45,9 @@ class EventsRig:
     def __init__(self) -> None:
         self.events = EventStream()
         self.metrics = ServiceMetrics()
-        self.fleet = make_fleet(FakeBackend())[0]
-        self.recorder = TrafficSampler(self.fleet, self.metrics, iter(range(1, 1000)).__next__)
-        self.app: Quart = create_admin(self.fleet, self.metrics, self.events, None, recorder=self.recorder)
+        self.service = make_service(FakeBackend())[0]
+        self.recorder = TrafficSampler(self.service, self.metrics, iter(range(1, 1000)).__next__)
+        self.app: Quart = create_admin(self.service, self.metrics, self.events, None, recorder=self.recorder)
 
     @asynccontextmanager
     async def subscribe(self, query: str = "", last: str = "") -> AsyncIterator[EventClient]:

@@ -13,7 +13,7 @@ from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin
 from tests.support.assertions import assert_mentions, expect_error
-from tests.support.fleet.fakes import FakeBackend, make_fleet
+from tests.support.fleet.fakes import FakeBackend, make_service
 
 
 def parse_change(body: str = "", query: str = "") -> AddRemoveReplicasRequest:
@@ -102,7 +102,7 @@ def test_rejects_invalid_request(body: str, query: str, code: ErrorCode, values:
 
 
 async def test_openapi_matches_model() -> None:
-    admin = create_admin(make_fleet(FakeBackend())[0], ServiceMetrics(), EventStream(), None)
+    admin = create_admin(make_service(FakeBackend())[0], ServiceMetrics(), EventStream(), None)
     document = await (await admin.test_client().get("/lb/openapi.json")).get_json()
     schema = json.loads(json.dumps(AddRemoveReplicasRequest.model_json_schema()))
     for path, method in (("/add", "post"), ("/add", "get"), ("/rm", "delete"), ("/rm", "get")):

@@ -10,25 +10,31 @@ from quart import Quart
 from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.fleet import ring_history
 from loadbalancer.fleet.model.options import FleetOptions
-from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.service.service import Service
 from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin
 from tests.support.assertions import assert_mentions
-from tests.support.fleet.fakes import FakeBackend, FakeEventRecorder, make_fleet, wait_until
+from tests.support.fleet.fakes import (
+    FakeBackend,
+    FakeEventRecorder,
+    make_options,
+    make_service,
+    wait_until,
+)
 
 
 def make_app(
     policy: str = "consistent-hash", ring: str = "classic", replicas: int = 3
 ) -> tuple[Quart, Snapshot]:
-    fleet, _ = make_fleet(FakeBackend())
+    service, _ = make_service(FakeBackend())
     upstreams = [Upstream(f"Server-{number}", number, "a", 1) for number in range(1, replicas + 1)]
     snapshot = snapshot_maker(policy, ring, 1.25, random.Random(1))(upstreams)
-    fleet.publisher.publish(snapshot)
+    service.fleet.publisher.publish(snapshot)
     return create_admin(
-        fleet, ServiceMetrics(), EventStream(), None, policy=policy, hash_on="path", load_factor=1.25
+        service, ServiceMetrics(), EventStream(), None, policy=policy, hash_on="path", load_factor=1.25
     ), snapshot
 
 
@@ -121,18 +127,18 @@ async def test_details_list_the_latest_changes_but_not_the_start(monkeypatch: py
     options = FleetOptions(
         snapshot_maker("consistent-hash", "classic", 1.25, random.Random(1)), replicas=3, capacity=5
     )
-    fleet = Fleet(backend, backend, FakeEventRecorder(), options)
-    app = create_admin(fleet, ServiceMetrics(), EventStream(), None)
-    await fleet.open()
+    service = Service(backend, backend, FakeEventRecorder(), make_options(options))
+    app = create_admin(service, ServiceMetrics(), EventStream(), None)
+    await service.open()
     try:
-        await wait_until(lambda: len(fleet.snapshot.upstreams) == 3, 60)
-        await fleet.add(1, ["blue"])
-        await fleet.add(1, ["green"])  # Quick steps in one direction are one change.
+        await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 3, 60)
+        await service.fleet.add(1, ["blue"])
+        await service.fleet.add(1, ["green"])  # Quick steps in one direction are one change.
         (added,) = (await get_ring(app, "?details=true"))["changes"]
-        await fleet.remove(2, ["blue", "green"])
+        await service.fleet.remove(2, ["blue", "green"])
         first, removed = (await get_ring(app, "?details=true"))["changes"]
     finally:
-        await fleet.close()
+        await service.close()
 
     assert first == added
     assert added["joined"] == removed["left"] == {"4": "blue", "5": "green"}

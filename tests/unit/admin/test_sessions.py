@@ -26,7 +26,7 @@ from loadbalancer.telemetry.metrics import ServiceMetrics
 from loadbalancer.util.clock_and_random import new_token
 from tests.support.admin.rig import create_admin
 from tests.support.assertions import expect_error
-from tests.support.fleet.fakes import FakeBackend, make_fleet
+from tests.support.fleet.fakes import FakeBackend, make_service
 
 SAME_ORIGIN = {"Sec-Fetch-Site": "same-origin"}
 
@@ -147,7 +147,7 @@ def standing_clock(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def make_app() -> Quart:
-    return create_admin(make_fleet(FakeBackend())[0], ServiceMetrics(), EventStream(), SecretStr("sesame"))
+    return create_admin(make_service(FakeBackend())[0], ServiceMetrics(), EventStream(), SecretStr("sesame"))
 
 
 async def sign_in(client: Client, token: str = "sesame") -> int:
@@ -220,9 +220,9 @@ async def test_rate_limit_covers_login_and_bearer_token() -> None:
 @pytest.mark.parametrize("behind_a_lane", [True, False])
 async def test_rate_limit_is_per_client_behind_proxy(behind_a_lane: bool) -> None:
     proxies = TrustedProxies(["10.0.0.0/8"])
-    fleet = make_fleet(FakeBackend())[0]
+    service = make_service(FakeBackend())[0]
     app = create_admin(
-        fleet, ServiceMetrics(), EventStream(), SecretStr("sesame"), identify=proxies.identify_for_admin
+        service, ServiceMetrics(), EventStream(), SecretStr("sesame"), identify=proxies.identify_for_admin
     )
 
     async def ask(token: str, forwarded_for: str) -> int:
@@ -243,9 +243,9 @@ async def test_rate_limit_is_per_client_behind_proxy(behind_a_lane: bool) -> Non
 @pytest.mark.parametrize("told", ["https", "https, http", "http"])
 async def test_cookie_is_secure_behind_tls_proxy(behind_a_lane: bool, told: str) -> None:
     proxies = TrustedProxies(["10.0.0.1"])
-    fleet = make_fleet(FakeBackend())[0]
+    service = make_service(FakeBackend())[0]
     app = create_admin(
-        fleet, ServiceMetrics(), EventStream(), SecretStr("sesame"), identify=proxies.identify_for_admin
+        service, ServiceMetrics(), EventStream(), SecretStr("sesame"), identify=proxies.identify_for_admin
     )
     response = await app.test_client().post(
         "/lb/session",
@@ -266,7 +266,7 @@ async def test_invalid_login_does_not_echo_token(body: bytes) -> None:
 
 
 async def test_no_session_needed_without_token() -> None:
-    app = create_admin(make_fleet(FakeBackend())[0], ServiceMetrics(), EventStream(), None)
+    app = create_admin(make_service(FakeBackend())[0], ServiceMetrics(), EventStream(), None)
     client = app.test_client()
     session = (await (await client.get("/lb/session")).get_json())["message"]
     assert session == {"required": False, "valid": True}

@@ -15,10 +15,11 @@ from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.storage import StateStorage
 from loadbalancer.platform.deploy.request import DeploymentRequest
-from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.service.service import Service
 from loadbalancer.routing.server_kind import ServerKind
 from tests.support.fleet.fakes import (
     FakeEventRecorder,
+    make_options,
     make_snapshot,
     run,
     scenario,
@@ -100,32 +101,32 @@ class CurrentBackend(Instances, Backend):
         self.artifacts = set(names)
 
 
-async def open_fleet(backend: Any) -> Fleet:
+async def open_fleet(backend: Any) -> Service:
     options = FleetOptions(make_snapshot, ServiceSpec(image="one"), replicas=1, capacity=9)
-    fleet = Fleet(backend, backend, FakeEventRecorder(), options)
-    await fleet.open()
-    await wait_until(lambda: bool(upstream_names(fleet)), within=5)
-    return fleet
+    service = Service(backend, backend, FakeEventRecorder(), make_options(options))
+    await service.open()
+    await wait_until(lambda: bool(upstream_names(service.fleet)), within=5)
+    return service
 
 
 @pytest.mark.parametrize("backend_class", [OldBackend, StructuralOldBackend])
 def test_old_backend_rolls_back_after_a_restart(backend_class: type[StructuralOldBackend]) -> None:
-    async def wait_for_image(fleet: Fleet, image_id: str) -> None:
+    async def wait_for_image(service: Service, image_id: str) -> None:
         await wait_until(lambda: list(backend.running.values()) == [image_id], within=600)
-        await wait_until(lambda: not fleet.is_deploying, within=600)
+        await wait_until(lambda: not service.deployer.is_running, within=600)
 
     async def deploy() -> None:
-        fleet = await open_fleet(backend)
-        await fleet.deploy(DeploymentRequest(image="two", bake=0))
-        await wait_for_image(fleet, "sha256:two")
-        await fleet.close()
+        service = await open_fleet(backend)
+        await service.deployer.deploy(DeploymentRequest(image="two", bake=0))
+        await wait_for_image(service, "sha256:two")
+        await service.close()
 
     async def roll_back() -> None:
-        fleet = await open_fleet(backend)
+        service = await open_fleet(backend)
         assert list(backend.running.values()) == ["sha256:two"]
-        await fleet.roll_back()
-        await wait_for_image(fleet, "sha256:one")
-        await fleet.close()
+        await service.roll_back()
+        await wait_for_image(service, "sha256:one")
+        await service.close()
 
     backend = backend_class()
     run(deploy())
@@ -140,10 +141,10 @@ def test_old_backend_rolls_back_after_a_restart(backend_class: type[StructuralOl
 @scenario
 async def test_retiring_deletes_the_state_of_an_old_backend() -> None:
     backend: Any = OldBackend()
-    fleet = await open_fleet(backend)
+    service = await open_fleet(backend)
     assert backend.text
-    await fleet.retire(forget=True)
-    await fleet.close()
+    await service.retire(forget=True)
+    await service.close()
     assert (backend.text, backend.retained[-1]) == ("", set())
 
 

@@ -15,9 +15,10 @@ from tests.support.fleet.fakes import (
     advance_time,
     configure,
     list_missing_fields,
-    make_fleet,
+    make_service,
     now,
     running_fleet,
+    running_service,
     scenario,
     upstream_names,
     wait_until,
@@ -56,7 +57,7 @@ async def test_replica_count_follows_load() -> None:
         await wait_until(lambda: len(upstream_names(fleet)) == 1, within=125)
         directions = [after > before for before, after, _ in recorder.scalings]
         assert directions == sorted(directions, reverse=True)
-        state = fleet.describe_scaling()
+        state = fleet.autoscaler.describe()
         assert (state["wanted"], state["had"], state["concurrency"]) == (1, 1, 2)
         assert state["reason_code"] == ScalingCause.LOW_LOAD
         assert recorder.scalings[-1][1:] == (1, state["reason"])
@@ -98,13 +99,13 @@ async def test_retries_failed_start_without_extra_replicas() -> None:
 async def test_does_not_scale_while_no_replica_starts() -> None:
     load, backend = FakeDemand(3), FakeBackend()
     backend.engine.refuse = lambda identity: "no such image"
-    fleet, recorder = make_fleet(backend, replicas=2, scaling=ALWAYS_ON, demand=load)
-    await fleet.open()
+    service, recorder = make_service(backend, replicas=2, scaling=ALWAYS_ON, demand=load)
+    await service.open()
     await advance_time(1)
     load.in_flight = 200  # These requests wait for the two replicas.
     await advance_time(20)
     assert recorder.scalings == []
-    await fleet.close()
+    await service.close()
 
 
 @scenario
@@ -131,8 +132,8 @@ async def test_manual_changes_respect_limits() -> None:
         await advance_time(100)
         await fleet.add(2)
         added = now()
-        await wait_until(lambda: fleet.count_by_state()["up"] == 1, within=70)
-        await wait_until(lambda: sum(fleet.count_by_state().values()) == 1, within=1)
+        await wait_until(lambda: fleet.replica_set.count_by_state()["up"] == 1, within=70)
+        await wait_until(lambda: sum(fleet.replica_set.count_by_state().values()) == 1, within=1)
         assert now() - added >= 59
         with raises_code(BadRequestError, ErrorCode.CAPACITY_EXCEEDED, "10"):
             await fleet.add(10)
@@ -151,16 +152,16 @@ async def test_request_wakes_sleeping_service() -> None:
     async with running_fleet(backend, replicas=2, scaling=SCALE_TO_ZERO, demand=load) as (fleet, recorder):
         await wait_until(lambda: not upstream_names(fleet), within=21)
         await wait_until(lambda: not backend.engine.running, within=2)
-        assert fleet.is_asleep
+        assert fleet.publisher.asleep
         assert fleet.publisher.expects_upstream
-        assert fleet.describe_scaling()["state"] == "asleep"
+        assert fleet.autoscaler.describe()["state"] == "asleep"
         await wait_until(lambda: read_desired_state(backend).members == (), within=2)
         await advance_time(1.05)
         load.in_flight = 1
         fleet.publisher.request_waits()
         # The start takes 0.2 s, and a heartbeat is sent every 0.05 s.
         assert await wait_until(lambda: bool(upstream_names(fleet)), within=0.3) >= 0.2
-        assert not fleet.is_asleep
+        assert not fleet.publisher.asleep
         assert [scaling[:2] for scaling in recorder.scalings] == [(2, 0), (0, 1)]
 
 
@@ -173,8 +174,8 @@ async def test_retries_failed_wake_up() -> None:
         load.in_flight = 1
         fleet.publisher.request_waits()
         await advance_time(1)
-        assert fleet.is_asleep
-        assert fleet.describe_scaling()["state"] == "waking"
+        assert fleet.publisher.asleep
+        assert fleet.autoscaler.describe()["state"] == "waking"
         backend.engine.refuse = lambda identity: None
         await wait_until(lambda: bool(upstream_names(fleet)), within=5)
 
@@ -198,50 +199,55 @@ async def test_streams_and_short_requests_prevent_sleep() -> None:
 @scenario
 async def test_removal_sleeps_and_deployment_wakes() -> None:
     load, backend = FakeDemand(), FakeBackend()
-    async with running_fleet(backend, replicas=1, scaling=SCALE_TO_ZERO, demand=load) as (fleet, recorder):
-        await fleet.remove(1)
-        assert fleet.is_asleep
-        await fleet.deploy(DeploymentRequest(bake=0.5, env={"A": "1"}))
-        await wait_until(lambda: fleet.describe_deployment().state == "done", within=20)
+    async with running_service(backend, replicas=1, scaling=SCALE_TO_ZERO, demand=load) as (
+        service,
+        recorder,
+    ):
+        await service.fleet.remove(1)
+        assert service.fleet.publisher.asleep
+        await service.deployer.deploy(DeploymentRequest(bake=0.5, env={"A": "1"}))
+        await wait_until(lambda: service.deployer.describe().state == "done", within=20)
         assert recorder.scalings[0][:2] == (0, 1)
-        assert fleet.version is not None
-        assert fleet.version.number == 2
+        assert service.fleet.version is not None
+        assert service.fleet.version.number == 2
 
 
 @scenario
 async def test_sleep_survives_restart() -> None:
     load, backend = FakeDemand(), FakeBackend()
-    fleet, _ = make_fleet(backend, replicas=1, scaling=SCALE_TO_ZERO, demand=load)
-    await fleet.open()
-    await fleet.deploy(DeploymentRequest(bake=0.5, env={"A": "1"}))
-    await wait_until(lambda: fleet.describe_deployment().state == "done", within=20)
+    service, _ = make_service(backend, replicas=1, scaling=SCALE_TO_ZERO, demand=load)
+    await service.open()
+    await service.deployer.deploy(DeploymentRequest(bake=0.5, env={"A": "1"}))
+    await wait_until(lambda: service.deployer.describe().state == "done", within=20)
     await wait_until(lambda: not backend.engine.running, within=60)
-    slept = fleet.version
-    await fleet.close(keep=True)
+    slept = service.fleet.version
+    await service.close(keep=True)
     assert read_desired_state(backend).members == ()
-    async with running_fleet(backend, replicas=1, scaling=SCALE_TO_ZERO, demand=load) as (second, _):
+    async with running_service(backend, replicas=1, scaling=SCALE_TO_ZERO, demand=load) as (second, _):
         await advance_time(5)
         assert backend.engine.running == {}
-        assert second.publisher.asleep
+        assert second.fleet.publisher.asleep
         load.in_flight = 1
-        second.publisher.request_waits()
-        await wait_until(lambda: bool(upstream_names(second)), within=1)
-        assert second.version == slept
+        second.fleet.publisher.request_waits()
+        await wait_until(lambda: bool(upstream_names(second.fleet)), within=1)
+        assert second.fleet.version == slept
 
 
 @scenario
 async def test_changed_options_wake_service() -> None:
     backend = FakeBackend()
-    async with running_fleet(backend, replicas=1, start=5.0, scaling=SCALE_TO_ZERO, demand=FakeDemand()) as (
-        fleet,
+    async with running_service(
+        backend, replicas=1, start=5.0, scaling=SCALE_TO_ZERO, demand=FakeDemand()
+    ) as (
+        service,
         _,
     ):
         await wait_until(lambda: not backend.engine.running, within=22)
         backend.engine.never_ready = lambda container: container.version.image == "bad"
-        await configure(fleet, service=ServiceSpec(image="bad", start_timeout=5.0))
-        await wait_until(lambda: fleet.describe_deployment().state == "rolled-back", within=60)
-        assert fleet.running_spec.image != "bad"
-        assert list_missing_fields(fleet) == ["image"]
+        await configure(service, spec=ServiceSpec(image="bad", start_timeout=5.0))
+        await wait_until(lambda: service.deployer.describe().state == "rolled-back", within=60)
+        assert service.fleet.running_spec.image != "bad"
+        assert list_missing_fields(service) == ["image"]
 
 
 @scenario
@@ -259,7 +265,7 @@ async def test_pause_does_not_scale() -> None:
     load = FakeDemand(3)
     async with running_fleet(FakeBackend(), replicas=1, scaling=ALWAYS_ON, demand=load) as (fleet, recorder):
         await advance_time(2)
-        await fleet.pause(30)
+        await fleet.pauses.pause(30)
         load.in_flight = 500
         await advance_time(29)
         load.in_flight = 3
@@ -270,7 +276,7 @@ async def test_pause_does_not_scale() -> None:
 @scenario
 async def test_describes_disabled_autoscaling() -> None:
     async with running_fleet(FakeBackend(), replicas=2) as (fleet, _):
-        state = fleet.describe_scaling()
+        state = fleet.autoscaler.describe()
         assert (state["state"], state["target"], state["wanted"], state["had"]) == ("off", None, 2, 2)
         await fleet.remove(2)
         assert not fleet.publisher.expects_upstream

@@ -10,9 +10,16 @@ from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.rules.reason_codes import Reason
-from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.service.service import Service
 from loadbalancer.routing.server_kind import ServerKind
-from tests.support.fleet.fakes import FakeEventRecorder, make_snapshot, scenario, upstream_names, wait_until
+from tests.support.fleet.fakes import (
+    FakeEventRecorder,
+    make_options,
+    make_snapshot,
+    scenario,
+    upstream_names,
+    wait_until,
+)
 
 
 class MinimalBackend(Backend):
@@ -41,16 +48,12 @@ class MinimalBackend(Backend):
         return None
 
 
-def make_minimal_fleet(backend: MinimalBackend, recorder: FakeEventRecorder, replicas: int) -> Fleet:
-    return Fleet(
+def make_minimal_fleet(backend: MinimalBackend, recorder: FakeEventRecorder, replicas: int) -> Service:
+    return Service(
         backend,
         backend,
         recorder,
-        FleetOptions(
-            make_snapshot,
-            replicas=replicas,
-            capacity=9,
-        ),
+        make_options(FleetOptions(make_snapshot, replicas=replicas, capacity=9)),
         rng=random.Random(1),
     )
 
@@ -58,13 +61,13 @@ def make_minimal_fleet(backend: MinimalBackend, recorder: FakeEventRecorder, rep
 @scenario
 async def test_minimal_backend_runs_fleet() -> None:
     backend = MinimalBackend()
-    fleet = make_minimal_fleet(backend, FakeEventRecorder(), replicas=3)
-    await fleet.open()
-    await wait_until(lambda: len(upstream_names(fleet)) == 3, within=5)
-    present = upstream_names(fleet)
+    service = make_minimal_fleet(backend, FakeEventRecorder(), replicas=3)
+    await service.open()
+    await wait_until(lambda: len(upstream_names(service.fleet)) == 3, within=5)
+    present = upstream_names(service.fleet)
     backend.running[0].mark_exited("killed by SIGKILL")
-    await wait_until(lambda: backend.started == 4 and upstream_names(fleet) == present, within=5)
-    await fleet.close()
+    await wait_until(lambda: backend.started == 4 and upstream_names(service.fleet) == present, within=5)
+    await service.close()
     assert backend.running == []
 
 
@@ -80,10 +83,10 @@ class CrashingBackend(MinimalBackend):
 @scenario
 async def test_failed_start_includes_late_output() -> None:
     backend, recorder = CrashingBackend(), FakeEventRecorder()
-    fleet = make_minimal_fleet(backend, recorder, replicas=1)
-    await fleet.open()
+    service = make_minimal_fleet(backend, recorder, replicas=1)
+    await service.open()
     await wait_until(lambda: bool(recorder.hostnames_for("down")), within=5)
     reason = next(why for event, _, why in recorder.lines if event == "down")
     assert "exited with code 1" in str(reason)
     assert Reason.from_source(reason or "").output == "no database"
-    await fleet.close()
+    await service.close()

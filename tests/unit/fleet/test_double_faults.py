@@ -5,18 +5,24 @@ import pytest
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.state.desired import RollbackCause
 from tests.support.fleet.blocking_request import BlockingRequest
-from tests.support.fleet.fakes import FakeBackend, advance_time, run, running_fleet, wait_until
+from tests.support.fleet.fakes import (
+    FakeBackend,
+    advance_time,
+    run,
+    running_service,
+    wait_until,
+)
 
 
 async def deploy_with_failure(fault: str, hostname: str, *, engine_outage: bool) -> tuple[str, object]:
     """Break a replica while the first new one bakes, and return the deployment's outcome and its cause."""
     backend = FakeBackend()
-    async with running_fleet(backend, replicas=3) as (fleet, journal):
-        await fleet.deploy(DeploymentRequest(bake=60.0))
-        await wait_until(lambda: fleet.describe_deployment().state == "baking", within=10)
+    async with running_service(backend, replicas=3) as (service, journal):
+        await service.deployer.deploy(DeploymentRequest(bake=60.0))
+        await wait_until(lambda: service.deployer.describe().state == "baking", within=10)
         assert backend.container("Server-1").version.number == 2
         if fault == "stuck request":
-            busy = BlockingRequest(fleet, backend, hostname)
+            busy = BlockingRequest(service, backend, hostname)
             await advance_time(20)  # Another instance takes over, and the busy one may still recover.
             busy.upstream.work.timeouts += 1
         backend.engine.is_unreachable = engine_outage
@@ -25,12 +31,12 @@ async def deploy_with_failure(fault: str, hostname: str, *, engine_outage: bool)
         await advance_time(30)
         assert hostname in journal.hostnames_for("down") + journal.hostnames_for("hung")
         backend.engine.reconnect()
-        await wait_until(lambda: not fleet.is_deploying, within=300)
+        await wait_until(lambda: not service.deployer.is_running, within=300)
         await advance_time(60)
-        outcome = fleet.describe_deployment()
+        outcome = service.deployer.describe()
         versions = [container.version.number for container in backend.engine.running.values()]
         assert versions == [2 if outcome.state == "done" else 1] * 3
-        assert len(fleet.snapshot.upstreams) == 3
+        assert len(service.fleet.snapshot.upstreams) == 3
         return outcome.state, outcome.cause
 
 

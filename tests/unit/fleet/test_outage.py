@@ -16,7 +16,7 @@ from tests.support.error_assertions import assert_mentions, get_reason_code
 from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
-    make_fleet,
+    make_service,
     scenario,
     upstream_names,
     wait_until,
@@ -28,23 +28,23 @@ from tests.support.fleet.fakes import (
 async def test_outage_retry_rate_is_independent_of_fleet_size() -> None:
     backend = FakeBackend()
     backend.engine.dies_at_once = lambda identity: True
-    fleet, _ = make_fleet(backend, replicas=60)
+    service, _ = make_service(backend, replicas=60)
     with capture_logs() as logs:
-        await fleet.open()
+        await service.open()
         await advance_time(600)
         backend.started.clear()
         await advance_time(600)
     assert 40 < len(backend.started) < 120, "about eight times a minute"
-    assert len(await fleet.members()) == 60
-    assert get_reason_code(fleet.problem) is ReasonCode.EXITED
-    assert_mentions(fleet.problem, "Server-1", describe_exit(1))
+    assert len(await service.fleet.members()) == 60
+    assert get_reason_code(service.problem) is ReasonCode.EXITED
+    assert_mentions(service.problem, "Server-1", describe_exit(1))
     errors = [line for line in logs if line["log_level"] == "error"]
     assert [(line.get("code"), line["replicas"]) for line in errors] == [(LogCode.ALL_REPLICAS_FAILED, 60)]
     backend.engine.start_normally()
-    await wait_until(lambda: bool(fleet.snapshot.upstreams), within=60)
-    await wait_until(lambda: len(fleet.snapshot.upstreams) == 60, within=10)
-    assert not fleet.problem
-    await fleet.close()
+    await wait_until(lambda: bool(service.fleet.snapshot.upstreams), within=60)
+    await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 60, within=10)
+    assert not service.problem
+    await service.close()
 
 
 @pytest.mark.slow
@@ -52,29 +52,29 @@ async def test_outage_retry_rate_is_independent_of_fleet_size() -> None:
 async def test_retry_rate_holds_after_scaling_down() -> None:
     backend = FakeBackend()
     backend.engine.dies_at_once = lambda identity: True
-    fleet, _ = make_fleet(backend, replicas=60)
-    await fleet.open()
+    service, _ = make_service(backend, replicas=60)
+    await service.open()
     await advance_time(600)
-    await fleet.remove(57)
+    await service.fleet.remove(57)
     await advance_time(1200)
     backend.started.clear()
     await advance_time(600)
     assert 25 < len(backend.started) < 120
-    await fleet.close()
+    await service.close()
 
 
 @scenario
 async def test_good_deployment_ends_outage() -> None:
     backend = FakeBackend()
     backend.engine.never_ready = lambda container: container.version.number == 1
-    fleet, _ = make_fleet(backend, start=1.0)
-    await fleet.open()
+    service, _ = make_service(backend, start=1.0)
+    await service.open()
     await advance_time(300)
-    await fleet.deploy(DeploymentRequest(command="mended", bake=5))
-    await wait_until(lambda: upstream_names(fleet) == ["Server-1"], within=1)
-    await wait_until(lambda: len(fleet.snapshot.upstreams) == 3, within=10)
-    await wait_until(lambda: fleet.describe_deployment().state == "done", within=1)
-    await fleet.close()
+    await service.deployer.deploy(DeploymentRequest(command="mended", bake=5))
+    await wait_until(lambda: upstream_names(service.fleet) == ["Server-1"], within=1)
+    await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 3, within=10)
+    await wait_until(lambda: service.deployer.describe().state == "done", within=1)
+    await service.close()
 
 
 def test_repeated_failures_are_logged_with_backoff() -> None:

@@ -129,7 +129,7 @@ def stop_without_draining(patch: Patch) -> None:
 def never_shrink(patch: Patch) -> None:
     resize = ReplicaManager.resize
 
-    async def grow(self: ReplicaManager[Any], n: int, sampled: int) -> int:
+    async def grow(self: ReplicaManager, n: int, sampled: int) -> int:
         return await resize(self, max(n, sampled), sampled)
 
     patch.setattr(ReplicaManager, "resize", grow)

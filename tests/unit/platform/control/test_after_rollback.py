@@ -48,7 +48,7 @@ async def test_removed_access_control_stays_until_deployed(world: ControlPlaneRi
     )
     await world.apply(service_table("shop", replicas=3, image="bad", allow=["192.0.2.2"]))
     assert list_middleware(world) == ["allow", "rate-limit", "basic-auth"]
-    assert world.controllers["shop"].service.settings.allow == ("192.0.2.0/24",)
+    assert world.controllers["shop"].published.settings.allow == ("192.0.2.0/24",)
     await world.settle()
     await world.restart("reboot")
     await world.settle()

@@ -44,7 +44,7 @@ async def test_rollback_uses_batch_of_last_deployment(world: ControlPlaneRig) ->
             most,
             sum(
                 replica.successor_version is not None
-                for replica in world.controllers["shop"].fleet.web_replicas
+                for replica in world.controllers["shop"].fleet.replica_set.replicas
             ),
         )
     assert (most, world.running_images()) == (3, {"shop": ["shop:1"] * 4})
@@ -112,9 +112,9 @@ async def test_keeps_newest_good_versions(world: ControlPlaneRig) -> None:
 async def test_apply_resets_restart_backoff(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", image="bad"))
     await advance_time(120)
-    (replica,) = world.controllers["shop"].fleet.web_replicas
+    (replica,) = world.controllers["shop"].fleet.replica_set.replicas
     downs = replica.down_count
-    await world.controllers["shop"].fleet._replica_set.wait_until(
+    await world.controllers["shop"].fleet.replica_set.wait_until(
         lambda: replica.down_count > downs
     )  # A long pause begins.
     world.is_bad_image_fixed = True

@@ -33,7 +33,7 @@ async def test_changing_the_list_is_a_deployment(world: ControlPlaneRig) -> None
         await world.restart("reboot", table(C, B))
         await world.settle()
         assert in_rotation(world) == [A, B, C]
-        assert world.controllers["shop"].fleet.desired.current == 2
+        assert world.controllers["shop"].service.desired.current == 2
         assert not world.running_images()
 
 
@@ -92,7 +92,7 @@ async def test_follows_the_addresses_of_a_name(world: ControlPlaneRig) -> None:
         assert all(seen)
         network.names["shop.test"], network.up = [C], {C}
         await wait_until(lambda: in_rotation(world) == [C], within=5)
-        assert world.controllers["shop"].fleet.desired.last_version == 1
+        assert world.controllers["shop"].service.desired.last_version == 1
 
 
 @scenario

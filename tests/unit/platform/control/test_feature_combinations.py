@@ -187,7 +187,7 @@ async def test_release_command_does_not_run_for_external_servers(world: ControlP
         await world.settle()
         await world.apply(SHOP + 'release-command = "1"\nheartbeat-path = "/up"\n')
         await advance_time(5)
-    assert world.controllers["shop"].fleet.desired.versions[-1].spec.upstream
+    assert world.controllers["shop"].service.desired.versions[-1].spec.upstream
     assert len(world.migrations) == 1
 
 

@@ -19,7 +19,9 @@ async def test_deploy_without_a_name_skips_the_service_that_is_leaving(world: Co
     await world.start("replicas = 1\n")
     assert (await world.call("PUT", "", tomllib.loads(service_table("shop", image="nosuch"))))["failures"]
     assert "default" in world.running_images()
-    assert Reason.from_source(world.controllers["shop"].fleet.problem).code is ReasonCode.AWAITING_DEPLOYMENT
+    assert (
+        Reason.from_source(world.controllers["shop"].service.problem).code is ReasonCode.AWAITING_DEPLOYMENT
+    )
 
     await world.admin_request("POST", "/lb/deploy", {"image": "shop:1"})
     await world.settle()
@@ -44,7 +46,7 @@ async def test_status_names_the_latest_cause_of_the_wait(world: ControlPlaneRig)
     await world.start(service_table("blog"))
     await world.apply(service_table("blog") + service_table("shop", before="45", before_timeout=1))
     await world.apply(service_table("blog") + service_table("shop", image="nosuch"))
-    problem = Reason.from_source(world.controllers["shop"].fleet.problem)
+    problem = Reason.from_source(world.controllers["shop"].service.problem)
     assert (problem.code, "nosuch" in problem) == (ReasonCode.AWAITING_DEPLOYMENT, True)
 
 

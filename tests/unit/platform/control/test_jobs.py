@@ -14,7 +14,7 @@ from loadbalancer.platform.jobs import runner as jobs
 from loadbalancer.platform.state.desired import RollbackCause
 from loadbalancer.routing.snapshot import Snapshot
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
-from tests.support.fleet.fakes import advance_time
+from tests.support.fleet.fakes import advance_time, make_options
 
 SHOP = service_table("shop", release_command="5")
 JOBS = "/lb/services/shop/jobs"
@@ -40,7 +40,7 @@ def test_commands_are_planned_in_order(files: str, configured: str, expected: li
     def make_snapshot(_: Any) -> Snapshot:
         raise NotImplementedError
 
-    options = FleetOptions(make_snapshot, build_command="install", release_command=configured)
+    options = make_options(FleetOptions(make_snapshot), build_command="install", release_command=configured)
     version = ServiceVersion(spec=ServiceSpec(files=files, release_command="from procfile"))
     assert [request.command for request in plan_commands(options, version, "seed", {"built"})] == expected
 
@@ -145,7 +145,7 @@ async def test_silent_client_ends_its_command(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     response = world.send("POST", "/lb/run", {"command": ["9999"]}, [])
     await advance_time(LEASE_SECONDS - 5)
-    [job] = world.controllers["shop"].fleet._jobs.jobs
+    [job] = world.controllers["shop"].service.jobs.jobs
     await world.call("POST", f"/shop/run/{job.id}/control", {})
     await advance_time(LEASE_SECONDS - 5)
     assert await list_states(world) == ["running"]

@@ -137,17 +137,17 @@ class Operator:
         self.file = self.applied | self._draw_edits() | {"source": source}
         print("with", self.file)
         expected = predict_version(self.serving, self.applied, self.file, command)
-        fleet = self.world.controllers["shop"].fleet
-        before = fleet.desired
+        service = self.world.controllers["shop"].service
+        before = service.desired
         dry_run = await self._send(command, check=True)
-        assert fleet.desired == before
+        assert service.desired == before
         result = await self._send(command, uploads=bool(dry_run.get("uploads")))
         assert (result["plan"], result["failures"]) == (dry_run["plan"], [])
 
         changes = dry_run["plan"]["changes"]
         is_new = expected is not self.serving
         assert any(change["creates_version"] for change in changes) == is_new
-        assert fleet.desired.last_version == before.last_version + is_new
+        assert service.desired.last_version == before.last_version + is_new
         fields = {field for change in changes for field in change["fields"]}
         edits = diff(self.serving.settings, expected.settings).keys()
         assert fields & VALUES.keys() == edits - {"source"}
@@ -205,7 +205,7 @@ class Operator:
     async def _check(self) -> None:
         await self.world.settle()
         (container,) = self.world.engines["shop"].running.values()
-        (replica,) = self.world.controllers["shop"].fleet.all_members
+        (replica,) = self.world.controllers["shop"].fleet.replica_set.all_members()
         spec = container.version.spec
         seen: Settings = {f"env.{name}": dict(spec.env).get(name) for name in "AB"}
         seen |= {"command": spec.command, "start-timeout": replica.version.spec.start_timeout}

@@ -85,12 +85,12 @@ def capture_state(world: ControlPlaneRig) -> dict[str, Any]:
     state = {
         "services": services.services,
         "routes": [services.find(host, path) is not None for host, path in product(HOSTS, (b"/", b"/api"))],
-        "fleet": keeper.fleet.options,
+        "fleet": keeper.service.options,
         "health check": keeper._prober._config,
         "version": keeper.fleet.running_spec,
         # An edit of the start timeout keeps the containers, which have started already.
         "container": container.version.spec.model_copy(update={"start_timeout": 0}),
-        "scaling": getattr(keeper.fleet._autoscaler._policy, "options", None),
+        "scaling": getattr(keeper.fleet.autoscaler._policy, "options", None),
         "rotation": (type(snapshot.policy).__name__, snapshot.limit, snapshot.upstreams[0].weight),
     }
     # Each scenario has its own configuration file.

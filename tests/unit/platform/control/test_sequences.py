@@ -130,11 +130,11 @@ class CommandSequence:
 
     async def roll_back(self, name: str) -> None:
         # `test_change_model` covers a rollback that aborts a change of the file, or that moves a host.
-        fleet = self.world.controllers[name].fleet
-        running = fleet.desired.in_progress
+        service = self.world.controllers[name].service
+        running = service.desired.in_progress
         if running is not None and running.is_config:
             await self.world.settle()
-        desired = fleet.desired
+        desired = service.desired
         if desired.in_progress is None and "host" in desired.diff_settings(
             desired.current, desired.rollback_target
         ):

@@ -47,8 +47,8 @@ def observe(world: ControlPlaneRig) -> tuple[object, ...]:
     controller = world.controllers["web"]
     return (
         world.running_images(),
-        controller.fleet.desired.current,
-        controller.service.settings.response_timeout,
+        controller.service.desired.current,
+        controller.published.settings.response_timeout,
     )
 
 
@@ -80,7 +80,7 @@ async def test_a_change_waits_for_its_decision_across_a_restart(world: ControlPl
     await world.restart("kill", backend="docker")
     await advance_time(30)
     assert await is_ready(world)
-    assert world.controllers["web"].fleet.desired.current == 1
+    assert world.controllers["web"].service.desired.current == 1
 
     await decide(world, "")
     assert world.running_images() == {"web": ["web:2"]}
@@ -144,7 +144,7 @@ async def test_a_rollback_waits_for_its_decision_too(
 
     await world.call("POST", "/web/rollback", {"shared_change": "abc"})
     assert await is_ready(world)
-    assert world.controllers["web"].fleet.desired.current == 2
+    assert world.controllers["web"].service.desired.current == 2
 
     await decide(world, failure)
     assert world.running_images() == {"web": [image]}
@@ -165,12 +165,12 @@ async def test_the_next_rollback_finishes_one_whose_client_has_died(
     await world.call("POST", "/web/rollback", request_body)
     if "shared_change" in request_body:
         await advance_time(30)
-        assert world.controllers["web"].fleet.desired.current == 2
+        assert world.controllers["web"].service.desired.current == 2
         await world.admin_request("PUT", CHANGE.replace("abc", "def"), {"failure": ""})
     await world.settle()
 
     assert world.running_images() == {"web": ["web:1"]}
-    assert world.controllers["web"].fleet.desired.current == 1
+    assert world.controllers["web"].service.desired.current == 1
 
 
 @pytest.mark.parametrize("shared_change", ["", "def"])

@@ -140,5 +140,5 @@ async def test_a_service_that_was_down_during_an_upgrade_keeps_its_settings(
     # The first request of `up` adds the service without its code, and that loads the stored versions.
     await up(source="build", code={"digest": "a" * 64})
 
-    (version,) = world.controllers["shop"].fleet.desired.versions
+    (version,) = world.controllers["shop"].service.desired.versions
     assert getattr(version.spec, key) == value

@@ -88,7 +88,7 @@ async def test_status_shows_workers_cron_commit_and_usage(world: ControlPlaneRig
 @scenario
 async def test_outage_shows_only_output_since_it_began(world: ControlPlaneRig) -> None:
     await start(world, service_table("shop"))
-    (replica,) = world.controllers["shop"].fleet.web_replicas
+    (replica,) = world.controllers["shop"].fleet.replica_set.replicas
     output, instance = OutputBuffer(), replica.instance
     assert instance is not None
     instance.attach(InstanceInspector(output.read, recent_output=output.select_recent))
@@ -120,7 +120,7 @@ async def test_version_is_compared_with_the_one_it_was_built_on(world: ControlPl
     assert [(one["version"], one["compared_with"]) for one in versions] == [(3, 1), (2, 1), (1, None)]
     (change,) = versions[0]["changes"]
     assert ("GOOD" in change, "BAD" in change) == (True, False)
-    stored = world.controllers["shop"].fleet.desired.model_dump_json(exclude_defaults=True)
+    stored = world.controllers["shop"].service.desired.model_dump_json(exclude_defaults=True)
     assert stored.count("based_on") == 1
 
 

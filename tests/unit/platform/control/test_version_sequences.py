@@ -95,7 +95,7 @@ async def test_failed_change_keeps_its_reason_through_many_deployments(world: Co
         await deploy(world)
     assert errors
     assert await world.get_config_errors() == errors
-    assert len(world.controllers["shop"].fleet.desired.deployments) == MAX_DEPLOYMENTS
+    assert len(world.controllers["shop"].service.desired.deployments) == MAX_DEPLOYMENTS
 
 
 @scenario

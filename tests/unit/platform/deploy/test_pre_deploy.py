@@ -13,16 +13,16 @@ from loadbalancer.fleet.model.instance import Instance, InstanceInspector, Lines
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.platform.deploy.request import DeploymentRequest
-from loadbalancer.platform.service.service import Fleet
+from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.state.desired import RollbackCause
 from tests.support.error_assertions import raises_code
 from tests.support.fleet.deployments import get_stage, get_versions, wait_for_stage
 from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
-    make_fleet,
+    make_service,
     now,
-    running_fleet,
+    running_service,
     scenario,
     wait_until,
 )
@@ -63,30 +63,32 @@ async def fake_output(_tail: int, _follow: bool) -> AsyncIterator[Lines]:
     yield ["applying 0002", "table is locked"]
 
 
-def get_pre_deploy_state(fleet: Fleet) -> tuple[str, list[str]]:
-    command = fleet.describe_deployment().as_dict()["before"]
+def get_pre_deploy_state(service: Service) -> tuple[str, list[str]]:
+    command = service.deployer.describe().as_dict()["before"]
     return command["state"], command["output"]
 
 
 @scenario
 async def test_runs_once_before_replacing_replicas() -> None:
     backend = PreDeployBackend()
-    async with running_fleet(backend, replicas=3, service=ServiceSpec(command="serve")) as (fleet, _):
-        assert "before" not in fleet.describe_deployment().as_dict()
-        assert (await fleet.deploy(MIGRATE)).state == "replacing", "the answer does not wait for it"
-        assert get_pre_deploy_state(fleet)[0] == "running"
+    async with running_service(backend, replicas=3, spec=ServiceSpec(command="serve")) as (service, _):
+        assert "before" not in service.deployer.describe().as_dict()
+        assert (await service.deployer.deploy(MIGRATE)).state == "replacing", (
+            "the answer does not wait for it"
+        )
+        assert get_pre_deploy_state(service)[0] == "running"
         await advance_time(9)
-        assert get_pre_deploy_state(fleet) == ("running", ["applying 0002", "table is locked"])
-        await fleet.add(1)
-        assert get_versions(fleet) == [1] * 4
+        assert get_pre_deploy_state(service) == ("running", ["applying 0002", "table is locked"])
+        await service.fleet.add(1)
+        assert get_versions(service.fleet) == [1] * 4
         with pytest.raises(ConflictError):
-            await fleet.deploy(MIGRATE)
-        await wait_for_stage(fleet, "done")
+            await service.deployer.deploy(MIGRATE)
+        await wait_for_stage(service, "done")
         assert backend.commands == [("manage.py migrate", {"A": "2"}, 3)]
-        assert get_pre_deploy_state(fleet) == ("done", ["applying 0002", "table is locked"])
+        assert get_pre_deploy_state(service) == ("done", ["applying 0002", "table is locked"])
         assert {container.version.spec.command for container in backend.engine.running.values()} == {"serve"}
-        await fleet.roll_back()
-        await wait_for_stage(fleet, "rolled-back")
+        await service.roll_back()
+        await wait_for_stage(service, "rolled-back")
         assert len(backend.commands) == 1, "the way back has no migration"
 
 
@@ -98,18 +100,18 @@ async def test_runs_once_before_replacing_replicas() -> None:
 def test_failure_replaces_nothing(seconds: float, how: str, value: str) -> None:
     async def main() -> None:
         backend = PreDeployBackend(seconds, how)
-        async with running_fleet(backend, replicas=2) as (fleet, _):
+        async with running_service(backend, replicas=2) as (service, _):
             replicas = {*backend.engine.running}
-            await fleet.deploy(replace(MIGRATE, before_timeout=50.0))
-            await wait_for_stage(fleet, "rolled-back")
-            deployment = fleet.describe_deployment()
+            await service.deployer.deploy(replace(MIGRATE, before_timeout=50.0))
+            await wait_for_stage(service, "rolled-back")
+            deployment = service.deployer.describe()
             assert deployment.cause == RollbackCause.PREPARATION_FAILED
             reason = Reason.from_source(deployment.reason or "")
             assert "--before" in reason.summary
             assert value in reason.summary
             assert ("--before-timeout" in reason.summary) == (how is SUCCESS)
             assert reason.output == "applying 0002 | table is locked"
-            assert get_pre_deploy_state(fleet) == ("failed", ["applying 0002", "table is locked"])
+            assert get_pre_deploy_state(service) == ("failed", ["applying 0002", "table is locked"])
             assert {*backend.engine.running} == replicas
             assert len(backend.started) == 2
 
@@ -120,12 +122,12 @@ def test_failure_replaces_nothing(seconds: float, how: str, value: str) -> None:
 def test_stops_on_rollback_or_shutdown(end: str) -> None:
     async def main() -> None:
         backend = PreDeployBackend()
-        async with running_fleet(backend, replicas=1) as (fleet, _):
-            await fleet.deploy(MIGRATE)
+        async with running_service(backend, replicas=1) as (service, _):
+            await service.deployer.deploy(MIGRATE)
             await advance_time(1)
             if end == "rollback":
-                await fleet.roll_back()
-                await wait_for_stage(fleet, "rolled-back", within=1)
+                await service.roll_back()
+                await wait_for_stage(service, "rolled-back", within=1)
         assert backend.interrupted == 1
         assert len(backend.started) == 1
 
@@ -135,19 +137,19 @@ def test_stops_on_rollback_or_shutdown(end: str) -> None:
 @scenario
 async def test_crash_during_command_keeps_replicas() -> None:
     backend = PreDeployBackend()
-    fleet, _ = make_fleet(backend, replicas=2)
-    await fleet.open()
-    await wait_until(lambda: len(fleet.snapshot.upstreams) == 2, within=5)
-    await fleet.deploy(MIGRATE)
+    service, _ = make_service(backend, replicas=2)
+    await service.open()
+    await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 2, within=5)
+    await service.deployer.deploy(MIGRATE)
     await advance_time(1)
     backend.kill()
     successor = PreDeployBackend()
     successor.engine = backend.engine
-    later, _ = make_fleet(successor, replicas=2, before="manage.py migrate")
+    later, _ = make_service(successor, replicas=2, before="manage.py migrate")
     await later.open()
-    await wait_until(lambda: len(later.snapshot.upstreams) == 2, within=5)
-    assert (get_stage(later), get_versions(later)) == ("rolled-back", [1, 1])
-    assert later.describe_deployment().cause == RollbackCause.SHUTDOWN
+    await wait_until(lambda: len(later.fleet.snapshot.upstreams) == 2, within=5)
+    assert (get_stage(later), get_versions(later.fleet)) == ("rolled-back", [1, 1])
+    assert later.deployer.describe().cause == RollbackCause.SHUTDOWN
     assert successor.commands == [], "the replicas that were found serve already"
     await later.close()
 
@@ -155,20 +157,20 @@ async def test_crash_during_command_keeps_replicas() -> None:
 @scenario
 async def test_runs_once_before_first_replicas() -> None:
     backend = PreDeployBackend(seconds=5.0)
-    fleet, _ = make_fleet(backend, replicas=3, before="manage.py migrate")
+    service, _ = make_service(backend, replicas=3, before="manage.py migrate")
     started_at = now()
-    await fleet.open()
-    await wait_until(lambda: len(fleet.snapshot.upstreams) == 3, within=5)
+    await service.open()
+    await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 3, within=5)
     assert [one[2] for one in backend.commands] == [0]
     assert min(at for at, _ in backend.started) >= started_at + 5
-    await fleet.close()
+    await service.close()
 
 
 @scenario
 async def test_failure_prevents_first_replicas() -> None:
     backend = PreDeployBackend(how=describe_exit(37))
-    fleet, _ = make_fleet(backend, replicas=3, before="manage.py migrate")
+    service, _ = make_service(backend, replicas=3, before="manage.py migrate")
     with raises_code(BackendError, ErrorCode.PRE_DEPLOY_FAILED, "--before", "37", "table is locked"):
-        await fleet.open()
+        await service.open()
     assert backend.started == []
-    await fleet.close()
+    await service.close()

@@ -1,6 +1,7 @@
 """The upgrade chain completes what earlier releases saved, and leaves a current state as it is."""
 
 import json
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 from unittest import mock
@@ -11,34 +12,43 @@ from loadbalancer.backends.docker.state.legacy import merge_legacy_state
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
-from loadbalancer.fleet.model.options import FleetOptions, ServiceConfig
+from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.platform.state import reconfiguration
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.desired import DeploymentStage, DesiredFleet
-from loadbalancer.platform.state.reconfiguration import ConfigRequest
+from loadbalancer.platform.state.reconfiguration import ServiceChangeRequest, request_options
 from loadbalancer.platform.state.rollback import RollbackRequest, start_rollback
+from loadbalancer.platform.state.service_config import ResolvedConfig, ServiceConfig
 from loadbalancer.platform.state.upgrade import SavedFleet, upgrade_state
+from tests.support.fleet.fakes import make_options
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 SPEC = ServiceSpec(image="shop:1", heartbeat_path="/up", upstream_protocol="h2c", start_timeout=8)
 SETTINGS = RequestSettings(hosts=("shop",), options={"allow": ["10.0.0.0/8"]})
-OPTIONS = FleetOptions(mock.Mock(), SPEC, config=ServiceConfig(settings=SETTINGS), fingerprint="abc")
+OPTIONS = replace(make_options(FleetOptions(mock.Mock(), SPEC)), stored=ServiceConfig(settings=SETTINGS))
 VERSIONS = [{"number": number, "spec": {"image": f"shop:{number}"}} for number in (1, 2)]
 
 
-def load(text: str, *running_versions: int, options: FleetOptions = OPTIONS) -> DesiredFleet:
+def make_request(options: ResolvedConfig) -> ServiceChangeRequest:
+    return replace(request_options(options), fingerprint="abc")
+
+
+def load(text: str, *running_versions: int, options: ResolvedConfig = OPTIONS) -> DesiredFleet:
     found = [
         Instance(ReplicaIdentity(f"shop-{number}", number), ServiceVersion(number=version))
         for number, version in enumerate(running_versions, 1)
     ]
-    return upgrade_state(SavedFleet.model_validate_json(text), options, NOW, found)
+
+    return upgrade_state(
+        SavedFleet.model_validate_json(text), options, NOW, found, configured=make_request(options)
+    )
 
 
 @pytest.mark.parametrize("text", ["{}", '{"members": null}'])
 async def test_instances_are_the_members_of_a_state_that_lists_none(text: str) -> None:
     desired = load(text, 3, 2, 3)
     assert [member.version for member in desired.members] == [3, 2, 3]
-    assert (desired.current, desired.applied_replicas) == (3, OPTIONS.size)
+    assert (desired.current, desired.applied_replicas) == (3, OPTIONS.fleet.size)
     assert {version.spec.heartbeat_path for version in desired.versions} == {"/up"}
 
 
@@ -67,7 +77,7 @@ def test_aborted_change_of_an_earlier_release_stays_aborted() -> None:
 
     assert desired.change is not None
     assert (desired.change.stage, desired.change.fields) == (ChangeStage.ABORTED, ("image",))
-    assert not reconfiguration.needs_attempt(desired, ConfigRequest.from_options(OPTIONS))
+    assert not reconfiguration.needs_attempt(desired, make_request(OPTIONS))
 
 
 def load_with_controls(applied: dict[str, Any], by_version: dict[int, Any]) -> DesiredFleet:
@@ -124,11 +134,9 @@ def test_equal_settings_are_stored_once() -> None:
 
 
 async def test_current_state_does_not_depend_on_the_options_or_the_instances() -> None:
-    desired = reconfiguration.record_without_deployment(
-        load("{}", 1), ConfigRequest.from_options(OPTIONS), NOW
-    )
+    desired = reconfiguration.record_without_deployment(load("{}", 1), make_request(OPTIONS), NOW)
     other = FleetOptions(mock.Mock(), ServiceSpec(heartbeat_path="/other", upstream_protocol="http1"))
-    assert load(desired.serialize(), 5, 5, options=other).serialize() == desired.serialize()
+    assert load(desired.serialize(), 5, 5, options=make_options(other)).serialize() == desired.serialize()
 
 
 def test_first_deployment_is_stored_as_coming_from_version_0() -> None:
