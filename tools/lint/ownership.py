@@ -30,6 +30,8 @@ OTHER_OBJECTS = {
     "self._backend",
     "self.backend",
     "self.upstream",
+    "self._replica_set",
+    "self.replica_set",
     "replica_set",
     "problem",
     "preparation",

@@ -3,7 +3,7 @@
 from unittest import mock
 
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.platform.service.service import Service
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.fleet.fakes import advance_time
 
@@ -11,7 +11,7 @@ from tests.support.fleet.fakes import advance_time
 @scenario
 async def test_failed_removal_backs_off_and_is_logged_once(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop") + service_table("api"))
-    with mock.patch.object(Fleet, "retire", side_effect=BackendError("refused")) as retire:
+    with mock.patch.object(Service, "retire", side_effect=BackendError("refused")) as retire:
         assert (await world.apply(service_table("shop")))["failures"] == ["api: refused"]
         await advance_time(20)
     assert 2 < retire.call_count < 8

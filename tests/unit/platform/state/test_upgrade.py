@@ -63,7 +63,7 @@ async def test_state_of_a_downgrade_takes_its_members_from_the_instances() -> No
     merged = merge_legacy_state("{}", before_downgrade)
 
     assert len(load(merged, 1, 1).members) == 2
-    assert SavedFleet.model_validate_json(merged).applied_replicas == OPTIONS.size
+    assert SavedFleet.model_validate_json(merged).applied_replicas == OPTIONS.fleet.size
 
 
 def test_member_with_an_omitted_version_gets_the_current_one() -> None:
