@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
-from loadbalancer.platform.state.desired import RollbackCause
+from loadbalancer.platform.state.deployment import RollbackCause
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.deployments import get_deployment, inspect, wait_for_deployment
 from tests.support.docker.engine import list_containers

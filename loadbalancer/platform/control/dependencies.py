@@ -13,7 +13,7 @@ from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.rules.exit_reasons import strip_log_tail
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.plan.desired_state import ServiceEntry
-from loadbalancer.platform.state.desired import DeploymentStage
+from loadbalancer.platform.state.deployment import DeploymentStage
 
 Controllers = Mapping[str, ServiceController]
 

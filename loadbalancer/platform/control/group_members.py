@@ -1,13 +1,21 @@
 """Observes how far each service has got with its part in a change, for `change_groups`."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
+from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.platform.plan.change_groups import REMOTE_MEMBER, GroupMember, MemberStage, describe_remote
-from loadbalancer.platform.plan.desired_state import ChangeGroup
+from loadbalancer.platform.plan.change_groups import (
+    REMOTE_MEMBER,
+    GroupMember,
+    MemberStage,
+    decide,
+    describe_remote,
+    form_group,
+)
+from loadbalancer.platform.plan.desired_state import ChangeGroup, DesiredServices
 from loadbalancer.platform.state.changes import ChangeStage
-from loadbalancer.platform.state.desired import Deployment, DeploymentStage, RollbackCause
-from loadbalancer.util.clock_and_random import wall_time
+from loadbalancer.platform.state.deployment import Deployment, DeploymentStage, RollbackCause
+from loadbalancer.util.clock_and_random import new_token, wall_time
 
 
 def observe_group(controllers: Mapping[str, ServiceController], group: ChangeGroup) -> dict[str, GroupMember]:
@@ -52,7 +60,7 @@ def _find_change_stage(controller: ServiceController) -> MemberStage:
     if change.stage is ChangeStage.ABORTED:
         return MemberStage.ABORTED if change.group == controller.group else MemberStage.DONE
 
-    deployment = controller.service.desired.follow("", change.deployment)
+    deployment = controller.service.desired.find_by_id(change.deployment)
     if deployment is None:
         if change.stage is ChangeStage.RUNNING:
             return MemberStage.COMPLETE
@@ -62,7 +70,7 @@ def _find_change_stage(controller: ServiceController) -> MemberStage:
 
 
 def _find_rollback_stage(controller: ServiceController, key: str) -> MemberStage:
-    deployment = controller.service.desired.follow(key)
+    deployment = controller.service.desired.find_by_key(key)
     if deployment is None:
         return MemberStage.FAILED
     if deployment.stage is DeploymentStage.DONE:
@@ -87,3 +95,41 @@ def _find_deployment_stage(
     if controller.service.rollouts.is_complete:
         return MemberStage.COMPLETE
     return MemberStage.PREPARED if controller.service.rollouts.is_prepared else MemberStage.WORKING
+
+
+def form_next_group(
+    controllers: Mapping[str, ServiceController],
+    state: DesiredServices,
+    project: str,
+    changed: Collection[str],
+) -> ChangeGroup | None:
+    """Return the group that replaces the project's previous one."""
+    # The services of a rollback finish it on their own once a change has come between.
+    previous = state.groups.get(project)
+    if previous is not None and previous.rollback is not None and not changed:
+        return previous
+
+    unfinished = []
+    if previous is not None and previous.rollback is None:
+        members = observe_group(controllers, previous)
+        if not any(decision.failure for decision in decide(members).values()):
+            unfinished = [
+                name
+                for name, member in members.items()
+                if member.stage is not MemberStage.DONE and name != REMOTE_MEMBER
+            ]
+
+    # The sample is nobody's application, so there is no reason to return to it.
+    existing = [
+        controller
+        for controller in controllers.values()
+        if controller.project == project and not _is_sample(controller)
+    ]
+    has_served = any(controller.service.desired.served for controller in existing)
+    has_retired = any(state.retired_projects.get(name, "") == project for name in state.retired)
+    names = [name for name in changed if name not in controllers or not _is_sample(controllers[name])]
+    return form_group(new_token(4), names, unfinished, is_first=not (has_served or has_retired))
+
+
+def _is_sample(controller: ServiceController) -> bool:
+    return controller.active.name == DEFAULT_SERVICE and controller.runs_sample

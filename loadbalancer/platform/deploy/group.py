@@ -15,7 +15,8 @@ from loadbalancer.platform.deploy.deployer import Deployer
 from loadbalancer.platform.deploy.run import DeploymentRun
 from loadbalancer.platform.deploy.runner import RolloutRunner
 from loadbalancer.platform.state import reconfiguration
-from loadbalancer.platform.state.desired import DesiredFleet, RollbackCause
+from loadbalancer.platform.state.deployment import RollbackCause
+from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.rollback import RollbackRequest
 from loadbalancer.platform.state.service_config import ResolvedConfig
 

@@ -137,7 +137,7 @@ class VersionPreparation:
         Raises:
             BackendError: The code or the static files are missing, or a command has not succeeded.
         """
-        base = desired.baseline[1]
+        base = desired.expected_version
         await take_over_data(self._backend, options, get_spec(desired.current_version))
         renewed, rebuild_note = await renew_folder(self._backend, options, new, base)
 

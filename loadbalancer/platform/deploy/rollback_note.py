@@ -8,7 +8,8 @@ from collections.abc import Collection
 from loadbalancer.api.advice import format_keys
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import format_route
-from loadbalancer.platform.state.desired import Deployment, DesiredFleet
+from loadbalancer.platform.state.deployment import Deployment
+from loadbalancer.platform.state.desired import DesiredFleet
 
 
 def describe_rollback_effects(desired: DesiredFleet, record: Deployment) -> str | None:

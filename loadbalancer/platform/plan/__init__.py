@@ -6,6 +6,7 @@ The modules, in reading order:
 - `change_status`: derives the status of a service's change from the stored state. No I/O.
 - `routes`: decides which service has each route. No I/O.
 - `change_groups`: makes a change to several services succeed or fail as one. No I/O.
+- `transitions`: the updates that commands make to the desired state. No I/O.
 - `data_notes`: finds the steps of a plan that would detach or share data.
 - `renaming`: decides about `renamed-from`, and recognizes a renamed service. No I/O.
 - `projects`: decides which services are wanted when a project changes its own. No I/O.

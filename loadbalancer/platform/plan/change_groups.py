@@ -183,20 +183,6 @@ def share_group(group: ChangeGroup, shared_change: str, now: float) -> ChangeGro
     return group.model_copy(update={"remote": remote})
 
 
-def take_over_rollback(group: ChangeGroup, shared_change: str, now: float) -> ChangeGroup:
-    """Return `group` as a later `rollback` continues it, because the client of the first may have died.
-
-    Args:
-        shared_change: The ID under which the later command will decide, or empty if it concerns no other load
-            balancer.
-    """
-    if group.rollback is None or group.remote is None:
-        return group
-    if describe_remote(group.remote, now).stage is not MemberStage.WORKING:
-        return group
-    return share_group(group, shared_change, now) if shared_change else decide_remote(group, "", now)
-
-
 def describe_remote(remote: RemotePart, now: float) -> GroupMember:
     """Return the other load balancers as a member of the group."""
     if remote.failure:

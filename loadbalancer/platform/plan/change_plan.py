@@ -128,7 +128,8 @@ def plan_change(
             planned_spec = planned.version.spec if planned else None
             notes += data_notes.check_service_data(state, entry, planned_spec, data[name])
             change = _describe_update(name, keys, planned)
-            applied, running = service.desired.baseline
+            applied = service.desired.expected_spec
+            running = service.desired.expected_version
             if planned is not None and running is not None:
                 configured = applied if previous.get(name, entry).project == entry.project else None
                 # `apply` changes only what was edited, or what --force asks for. A Compose project gets this
@@ -198,7 +199,7 @@ def _describe_update(name: str, edited: Sequence[str], plan: VersionPlan | None)
 
 def _needs_switch(desired: DesiredFleet, plan: VersionPlan) -> bool:
     """Return whether a version replaces running web replicas that have other request settings."""
-    base = desired.baseline[1]
+    base = desired.expected_version
     if base is None or not desired.members or plan.version.spec.upstream:
         return False
     has_new_code = (

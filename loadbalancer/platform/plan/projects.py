@@ -22,7 +22,8 @@ from loadbalancer.platform.plan.desired_state import (
     index_by_name,
 )
 from loadbalancer.platform.state import config_merge
-from loadbalancer.platform.state.desired import DeploymentStage, DesiredFleet
+from loadbalancer.platform.state.deployment import DeploymentStage
+from loadbalancer.platform.state.desired import DesiredFleet
 
 
 def replace_own_services(state: DesiredServices, services: Sequence[ServiceEntry]) -> list[ServiceEntry]:
@@ -122,7 +123,7 @@ def list_dropped(state: DesiredServices, project: str, names: Collection[str], f
 
 def find_deployed_code(desired: DesiredFleet, digest: str) -> UploadedCode | None:
     """Return the code with this digest if the next version would build on it, or else None."""
-    versions = [desired.baseline[1]]
+    versions = [desired.expected_version]
     if desired.preparing is not None:
         versions.append(desired.get_version(desired.preparing.new))
     for version in filter(None, versions):
@@ -164,7 +165,7 @@ def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image: ImageRecord
             return version.spec.code == spec.code
         return image.has_same_content(version.image_record) if image else version.spec.image == spec.image
 
-    running = desired.baseline[1]
+    running = desired.expected_version
     wanted = config_merge.add_deployed_variables(spec, running, desired.applied) if running else spec
     edited = {*config_merge.diff_fields(get_spec(running), wanted)} - {"code", "image"}
     versions = {version.number: version for version in desired.versions}
@@ -195,7 +196,8 @@ def describe_reserved_routes(entry: ServiceEntry) -> str:
 
 def list_kept_variables(desired: DesiredFleet, configured: Collection[str]) -> list[str]:
     """Return the variables that only `deploy` has set, which `up` leaves alone."""
-    applied, version = desired.baseline
+    applied = desired.expected_spec
+    version = desired.expected_version
     if version is None:
         return []
     return [

@@ -15,7 +15,7 @@ from loadbalancer.fleet.api_views import format_timestamp
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.platform.certificates.status import CertificateState
 from loadbalancer.platform.jobs.runner import Job
-from loadbalancer.platform.state.desired import Deployment
+from loadbalancer.platform.state.deployment import Deployment
 from loadbalancer.platform.status.summary import ServiceSummary, StatusProblem
 from loadbalancer.telemetry.rates import TrafficStats
 

@@ -10,7 +10,8 @@ from loadbalancer.config.options.middleware import to_key
 from loadbalancer.config.service_spec import ServiceSpec, get_spec
 from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.changes import ChangeStage, ConfigChange
-from loadbalancer.platform.state.desired import DeploymentStage, DesiredFleet
+from loadbalancer.platform.state.deployment import DeploymentStage
+from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.service_config import ResolvedConfig, ServiceConfig
 from loadbalancer.platform.state.version_plan import (
     VersionPlan,
@@ -112,7 +113,7 @@ def _list_edited_fields(desired: DesiredFleet, request: ServiceChangeRequest) ->
 
 def list_operation_keys(desired: DesiredFleet, request: ServiceChangeRequest) -> list[str]:
     """Return the keys of operation and of data that `request` edits."""
-    if desired.config is None or desired.active is None:
+    if desired.config is None or desired.runnable_number is None:
         return []
 
     before = desired.config.operation
@@ -135,8 +136,8 @@ def has_undeployed_options(desired: DesiredFleet, request: ServiceChangeRequest)
         return True
 
     preparing = desired.preparing
-    spec = (preparing and preparing.options) or desired.baseline[0]
-    config = (preparing and preparing.config) or desired.baseline_config or request.config
+    spec = (preparing and preparing.options) or desired.expected_spec
+    config = (preparing and preparing.config) or desired.expected_config or request.config
     if spec is None or config.settings.diff(request.config.settings):
         return True
     return bool(config_merge.diff_options(spec, request.spec))
@@ -205,7 +206,7 @@ def _list_undecided_fields(desired: DesiredFleet, request: ServiceChangeRequest)
 
     They need no version of their own, but the change must not be reported as done before they serve.
     """
-    expected = get_spec(desired.baseline[1])
+    expected = get_spec(desired.expected_version)
     deploying = config_merge.diff_fields(get_spec(desired.current_version), expected)
     differing = config_merge.diff_fields(expected, request.spec)
     return [name for name in deploying if name not in differing]
@@ -225,7 +226,7 @@ def record_without_deployment(
     if deployment is not None and not deployment.has_failed:
         missing_now = set(desired.list_missing_fields(desired.current))
         missing_then = set(desired.list_missing_fields(deployment.target))
-        if missing_then < missing_now or desired.active is None:
+        if missing_then < missing_now or desired.runnable_number is None:
             desired = desired.record(deployment.update(deployment.since, group=request.group))
             return desired.attach_configuration(change).with_change(change.wait_for(deployment.id))
 

@@ -7,12 +7,19 @@ from enum import Enum, auto
 
 from loadbalancer.api.advice import format_keys
 from loadbalancer.api.commands import Command, Message
+from loadbalancer.api.defaults import DEFAULT_BATCH_SIZE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.services import RouteKey, format_route
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
 from loadbalancer.platform.state import config_merge
-from loadbalancer.platform.state.desired import Deployment, DeploymentStage, DesiredFleet
+from loadbalancer.platform.state.deployment import (
+    MANUAL_ROLLBACK_REASON,
+    Deployment,
+    DeploymentStage,
+    RollbackCause,
+)
+from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.version_settings import VersionSettings
 
 
@@ -147,14 +154,120 @@ def start_rollback(
     # version again restores the rest, and needs no deployment.
     stored = desired.settings.get(desired.current or 0)
     is_amended = stored is not None and stored.original is not None
-    if request.to is not None and request.to == desired.active and is_amended and desired.in_progress is None:
+    if (
+        request.to is not None
+        and request.to == desired.runnable_number
+        and is_amended
+        and desired.in_progress is None
+    ):
         return _restore_settings(desired, request.to, request, live)
 
-    changed = desired.roll_back(request.to, request.key, now, service, request.group)
+    changed = begin_rollback(desired, request.to, request.key, now, service, request.group)
     target = changed.in_progress.target if changed.in_progress else None
     if target is None:
         return changed
     return _restore_settings(changed, target, request, live)
+
+
+def begin_rollback(
+    desired: DesiredFleet, to: int | None, key: str, now: datetime, service: str, group: str = ""
+) -> DesiredFleet:
+    """Return a copy of `desired` in which a rollback has started.
+
+    A deployment in progress is reversed. Otherwise the service returns to version `to`, or to
+    `rollback_target` if `to` is None.
+
+    Args:
+        key: The command's idempotency key, or an empty string.
+        service: The service name, for error messages.
+        group: The ID of the change, if other services roll back too. The earlier version then returns
+            through a deployment of its own, which can wait for them and be reversed if one fails.
+
+    Raises:
+        BadRequestError: There is no such version.
+        ConflictError: A deployment is running, and `to` is not the version that it replaces.
+    """
+    last = desired.latest
+    manual = {"reason": MANUAL_ROLLBACK_REASON, "cause": RollbackCause.MANUAL}
+
+    # The rollback that the user asks for is already in progress, so the command joins it.
+    if last is not None and last.is_rolling_forward and last.is_manual_rollback and to in (None, last.new):
+        return desired.record(last.update(now, keys=(*last.keys, key)))
+
+    if last is not None and last.stage is DeploymentStage.DONE:
+        to = _check_rollback_target(desired, to, service)
+        can_reverse = to == last.old and not last.is_manual_rollback and not group
+    else:
+        can_reverse = last is not None and last.stage is not DeploymentStage.ROLLED_BACK
+    if last is not None and can_reverse and to in (None, last.old):
+        return _reverse(desired, last.update(now, rollback_keys=(*last.rollback_keys, key)), now)
+
+    if last is not None and last.get_outcome() == "pending":
+        advice = "wait for it to finish" if last.cause else "wait for it to finish, or roll it back first"
+        raise ConflictError(
+            f"the deployment of version {last.new} is running; {advice}",
+            code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
+        )
+
+    # Any other version returns through a deployment of its own. It has served, so it needs no bake.
+    number = _check_rollback_target(desired, to, service)
+    desired = _keep_start_timeouts(desired, number)
+    target = desired.get_version(number)
+    pace = {"batch": last.batch if last else DEFAULT_BATCH_SIZE, "canary": 100, "bake": 0.0}
+    return desired.begin(target, DeploymentStage.REPLACING, now, keys=(key,), group=group, **manual, **pace)
+
+
+def _reverse(desired: DesiredFleet, record: Deployment, now: datetime) -> DesiredFleet:
+    """Return a copy of `desired` in which a user reverses the latest deployment, `record`."""
+    if record.stage is DeploymentStage.ROLLING_BACK:
+        return desired.record(record)
+
+    desired = _keep_start_timeouts(desired, record.old).model_copy(update={"unversioned_change": None})
+    if desired.change is not None and desired.change.is_waiting_for(record.id):
+        desired = desired.with_change(desired.change.abort())
+
+    record = record.update(now, reason=MANUAL_ROLLBACK_REASON, cause=RollbackCause.MANUAL)
+    if record.stage is DeploymentStage.PREPARING:  # It ends once its command has stopped.
+        return desired.record(record)
+    return desired.record(record.update(now, stage=DeploymentStage.ROLLING_BACK))
+
+
+def _keep_start_timeouts(desired: DesiredFleet, number: int | None) -> DesiredFleet:
+    """Return a copy of `desired` in which version `number` has the timeouts of the current version."""
+    current = desired.current_version
+    if number is None or current is None:
+        return desired
+    return desired.copy_with([copy_start_timeouts(desired.get_version(number), current.spec)])
+
+
+def _check_rollback_target(desired: DesiredFleet, to: int | None, service: str) -> int:
+    """Return the number of the version to roll back to, or raise `BadRequestError`."""
+    others = [number for number in desired.served if number != desired.current]
+    if (target := desired.rollback_target if to is None else to) is not None and target in others:
+        return target
+    if to is not None:
+        why = ", because it is the current version" if to == desired.current else ""
+        raise BadRequestError(
+            f"cannot roll back to version {to}{why}; available versions: "
+            f"{', '.join(map(str, others)) or 'none'}",
+            code=ErrorCode.UNKNOWN_VERSION,
+        )
+    detail = (
+        f"all replicas are at version {desired.current}" if desired.deployments else "nothing was deployed"
+    )
+    if desired.current is None and desired.deployments:
+        detail = "the service has no version yet"
+    elif desired.is_rolled_back:
+        detail = f"a user already rolled back to version {desired.current}"
+
+    message = f"nothing to roll back: {detail}"
+    if desired.is_rolled_back and desired.list_kept_controls():
+        command = Command("rollback", [str(desired.current), "--restore-access"], service)
+        message = Message(f"{message}; to restore its access controls too, run `", command, "`")
+    elif others:
+        command = Command("versions", service=service)
+        message = Message(f"{message}; to choose a version, pass one from `", command, "`")
+    raise BadRequestError(message, code=ErrorCode.NO_PREVIOUS_VERSION)
 
 
 def _restore_settings(

@@ -65,7 +65,8 @@ class VersionPlan:
 
 def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
     """Merge `request` into the version that serves once the running deployment, if any, has succeeded."""
-    applied, base = desired.baseline
+    applied = desired.expected_spec
+    base = desired.expected_version
     spec = request.spec
     settings = request.settings or RequestSettings()
     fields = []
@@ -132,14 +133,14 @@ def _merge_settings(
     if request.settings is None:
         return present
 
-    applied = desired.baseline[0] or request.spec
+    applied = desired.expected_spec or request.spec
     has_other_code = config_merge.names_other_code(applied, request.spec) or config_merge.names_other_code(
         base, new
     )
     if request.force or has_other_code:
         return request.settings
 
-    config = desired.baseline_config
+    config = desired.expected_config
     return present.with_edits(config.settings if config else request.settings, request.settings)
 
 

@@ -8,7 +8,7 @@ from analysis.chaos.deployments import REPLICAS, deploy_good, make_bad_deploymen
 from analysis.chaos.faults import ChaosSystem, freeze_process, kill_process
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.platform.state.desired import RollbackCause
+from loadbalancer.platform.state.deployment import RollbackCause
 from tests.support.deployments import run_cli
 from tests.support.harness import LoadBalancer, eventually, replica_command
 from tests.support.messages import find_numbers

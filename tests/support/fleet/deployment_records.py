@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from loadbalancer.platform.deploy.rollout import RolloutStateMachine
-from loadbalancer.platform.state.desired import Deployment, DeploymentStage, RollbackCause
+from loadbalancer.platform.state.deployment import Deployment, DeploymentStage, RollbackCause
 
 
 def make_deployment(

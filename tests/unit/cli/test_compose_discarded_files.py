@@ -13,7 +13,8 @@ from loadbalancer.cli.commands.rollback import rollback
 from loadbalancer.cli.compose.checks import discarded_files
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.platform.state.desired import Deployment, DeploymentStage, DesiredFleet
+from loadbalancer.platform.state.deployment import Deployment, DeploymentStage
+from loadbalancer.platform.state.desired import DesiredFleet
 from tests.support.cli.responses import make_rollback
 
 SINCE = datetime(2020, 1, 1, tzinfo=UTC)

@@ -3,7 +3,7 @@
 import pytest
 
 from loadbalancer.platform.deploy.request import DeploymentRequest
-from loadbalancer.platform.state.desired import RollbackCause
+from loadbalancer.platform.state.deployment import RollbackCause
 from tests.support.fleet.blocking_request import BlockingRequest
 from tests.support.fleet.fakes import (
     FakeBackend,

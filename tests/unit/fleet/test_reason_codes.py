@@ -13,7 +13,8 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.rules import exit_reasons
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.deploy.rollout import RolloutStateMachine
-from loadbalancer.platform.state.desired import Deployment, DesiredFleet, RollbackCause
+from loadbalancer.platform.state.deployment import Deployment, RollbackCause
+from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.upgrade import SavedFleet
 from loadbalancer.platform.status.diagnosis import Diagnosis, ServiceStatus
 from loadbalancer.platform.status.summary import ServiceConfigProblem, list_problems

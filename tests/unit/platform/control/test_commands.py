@@ -9,7 +9,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.app.control_plane import STATE_SERVICE_NAME
 from loadbalancer.config.settings import get_state_folder
 from loadbalancer.fleet.autoscaler import RequestDemand
-from loadbalancer.platform.state.desired import RollbackCause
+from loadbalancer.platform.state.deployment import RollbackCause
 from loadbalancer.routing.ring import capacity
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.error_assertions import assert_mentions

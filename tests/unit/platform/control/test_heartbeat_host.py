@@ -48,7 +48,7 @@ async def test_only_new_replicas_get_another_default(world: ControlPlaneRig, pro
         await world.start(service_table("shop"))
     await world.restart("stop")
     assert await record_hosts(world, probe) == {""}
-    assert world.controllers["shop"].service.desired.active == 1
+    assert world.controllers["shop"].service.desired.runnable_number == 1
 
     await world.apply(service_table("shop", host="new.test"))
     assert await record_hosts(world, probe) == {""}

@@ -11,7 +11,7 @@ from loadbalancer.fleet.model.job_streams import LEASE_SECONDS
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.platform.deploy.preparation import plan_commands
 from loadbalancer.platform.jobs import runner as jobs
-from loadbalancer.platform.state.desired import RollbackCause
+from loadbalancer.platform.state.deployment import RollbackCause
 from loadbalancer.routing.snapshot import Snapshot
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.fleet.fakes import advance_time, make_options

@@ -6,7 +6,7 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
-from loadbalancer.platform.state.desired import RollbackCause
+from loadbalancer.platform.state.deployment import RollbackCause
 from tests.support.control.process_types import JOBS, SHOP, process_table, running, start, watch_overlap
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.fleet.fakes import advance_time

@@ -13,7 +13,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
-from loadbalancer.platform.state.desired import MAX_RECORDED_CHANGES, RollbackCause
+from loadbalancer.platform.state.deployment import MAX_RECORDED_CHANGES, RollbackCause
 from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
 from tests.support.control.versions import SHOP, deploy, get_history, get_outcome, roll_back
 from tests.support.fleet.fakes import advance_time, now

@@ -16,7 +16,7 @@ from loadbalancer.platform.deploy.rollout import (
     RolloutAction,
     RolloutStateMachine,
 )
-from loadbalancer.platform.state.desired import DeploymentStage, RollbackCause
+from loadbalancer.platform.state.deployment import DeploymentStage, RollbackCause
 from tests.support.error_assertions import assert_mentions
 from tests.support.fleet.deployment_records import make_deployment, roll_back_manually
 

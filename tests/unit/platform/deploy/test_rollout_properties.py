@@ -13,7 +13,7 @@ from loadbalancer.platform.deploy.rollout import (
     ObservedReplica,
     RolloutStateMachine,
 )
-from loadbalancer.platform.state.desired import DeploymentStage
+from loadbalancer.platform.state.deployment import DeploymentStage
 from tests.support.fleet.deployment_records import make_deployment, roll_back_manually, save_progress
 
 NO_REQUESTS = RequestOutcomes()

@@ -15,7 +15,8 @@ from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.platform.state import reconfiguration
 from loadbalancer.platform.state.changes import ChangeStage
-from loadbalancer.platform.state.desired import DeploymentStage, DesiredFleet
+from loadbalancer.platform.state.deployment import DeploymentStage
+from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.reconfiguration import ServiceChangeRequest, request_options
 from loadbalancer.platform.state.rollback import RollbackRequest, start_rollback
 from loadbalancer.platform.state.service_config import ResolvedConfig, ServiceConfig
