@@ -1,4 +1,4 @@
-"""Takes the manual's pictures of the dashboard. Run it with `make pictures`; it needs Chromium.
+"""Takes the manual's pictures of the dashboard. Run it with `make pictures`; it needs Chromium and port 5000.
 
 The pictures show the sample under light traffic, just after the `/add` of the README.
 """
@@ -13,6 +13,9 @@ from analysis.harness.chromium import CHROMIUM_ARGUMENTS, TOLERANT_HEARTBEATS, f
 from analysis.harness.load_balancer import LoadBalancer
 
 DOCS = Path(__file__).parent.parent / "docs"
+
+PORT = 5000
+"""The port of the README's commands. The pictures show it."""
 
 REQUESTS_PER_SECOND = 20
 
@@ -50,7 +53,9 @@ def main() -> None:
     if chromium is None:
         sys.exit("Chromium is not installed. On Debian, run `apt-get install chromium-headless-shell`.")
 
-    with LoadBalancer("--backend", "process", *TOLERANT_HEARTBEATS) as lb, sync_playwright() as playwright:
+    lb = LoadBalancer("--backend", "process", "--port", str(PORT), *TOLERANT_HEARTBEATS)
+    lb.port = PORT
+    with lb, sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium, args=CHROMIUM_ARGUMENTS)
         take_pictures(browser.new_page(viewport={"width": 1280, "height": 796}), lb)
 
