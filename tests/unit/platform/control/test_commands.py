@@ -9,7 +9,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.app.control_plane import STATE_SERVICE_NAME
 from loadbalancer.config.settings import get_state_folder
 from loadbalancer.fleet.autoscaler import RequestDemand
-from loadbalancer.platform.state.desired import RollbackCause
+from loadbalancer.platform.state.deployment import RollbackCause
 from loadbalancer.routing.ring import capacity
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.error_assertions import assert_mentions
@@ -44,7 +44,7 @@ async def test_rollback_uses_batch_of_last_deployment(world: ControlPlaneRig) ->
             most,
             sum(
                 replica.successor_version is not None
-                for replica in world.controllers["shop"].fleet.web_replicas
+                for replica in world.controllers["shop"].fleet.replica_set.replicas
             ),
         )
     assert (most, world.running_images()) == (3, {"shop": ["shop:1"] * 4})
@@ -112,9 +112,9 @@ async def test_keeps_newest_good_versions(world: ControlPlaneRig) -> None:
 async def test_apply_resets_restart_backoff(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", image="bad"))
     await advance_time(120)
-    (replica,) = world.controllers["shop"].fleet.web_replicas
+    (replica,) = world.controllers["shop"].fleet.replica_set.replicas
     downs = replica.down_count
-    await world.controllers["shop"].fleet._replica_set.wait_until(
+    await world.controllers["shop"].fleet.replica_set.wait_until(
         lambda: replica.down_count > downs
     )  # A long pause begins.
     world.is_bad_image_fixed = True
