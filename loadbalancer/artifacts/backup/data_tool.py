@@ -58,6 +58,8 @@ _SQLITE_MIN_PAGE_BYTES = 512
 
 _SQLITE_STEP_PAGES = 4096
 
+_DUCKDB_JOURNAL_SUFFIX = ".wal"
+
 Message = dict[str, Any]
 
 
@@ -146,9 +148,8 @@ class Packer:
         # when all databases have been copied.
         for root in roots:
             for path, name, status in self._walk(root, root.path, root.name, should_report=False):
-                with suppress(OSError):  # The second pass reports it.
-                    if _is_sqlite(path, status):
-                        self._pack_sqlite(root, path, name, status)
+                if _is_sqlite(path, status):
+                    self._pack_sqlite(root, path, name, status)
 
         for root in roots:
             for path, name, status in self._walk(root, root.path, root.name, should_report=True):
@@ -190,31 +191,29 @@ class Packer:
         return ""
 
     def _pack_entry(self, root: Root, path: str, name: str, status: os.stat_result) -> None:
-        with ExitStack() as stack:
-            # An error up to the header leaves one file out. After the header, it must end the backup.
-            try:
-                if stat.S_ISDIR(status.st_mode):
-                    self._write_header(root, name, status, tarfile.DIRTYPE)
-                    return
-                if stat.S_ISLNK(status.st_mode):
-                    self._write_header(root, name, status, tarfile.SYMTYPE, target=os.readlink(path))
-                    return
-                if not stat.S_ISREG(status.st_mode):
-                    return
-                if _is_sqlite(path, status):  # It has been created since the first pass.
-                    self._pack_sqlite(root, path, name, status)
-                    return
-                file = stack.enter_context(_open_file(path))
-            except FileNotFoundError:
-                return
-            except OSError as error:
-                self._report(root, name, "unreadable", error.strerror)
-                return
+        """Pack one entry, but not its children. Sockets, pipes and devices hold no data."""
+        if stat.S_ISDIR(status.st_mode):
+            self._write_header(root, name, status, tarfile.DIRTYPE)
+        elif stat.S_ISLNK(status.st_mode):
+            with suppress(FileNotFoundError):
+                self._write_header(root, name, status, tarfile.SYMTYPE, target=os.readlink(path))
+        elif _is_sqlite(path, status):  # It has been created since the first pass.
+            self._pack_sqlite(root, path, name, status)
+        elif stat.S_ISREG(status.st_mode) and (file := self._try_to_open(root, path, name)):
+            with file:
+                if self._is_live and path.lower().endswith(self._database_suffixes):
+                    self._pack_database_file(root, path, name, file)
+                else:
+                    self._pack_file(root, name, file)
 
-            if self._is_live and path.lower().endswith(self._database_suffixes):
-                self._pack_database_file(root, path, name, file)
-            else:
-                self._pack_file(root, name, file)
+    def _try_to_open(self, root: Root, path: str, name: str) -> IO[bytes] | None:
+        try:
+            return _open_file(path)
+        except FileNotFoundError:
+            return None
+        except OSError as error:
+            self._report(root, name, "unreadable", error.strerror)
+            return None
 
     def _pack_file(self, root: Root, name: str, file: IO[bytes]) -> None:
         status = os.fstat(file.fileno())
@@ -230,24 +229,31 @@ class Packer:
             self._report(root, name, "changed")
 
     def _pack_database_file(self, root: Root, path: str, name: str, file: IO[bytes]) -> None:
-        """Pack a database other than SQLite, if nothing writes to it for as long as a copy takes."""
+        """Pack a database that SQLite cannot read, if nothing writes to it for as long as a copy takes."""
         status = os.fstat(file.fileno())
-        has_journal = any(os.path.lexists(path + suffix) for suffix in (*self._journal_suffixes, ".wal"))
         with self._make_scratch_file(status.st_size) as copy:
-            if has_journal or not _copy_unchanged(file, copy):
-                self._report(root, name, "database", "")
+            if self._has_journal(path) or not _copy_unchanged(file, copy) or self._has_journal(path):
+                self._report(root, name, "database")
             else:
                 self._write_file(root, name, status, copy, copy.tell())
 
+    def _has_journal(self, path: str) -> bool:
+        suffixes = (*self._journal_suffixes, _DUCKDB_JOURNAL_SUFFIX)
+        return any(os.path.lexists(path + suffix) for suffix in suffixes)
+
     def _pack_sqlite(self, root: Root, path: str, name: str, status: os.stat_result) -> None:
-        with self._make_scratch_file(status.st_size) as copy:
-            self._sqlite_files.update((root.number, path + end) for end in ("", *self._journal_suffixes))
-            try:
+        self._sqlite_files.update((root.number, path + end) for end in ("", *self._journal_suffixes))
+        try:
+            with self._make_scratch_file(status.st_size) as copy:
                 self._copy_sqlite(path, copy.name)
-            except sqlite3.Error as error:
-                self._report(root, name, "unreadable", str(error))
-            else:
                 self._write_file(root, name, status, copy, os.fstat(copy.fileno()).st_size)
+        except sqlite3.Error as error:
+            # A visitor may have uploaded a broken database, which must not make every backup fail.
+            if self._has_journal(path):
+                self._report(root, name, "unreadable", str(error))
+            elif file := self._try_to_open(root, path, name):
+                with file:
+                    self._pack_database_file(root, path, name, file)
 
     def _copy_sqlite(self, path: str, destination: str) -> None:
         uri = f"file:{quote(os.fsencode(path))}?mode=rw"
@@ -260,7 +266,7 @@ class Packer:
 
             # Outside a read transaction, the backup would start over after each write of the application.
             source.execute("BEGIN")
-            source.execute("SELECT count(*) FROM sqlite_master").fetchall()
+            source.execute("PRAGMA schema_version").fetchall()
             source.backup(copy, pages=_SQLITE_STEP_PAGES, progress=lambda *_: self._output.flush())
 
     @contextmanager
@@ -326,8 +332,9 @@ def _is_sqlite(path: str, status: os.stat_result) -> bool:
     # A database consists of whole pages, so few other files have to be opened.
     if not stat.S_ISREG(status.st_mode) or not status.st_size or status.st_size % _SQLITE_MIN_PAGE_BYTES:
         return False
-    with _open_file(path) as file:
+    with suppress(OSError), _open_file(path) as file:
         return file.read(len(_SQLITE_HEADER)) == _SQLITE_HEADER
+    return False
 
 
 def _is_unchanged(file: IO[bytes], before: os.stat_result) -> bool:

@@ -1,21 +1,25 @@
-"""Exports the images of a service for a backup, and finds its volumes."""
+"""Exports the images of a service for a backup, and finds and mounts its volumes."""
 
 import asyncio
 import json
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from typing import Any
 
 from aiodocker import Docker
 from aiodocker.exceptions import DockerError
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.artifacts.backup.data_stream import DataTool
 from loadbalancer.artifacts.backup.format import ExternalData
 from loadbalancer.artifacts.disk import READ_BLOCK_BYTES
-from loadbalancer.backends.docker.client import engine_call, ignore_not_found
+from loadbalancer.backends.docker import compose_labels
+from loadbalancer.backends.docker.client import engine_call
 from loadbalancer.backends.docker.images.resolver import describe_removed_image, get_image_id, tag_image
 from loadbalancer.backends.docker.volumes.anonymous import AnonymousVolumes
 from loadbalancer.backends.docker.volumes.compose_names import ComposeVolumeResolver
+from loadbalancer.backends.docker.volumes.data_container import has_volume, run_container_tool
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.values.mounts import list_data_mounts
 from loadbalancer.errors import BackendError
@@ -27,10 +31,15 @@ EXPORT_IDLE_TIMEOUT_SECONDS = 1800.0
 
 
 class EngineBackupDriver(BackupDriver):
-    """What the drivers of the Docker and Swarm backends share."""
+    """What the drivers of the Docker and Swarm backends share.
 
-    def __init__(self, docker: Docker) -> None:
+    Args:
+        own_details: The inspect data of the load balancer's container, or None if it runs in none.
+    """
+
+    def __init__(self, docker: Docker, own_details: dict[str, Any] | None = None) -> None:
         self._docker = docker
+        self._own_details = own_details
 
     async def needs_image(self, version: ServiceVersion) -> bool:
         if version.image_id is None:
@@ -65,6 +74,10 @@ class EngineBackupDriver(BackupDriver):
             for source in sources
         ]
 
+    def run_data_tool(self, locations: Sequence[str]) -> AbstractAsyncContextManager[DataTool]:
+        own_image = self._own_details["Image"] if self._own_details else ""
+        return run_container_tool(self._docker, locations, own_image)
+
     async def prepare_start(self, version: ServiceVersion, data: Sequence[ExternalData]) -> None:
         """Give the image its configured name, so that the next `up` finds it. A name in use is not moved."""
         name = version.spec.image
@@ -84,8 +97,9 @@ class DockerBackupDriver(EngineBackupDriver):
         anonymous_volumes: AnonymousVolumes,
         *,
         in_container: bool,
+        own_details: dict[str, Any] | None = None,
     ) -> None:
-        super().__init__(docker)
+        super().__init__(docker, own_details)
         self._volumes = volumes
         self._anonymous_volumes = anonymous_volumes
         self._in_container = in_container
@@ -111,11 +125,17 @@ class DockerBackupDriver(EngineBackupDriver):
                 return DataLookup(data.location, exists=None)
             return await asyncio.to_thread(look_up_path, data.location)
         volume = await self._volumes.predict_source(data.name) if data.kind == "volume" else data.location
-        async with engine_call(f"find the volume '{volume}'"):
-            with ignore_not_found():
-                await self._docker.volumes.get(volume)  # type: ignore[no-untyped-call]
-                return DataLookup(volume, exists=True)
-        return DataLookup(volume, exists=False)
+        return DataLookup(volume, await has_volume(self._docker, volume))
+
+    async def list_compose_projects(self) -> list[str]:
+        label = compose_labels.LABEL_PROJECT
+        async with engine_call("list the Compose projects"):
+            containers = await self._docker.containers.list(filters={"label": [compose_labels.LABEL_ONE_OFF]})
+
+        # An image that Compose has built passes the project's label on, but only Compose sets the other one.
+        projects = {container["Labels"].get(label, "") for container in containers}
+        own = self._own_details["Config"]["Labels"].get(label, "") if self._own_details else ""
+        return sorted(projects - {"", own})
 
     async def prepare_start(self, version: ServiceVersion, data: Sequence[ExternalData]) -> None:
         """Also give each replica its anonymous volumes back."""

@@ -74,6 +74,12 @@ class LocalVolumes:
         claims = volume_claims.list_claims(snapshot.nodes.values())
         return select_anonymous_volumes((name for claim in claims for name in claim.mounts), self._fleet)
 
+    async def list_nodes(self, volume: str) -> set[str]:
+        """Return the IDs of the nodes on which a volume has data. May raise `BackendError`."""
+        snapshot = await self._poller.fetch_snapshot(self._docker)
+        claims = volume_claims.list_claims(snapshot.nodes.values())
+        return {claim.node_id for claim in claims if volume in claim.mounts}
+
     def has_claim(self, replica: ReplicaIdentity) -> bool:
         return bool(self._list_claims(replica))
 

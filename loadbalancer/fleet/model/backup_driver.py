@@ -2,9 +2,11 @@
 
 import os
 from collections.abc import AsyncGenerator, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import NamedTuple
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.artifacts.backup.data_stream import DataTool, run_local_tool
 from loadbalancer.artifacts.backup.format import ExternalData
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BadRequestError
@@ -49,6 +51,14 @@ class BackupDriver:
     async def look_up(self, data: ExternalData) -> DataLookup:
         """Look for data that another server has listed. This changes nothing."""
         return look_up_path(data.location)
+
+    async def list_compose_projects(self) -> list[str]:
+        """Return the Compose projects on the server, which a backup does not cover."""
+        return []
+
+    def run_data_tool(self, locations: Sequence[str]) -> AbstractAsyncContextManager[DataTool]:
+        """Run the program that copies data, where it can reach the paths or volumes at `locations`."""
+        return run_local_tool(locations)
 
     async def prepare_start(self, version: ServiceVersion, data: Sequence[ExternalData]) -> None:
         """Recreate what the engine knew about a restored service, whose current version is `version`."""

@@ -3,6 +3,11 @@
 The modules, in reading order:
 
 - `export`: describes the services for a backup, and streams their code.
+- `inventory`: finds the persistent paths and volumes of a service.
+- `data_export`: streams that data.
 - `restore`: restores a backup.
+- `data_import`: receives its data, and puts that in place.
+- `quiescing`: stops the services whose data is copied or replaced.
+- `lease`: releases what a vanished client has left behind.
 - `certificates`: copies certificates into a backup and back.
 """

@@ -1,0 +1,140 @@
+"""Runs the data tool of a backup in a container that has the volumes mounted."""
+
+import sys
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from typing import Any
+
+import aiohttp
+from aiodocker import Docker
+from aiodocker.containers import DockerContainer
+from aiodocker.stream import Stream
+
+from loadbalancer.artifacts.backup.data_stream import TOOL_ARGUMENTS, DataTool
+from loadbalancer.backends.docker.client import engine_call, ignore_not_found, remove_container
+from loadbalancer.backends.docker.images.files import ABANDONED_AFTER_SECONDS
+from loadbalancer.backends.docker.images.resolver import resolve_image
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.errors import BackendError
+from loadbalancer.util.clock_and_random import wall_time
+
+PYTHON_IMAGE = "python:3.13-slim"
+"""The tool's image, unless the load balancer runs in a container. A service's image may lack any program."""
+
+LABEL_DATA_TOOL = "loadbalancer.data-tool"
+
+EXIT_TIMEOUT_SECONDS = 600.0
+"""How long the tool may take to remove the files of an abandoned restore."""
+
+_CLOSED_ERRORS = (OSError, aiohttp.ClientError, AssertionError, RuntimeError)
+"""What aiodocker raises for a stream that either side has closed."""
+
+
+class _AttachedStreams:
+    """Implements `ToolStreams` for a container."""
+
+    def __init__(self, stream: Stream) -> None:
+        self._stream = stream
+
+    async def read(self) -> bytes:
+        with suppress(*_CLOSED_ERRORS):
+            while (message := await self._stream.read_out()) is not None:
+                if message.data:
+                    return message.data
+        return b""
+
+    async def write(self, data: bytes) -> None:
+        with suppress(*_CLOSED_ERRORS):
+            await self._stream.write_in(data)
+
+
+async def has_volume(docker: Docker, name: str) -> bool:
+    async with engine_call(f"find the volume '{name}'"):
+        with ignore_not_found():
+            await docker.volumes.get(name)  # type: ignore[no-untyped-call]
+            return True
+    return False
+
+
+@asynccontextmanager
+async def run_container_tool(docker: Docker, volumes: Sequence[str], own_image: str) -> AsyncIterator[DataTool]:
+    """Run the data tool on volumes. Those that do not exist are created, and stay only if the tool commits.
+
+    Args:
+        own_image: The image of the load balancer's container, or an empty string if it runs in none.
+    """
+    image, python = own_image, sys.executable
+    if not own_image:
+        image, python = await _find_python_image(docker), "python"
+
+    paths = {volume: f"/volumes/{number}" for number, volume in enumerate(volumes)}
+    created = [volume for volume in volumes if not await has_volume(docker, volume)]
+    config: dict[str, Any] = {
+        "Image": image,
+        "Entrypoint": [python, *TOOL_ARGUMENTS],
+        "User": "0",
+        "Labels": {LABEL_DATA_TOOL: ""},
+        "Healthcheck": {"Test": ["NONE"]},
+        # The input ends with the connection. The container thus goes away even if this process is killed.
+        "OpenStdin": True,
+        "StdinOnce": True,
+        "HostConfig": {
+            "AutoRemove": True,
+            "NetworkMode": "none",
+            "LogConfig": {"Type": "none", "Config": {}},
+            "Binds": [f"{volume}:{path}" for volume, path in paths.items()],
+        },
+    }
+    async with engine_call("create the container that copies the volumes"):
+        await _remove_abandoned(docker)
+        container = await docker.containers.create(config)
+
+    stream = container.attach(stdin=True, stdout=True)
+    tool = DataTool(_AttachedStreams(stream), paths, are_mounts=True)
+
+    async def remove_created() -> None:
+        if not tool.has_committed:
+            await _remove_volumes(docker, created)
+
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(remove_created)
+        stack.push_async_callback(remove_container, docker, container.id)
+        stack.push_async_callback(_end_input, container, stream)
+        async with engine_call("start the container that copies the volumes"):
+            await stream.__aenter__()
+            await container.start()
+        yield tool
+
+
+async def _find_python_image(docker: Docker) -> str:
+    try:
+        return (await resolve_image(docker, ServiceSpec(image=PYTHON_IMAGE))).id
+    except BackendError as error:
+        raise BackendError(
+            f"copying volumes needs the image {PYTHON_IMAGE}; pull or load it on the server ({error})",
+            code=error.code,
+        ) from None
+
+
+async def _remove_abandoned(docker: Docker) -> None:
+    """Remove the containers that a killed load balancer has created but not started."""
+    filters = {"label": [LABEL_DATA_TOOL], "status": ["created"]}
+    for container in await docker.containers.list(all=True, filters=filters):
+        if container["Created"] < wall_time() - ABANDONED_AFTER_SECONDS:
+            await remove_container(docker, container.id)
+
+
+async def _end_input(container: DockerContainer, stream: Stream) -> None:
+    """Make the tool clean up, and wait for that."""
+    with suppress(*_CLOSED_ERRORS):
+        await stream.close()
+    async with engine_call("wait for the container that copies the volumes", timeout=EXIT_TIMEOUT_SECONDS):
+        with ignore_not_found():
+            await container.wait()
+
+
+async def _remove_volumes(docker: Docker, names: Sequence[str]) -> None:
+    for name in names:
+        with suppress(BackendError):  # A container has begun to use it.
+            async with engine_call(f"remove the volume '{name}'"):
+                await (await docker.volumes.get(name)).delete()  # type: ignore[no-untyped-call]

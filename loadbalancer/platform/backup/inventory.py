@@ -1,0 +1,36 @@
+"""Finds what a service needs besides its code: persistent paths, volumes, bind mounts and the like."""
+
+import asyncio
+
+from loadbalancer.artifacts.backup.format import ExternalData
+from loadbalancer.artifacts.folders.persistent_paths import PersistentPaths
+from loadbalancer.artifacts.folders.store import FolderStore
+from loadbalancer.config.values.data_paths import parse_paths
+from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.backup_driver import DataLookup, look_up_path
+from loadbalancer.platform.state.desired import DesiredFleet
+
+
+async def list_data(backend: Backend, state: DesiredFleet) -> list[ExternalData]:
+    """Return the mounts of the versions that serve, and the persistent paths, which need not exist yet."""
+    data = []
+    for version in state.versions:
+        if version.number in state.serving_versions:
+            data += await backend.backup_driver().list_data(version.spec)
+
+    if any(version.spec.files for version in state.versions):
+        for path in parse_paths(backend.folders().get_persist()):
+            location = await asyncio.to_thread(_locate, backend, str(path))
+            data.append(ExternalData(kind="persistent path", name=str(path), location=location))
+    return list(dict.fromkeys(data))
+
+
+async def look_up(backend: Backend, data: ExternalData) -> DataLookup:
+    """Return where this server has, or would have, some data that any server has listed."""
+    if data.kind == "persistent path":
+        return await asyncio.to_thread(lambda: look_up_path(_locate(backend, data.name)))
+    return await backend.backup_driver().look_up(data)
+
+
+def _locate(backend: Backend, path: str) -> str:
+    return str(PersistentPaths(FolderStore(backend.folders().root)).locate(path))

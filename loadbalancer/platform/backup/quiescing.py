@@ -1,0 +1,89 @@
+"""Stops everything that services run, so that their data can be copied or replaced.
+
+Nothing of this is stored. If the load balancer is killed, the next one starts the services as usual.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import asynccontextmanager
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.errors import BackendError, ConflictError
+from loadbalancer.fleet.model.replica_set import MOVED
+from loadbalancer.platform.control.dependencies import order_for_stop
+from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.platform.service.service import Service
+from loadbalancer.util.clock_and_random import new_token
+
+Controllers = Mapping[str, ServiceController]
+
+
+def select_writers(controllers: Controllers, projects: Collection[str]) -> dict[str, ServiceController]:
+    """Return the services that may write to the data of some projects, directly or through a database."""
+    return {
+        name: controller
+        for name, controller in controllers.items()
+        if controller.project in projects
+        and controller.is_open
+        and not controller.service.fleet.running_spec.upstream
+    }
+
+
+@asynccontextmanager
+async def quiesce(controllers: Controllers) -> AsyncIterator[None]:
+    """Stop the replicas and jobs of services, each before those that it depends on, and start them again at
+    the end of the block. Requests wait meanwhile, as they do for a `stop-first` deployment.
+
+    Raises:
+        LoadBalancerError: A deployment is running, or a replica cannot be stopped.
+    """
+    holder = new_token(4)
+    for name, controller in controllers.items():
+        _check_idle(name, controller.service)
+
+    try:
+        for names in order_for_stop(controllers):
+            for name in names:
+                _check_idle(name, controllers[name].service)
+                controllers[name].service.fleet.replica_set.quiesce(holder)
+            for name in names:
+                await _wait_until_stopped(controllers[name].service)
+        yield
+    finally:
+        for controller in controllers.values():
+            controller.service.fleet.replica_set.end_quiescing(holder)
+
+
+async def keep_stopped(service: Service) -> None:
+    """Keep a quiesced service stopped until `resume`.
+
+    Maintenance mode is stored, so that no visitor writes to the old server even after a reboot.
+    """
+    await service.fleet.store.update(lambda desired: desired.set_maintenance(True))
+    service.fleet.replica_set.quiesce(MOVED)
+
+
+def _check_idle(name: str, service: Service) -> None:
+    if service.deployer.is_running or service.deployer.is_preparing:
+        raise ConflictError(
+            f"{name} cannot be stopped during its deployment; try again when that has ended",
+            code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
+        )
+
+
+async def _wait_until_stopped(service: Service) -> None:
+    jobs = [job for job in service.jobs.jobs if job.result is None]
+    for job in jobs:
+        job.cancel()
+
+    replica_set = service.fleet.replica_set
+    await replica_set.wait_until(
+        lambda: all(not replica.instances or replica.stop_problem for replica in replica_set.all_replicas)
+    )
+    for replica in replica_set.all_replicas:
+        if replica.instances:
+            raise BackendError(
+                f"{replica.hostname} could not be stopped: {replica.stop_problem}",
+                code=ErrorCode.REPLICA_STOP_FAILED,
+            )
+    await asyncio.gather(*(job.wait() for job in jobs))
