@@ -1,0 +1,138 @@
+"""Replaces the data of one project on a running server. Its code and options stay as they are."""
+
+from collections.abc import Iterator
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.artifacts.backup.format import BackupManifest, ServiceBackup
+from loadbalancer.errors import BadRequestError, ConflictError
+from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.platform.backup.data_import import DataPlan, FoundData, StagedData, plan_replacement
+from loadbalancer.platform.backup.inventory import list_data, look_up
+from loadbalancer.platform.backup.quiescing import Controllers, quiesce, select_writers
+from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.util.clock_and_random import new_token, to_datetime, wall_time
+
+
+class ProjectRestore:
+    """The restore of one project's data. The constructor and the methods may raise `LoadBalancerError`.
+
+    Args:
+        name: A project of the backup, or a service that belongs to none.
+    """
+
+    def __init__(self, controllers: Controllers, manifest: BackupManifest, name: str) -> None:
+        self._controllers = controllers
+        self._manifest = manifest
+        self._name = name
+        self._services = [service for service in manifest.services if _get_owner(service) == name]
+        if not self._services:
+            names = ", ".join(sorted({_get_owner(service) for service in manifest.services}))
+            raise BadRequestError(
+                f"the backup has no project {name}; choose one of: {names}", code=ErrorCode.UNKNOWN_SERVICE
+            )
+
+        # Another project may have taken the name of a service since the backup.
+        self._running = {
+            service: controller
+            for service, controller in controllers.items()
+            if (controller.project or service) == name and controller.is_open
+        }
+        if not self._running:
+            raise ConflictError(
+                f"{name} does not run on this server; deploy it first, and then restore its data",
+                code=ErrorCode.UNKNOWN_SERVICE,
+            )
+        self._writers = select_writers(controllers, {one.project for one in self._running.values()})
+
+    async def plan(self) -> DataPlan:
+        needed = []
+        unused = []
+        for service in self._services:
+            controller = self._running.get(service.name)
+            present = await list_data(controller.backend, controller.service.desired) if controller else []
+            by_key = {(data.kind, data.name, data.replica): data for data in present}
+
+            for data in service.data:
+                counterpart = by_key.get((data.kind, data.name, data.replica))
+                if controller is not None and counterpart is not None and data.is_copyable:
+                    lookup = await look_up(controller.backend, counterpart)
+                    needed.append(FoundData(service.name, data, lookup))
+                elif data.location in self._manifest.data:
+                    unused.append(f"{service.name}: {data.describe()} is not restored, as it is no longer used")
+
+        aside = f"replaced-data-{to_datetime(wall_time()):%Y%m%d-%H%M%S}-{new_token(2)}"
+        plan = plan_replacement(self._manifest, needed, aside)
+        plan.kept += unused
+        if not plan.destinations:
+            reasons = "".join(f"; {reason}" for reason in plan.kept)
+            raise ConflictError(
+                f"the backup has no data to restore for {self._name}{reasons}",
+                code=ErrorCode.INCOMPLETE_BACKUP,
+            )
+
+        await self._check_unshared(plan)
+        return plan
+
+    async def _check_unshared(self, plan: DataPlan) -> None:
+        replaced = {destination.data.location for destination in plan.destinations}
+        for name, controller in list(self._controllers.items()):
+            if name in self._writers or not controller.is_open:
+                continue
+            for data in await list_data(controller.backend, controller.service.desired):
+                if data.location in replaced:
+                    raise ConflictError(
+                        f"{name} also uses {data.describe()}, and is no part of {self._name}; take it down "
+                        "for the restore",
+                        code=ErrorCode.SERVICE_IN_USE,
+                    )
+
+    def list_notes(self) -> Iterator[str]:
+        for service in self._services:
+            controller = self._running.get(service.name)
+            saved = (service.state or {}).get("current")
+            if controller and service.data and saved != (current := controller.service.desired.current):
+                yield (
+                    f"the data of {service.name} is from version {saved}, and version {current} keeps "
+                    "running; no migration runs again"
+                )
+
+    async def replace(self, staged: StagedData) -> None:
+        async with quiesce(self._writers):
+            await staged.commit()
+
+    async def wait_until_started(self) -> list[str]:
+        """Wait until each replica serves again or has failed, and return the failures."""
+        counts = {
+            name: {replica: replica.down_count for replica in controller.service.fleet.replica_set.all_members()}
+            for name, controller in self._writers.items()
+        }
+
+        failures = []
+        for name, controller in self._writers.items():
+            if failure := await _wait_for_replicas(controller, counts[name]):
+                failures.append(f"{name}: {failure}")
+        return failures
+
+
+def _get_owner(service: ServiceBackup) -> str:
+    return str(service.wanted.get("project") or service.name)
+
+
+async def _wait_for_replicas(controller: ServiceController, down_counts: dict[Replica, int]) -> str:
+    """Return the reason for which a replica does not serve, or an empty string.
+
+    Args:
+        down_counts: How often each replica had failed before, perhaps because of the replaced data.
+    """
+    replica_set = controller.service.fleet.replica_set
+
+    def list_waiting() -> list[Replica]:
+        return [replica for replica in down_counts if replica.is_member and replica.serving_instance is None]
+
+    def list_failed() -> list[Replica]:
+        return [replica for replica in list_waiting() if replica.down_count > down_counts[replica]]
+
+    await replica_set.wait_until(lambda: bool(replica_set.quiesced_by or list_failed() or not list_waiting()))
+    if replica_set.quiesced_by:
+        return "it stays stopped for a move"
+    return next((replica.reason for replica in list_failed()), "")
