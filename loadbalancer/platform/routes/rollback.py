@@ -2,9 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Literal
 
-from pydantic import BaseModel, ConfigDict, Field
 from quart import Quart, Response, request
 from quart_schema import document_request, document_response
 
@@ -14,25 +12,8 @@ from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.api.deployments import RollbackResult
-from loadbalancer.config.loader.project_tables import SharedChangeId
+from loadbalancer.platform.plan.rollback_plan import RollbackOptions
 from loadbalancer.platform.routes.deployments import MakeRollbackRequest, read_idempotency_key
-
-
-class RollbackOptions(BaseModel):
-    """What to roll back."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
-
-    version: int | None = Field(None, ge=1, description="version to return to; default: undo the last change")
-    scope: Literal["service", "change", "project"] = Field(
-        "change",
-        description="service: only this one; change: also the others that its last change has changed; "
-        "project: those of the last change to any service of its project",
-    )
-    restore_access: bool = Field(False, description="also loosen access controls")
-    check: bool = Field(False, description="dry run: only report what would change")
-    shared_change: SharedChangeId = ""
-
 
 RollbackResponse = make_response_type(
     "RollbackResponse",

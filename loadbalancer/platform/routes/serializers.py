@@ -4,40 +4,15 @@ Each field is spelled out, so that mypy reports a field that is renamed on one s
 internal field is not published by accident.
 """
 
-from typing import cast
-
-from loadbalancer.api import deployments, status, uploads
+from loadbalancer.api import status, uploads
 from loadbalancer.api.commands import list_commands
 from loadbalancer.api.jobs import JobState
 from loadbalancer.artifacts.folders.manager import FolderUploadResult
 from loadbalancer.artifacts.image import ImageUploadResult
-from loadbalancer.fleet.api_views import format_timestamp
-from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.platform.certificates.status import CertificateState
 from loadbalancer.platform.jobs.runner import Job
-from loadbalancer.platform.state.desired import Deployment
 from loadbalancer.platform.status.summary import ServiceSummary, StatusProblem
 from loadbalancer.telemetry.rates import TrafficStats
-
-
-def serialize_deployment(record: Deployment) -> deployments.DeploymentSummary:
-    reason = Reason.from_source(record.reason or "")
-    return {
-        "id": record.id,
-        "version": record.new,
-        "from_version": record.old,
-        "state": cast("deployments.Stage", record.reported_stage.value),
-        "cause": record.cause,
-        "has_failed": record.has_failed,
-        "reason": reason.summary or None,
-        "output": reason.output,
-        "since": format_timestamp(record.since),
-        "started_at": format_timestamp(record.started_at) if record.started_at else None,
-        "ended_at": format_timestamp(record.ended_at) if record.ended_at else None,
-        "commit": record.commit,
-        "commit_subject": record.commit_subject,
-        "changes": list(record.changes),
-    }
 
 
 def serialize_started_job(job: Job) -> JobState:
