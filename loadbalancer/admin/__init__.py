@@ -2,7 +2,8 @@
 
 The modules, in reading order:
 
-- `app`: the application factory and the error handlers.
+- `app`: creates the application with the core's routes. `platform.routes` adds the others.
+- `error_handlers`: converts errors into responses.
 - `idempotency`: deduplicates retried requests by their `Idempotency-Key`.
 - `openapi`: generates `/lb/openapi.json`.
 - `server`: Hypercorn on the private admin socket and on the peer port.

@@ -89,26 +89,31 @@ async def fingerprint_request() -> bytes:
 
 
 def add_idempotency(app: Quart) -> None:
-    """Register a hook that answers a repeated mutating request with the cached response for its
-    `Idempotency-Key` header.
+    """Answer a repeated mutating request with the cached response for its `Idempotency-Key` header.
+
+    A `before_request` hook that responded would skip the hooks that are registered after it, and those may
+    refuse the request. The cache therefore wraps the step that follows all hooks.
     """
     cache = IdempotencyCache()
+    dispatch = app.dispatch_request
 
-    @app.before_request
-    async def deduplicate() -> ResponseReturnValue | None:
+    async def dispatch_once(*args: Any) -> ResponseReturnValue:  # Versions of Quart differ in the arguments.
         key = request.headers.get(KEY_HEADER, "")
-        # Signing in twice is harmless, and a cached response could hand one session to two clients.
-        # The output of a command and a backup have no bound, and cannot be replayed.
-        is_exempt = request.path in ("/lb/session", "/lb/run") or request.path.startswith("/lb/backup")
-        if not key or not is_mutating(request.method, request.path) or is_exempt:
-            return None
-        if request.endpoint is None:  # No route matches, so nothing changes.
-            return None
-        # `app.dispatch_request` would call the view too, but its arguments differ between versions of Quart.
-        view: Callable[..., Awaitable[Any]] = app.ensure_async(app.view_functions[request.endpoint])
+        if not key or not _can_replay_response():
+            return await dispatch(*args)
+
         # Hashing bounds the memory that a key uses. Keys are scoped to the service.
-        return await cache.run_once(
-            sha256(f"{get_current_service_name()} {key}".encode()).hexdigest(),
-            await fingerprint_request(),
-            partial(view, **request.view_args or {}),
-        )
+        scoped_key = sha256(f"{get_current_service_name()} {key}".encode()).hexdigest()
+        return await cache.run_once(scoped_key, await fingerprint_request(), partial(dispatch, *args))
+
+    app.dispatch_request = dispatch_once  # type: ignore[method-assign, assignment]
+
+
+def _can_replay_response() -> bool:
+    """Return whether the current request is a change whose response can be given again."""
+    if request.endpoint is None or not is_mutating(request.method, request.path):
+        return False
+
+    # Signing in twice is harmless, and a cached response could hand one session to two clients.
+    # The output of a command and a backup have no bound.
+    return request.path not in ("/lb/session", "/lb/run") and not request.path.startswith("/lb/backup")

@@ -3,12 +3,14 @@
 from typing import Any
 
 from quart import Quart, request
-from quart_schema import OpenAPIProvider, QuartSchema
+from quart_schema import Info, OpenAPIProvider, QuartSchema
+from quart_schema.openapi import HttpSecurityScheme
 from quart_schema.typing import Model
 from quart_schema.validation import DataSource
 from werkzeug.routing import Rule
 from werkzeug.routing.converters import BaseConverter
 
+from loadbalancer import __version__
 from loadbalancer.admin.auth.token_auth import is_public_path
 from loadbalancer.admin.common.add_remove_requests import HOSTNAME_PATTERN
 from loadbalancer.admin.common.body_limits import UPLOADS_PREFIX
@@ -25,6 +27,25 @@ _AUTH_ERROR_STATUSES = ("401", "403", "429")
 
 _Fragment = tuple[dict[str, Any], dict[str, Any]]
 """A part of the OpenAPI document, and the schemas that it references."""
+
+
+def add_openapi_route(app: Quart, *, needs_token: bool) -> None:
+    """Register `/lb/openapi.json`. It also describes the routes that are added later."""
+    QuartSchema(
+        app,
+        openapi_path="/lb/openapi.json",
+        openapi_provider_class=AdminOpenApiProvider,
+        swagger_ui_path=None,
+        redoc_ui_path=None,
+        scalar_ui_path=None,
+        info=Info(
+            "loadbalancer",
+            __version__,
+            description="Admin API of a load balancer that manages its own replicas.",
+        ),
+        security_schemes={"token": HttpSecurityScheme(scheme="bearer")} if needs_token else None,
+        security=[{"token": []}] if needs_token else None,
+    )
 
 
 class AdminOpenApiProvider(OpenAPIProvider):

@@ -3,21 +3,17 @@
 All services share one Quart application, because creating an application takes 20 ms.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Protocol
+from typing import Any, Protocol
 
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.plan import PlanNote
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.fleet import Fleet
-from loadbalancer.platform.service.service import Service
-from loadbalancer.platform.status.traffic_sampler import TrafficSampler
-from loadbalancer.telemetry.event_stream import EventStream
 
 NO_SERVICE_MESSAGE = Message("there is no service yet; `", Command("up"), "` adds one")
 
@@ -30,33 +26,15 @@ class UnknownServiceError(LoadBalancerError):
 
 
 class ManagedService(Protocol):
-    """The parts of a running service that the admin routes use. `platform.control.service_controller`
-    implements this protocol.
-    """
+    """The parts of a running service that the core's routes use."""
 
-    service: Service
-    fleet: Fleet
-    events: EventStream
-    sampler: TrafficSampler
+    @property
+    def fleet(self) -> Fleet[Any]:
+        """The replicas."""
 
     @property
     def published(self) -> ServiceSettings:
-        """The active options and routes."""
-
-    @property
-    def project(self) -> str:
-        """The project that the service belongs to, or "" if it belongs to none."""
-
-    @property
-    def env_sources(self) -> Mapping[str, str]:
-        """The env file of each configured variable that comes from one."""
-
-    @property
-    def lacks_route(self) -> bool:
-        """Whether routes are configured for the service, but it has no active one."""
-
-    async def check_data(self, running: ServiceSpec, new: ServiceSpec) -> list[PlanNote]:
-        """Return the warnings about data for a switch between two versions."""
+        """The options and routes with which the proxy serves the service."""
 
 
 _current_service: ContextVar[ManagedService | None] = ContextVar("service")
@@ -64,7 +42,7 @@ _current_service: ContextVar[ManagedService | None] = ContextVar("service")
 
 @contextmanager
 def bind_service(service: ManagedService | None) -> Iterator[None]:
-    """Make `current_service` return `service` for the duration of a `with` block."""
+    """Make `service` the one that admin requests address, for the duration of a `with` block."""
     token = _current_service.set(service)
     try:
         yield
@@ -72,25 +50,30 @@ def bind_service(service: ManagedService | None) -> Iterator[None]:
         _current_service.reset(token)
 
 
-def find_current_service() -> ManagedService | None:
-    """Return the service that the current admin request addresses, or None if there is no service."""
-    return _current_service.get()
-
-
-def current_service() -> ManagedService:
-    """Return the service that the current admin request addresses.
-
-    Raises:
-        UnknownServiceError: The load balancer has no service.
-    """
-    if (service := find_current_service()) is None:
+def _get_current_service() -> ManagedService:
+    service = _current_service.get()
+    if service is None:
         raise UnknownServiceError(NO_SERVICE_MESSAGE)
     return service
 
 
+def current_fleet() -> Fleet[Any]:
+    """Return the fleet that the current admin request addresses.
+
+    Raises:
+        UnknownServiceError: The load balancer has no service.
+    """
+    return _get_current_service().fleet
+
+
+def current_options() -> ServiceOptions:
+    """Return the options with which the proxy serves that fleet."""
+    return _get_current_service().published.settings
+
+
 def get_current_service_name() -> str:
     """Return the name of the service that the current admin request addresses, or "" if there is none."""
-    service = find_current_service()
+    service = _current_service.get()
     return "" if service is None else service.published.name
 
 
@@ -102,7 +85,7 @@ def check_saved(change: str) -> None:
     Args:
         change: The subject of the message, such as "the new replica count".
     """
-    if problem := current_service().fleet.store.problem:
+    if problem := current_fleet().store.problem:
         raise BackendError(
             f"{change} is in effect, but it could not be saved: {problem}. A restart of the load balancer "
             "would undo it. Free some space or restore access; the load balancer keeps trying to save it",

@@ -2,6 +2,7 @@
 
 The modules, in reading order:
 
+- `control`: the commands that the admin routes call.
 - `htpasswd_reload`: reloads the htpasswd files of applied services.
 - `group_members`: observes how far each service of such a change has got.
 - `data_checks`: looks at a service's folders for the facts that `data_notes` needs.

@@ -2,8 +2,8 @@
 
 The modules, in reading order:
 
-- `run_session`: relays a command's output to its client.
-- `serializers`: converts values to the types of `api`.
+- `app`: registers all routes.
+- `context`: the service that the current request addresses.
 - `services`: `/lb/services` and the per-service paths under it.
 - `apply`: `PUT /lb/services`, which applies a configuration file.
 - `deployments`: `/lb/deploy` and `/lb/versions`.
@@ -16,5 +16,9 @@ The modules, in reading order:
 - `logs`: `/lb/logs`.
 - `certificates`: `/lb/certificates`.
 - `status`: `/lb/status`.
+- `health`: tells `/lb/health` which services are ready.
+- `events`: `/lb/events`.
 - `backup`: `/lb/backup` and `/lb/restore`.
+- `run_session`: relays a command's output to its client.
+- `serializers`: converts values to the types of `api`.
 """

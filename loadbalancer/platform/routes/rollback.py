@@ -1,19 +1,17 @@
 """The endpoint of `loadbalancer rollback`, which undoes the last change in all its services."""
 
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-
 from quart import Quart, Response, request
 from quart_schema import document_request, document_response
 
 from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.response_schemas import document_errors, make_response_type
 from loadbalancer.admin.common.responses import success_response
-from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.api.deployments import RollbackResult
+from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.plan.rollback_plan import RollbackOptions
-from loadbalancer.platform.routes.deployments import MakeRollbackRequest, read_idempotency_key
+from loadbalancer.platform.routes.context import current_controller
+from loadbalancer.platform.routes.deployments import read_idempotency_key
 
 RollbackResponse = make_response_type(
     "RollbackResponse",
@@ -22,15 +20,7 @@ RollbackResponse = make_response_type(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class RollbackRoutes:
-    """What the control plane supplies for rollbacks. Both functions take the name of a service first."""
-
-    make_request: MakeRollbackRequest
-    roll_back: Callable[[str, RollbackOptions, str], Awaitable[RollbackResult]]
-
-
-def add_rollback_route(app: Quart, routes: RollbackRoutes) -> None:
+def add_rollback_route(app: Quart, control: Control) -> None:
 
     @app.post("/lb/rollback")
     @document_request(RollbackOptions)
@@ -44,5 +34,6 @@ def add_rollback_route(app: Quart, routes: RollbackRoutes) -> None:
         fields = parse_json_object(body, example='{"version": 3}') if body.strip() else {}
         options = validate_fields(RollbackOptions, fields)
 
-        name = current_service().published.name
-        return success_response(await routes.roll_back(name, options, await read_idempotency_key()))
+        name = current_controller().published.name
+        key = await read_idempotency_key()
+        return success_response(await control.run(control.rollbacks.roll_back(name, options, key)))

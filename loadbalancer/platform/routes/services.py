@@ -1,27 +1,31 @@
 """The endpoint `/lb/services`, and the `/lb/services/NAME/…` prefix that addresses one service."""
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
+from urllib.parse import urlsplit
 
 from hypercorn.typing import Scope
 from quart import Quart, Response, request
 from quart_schema import document_response, hide
+from werkzeug.routing import RequestRedirect
 
 from loadbalancer.admin.auth.csrf import is_mutating
 from loadbalancer.admin.common.response_schemas import ServicesResponse
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import (
     NO_SERVICE_MESSAGE,
-    ManagedService,
     UnknownServiceError,
-    current_service,
     get_current_service_name,
 )
+from loadbalancer.admin.error_handlers import respond_to_error
 from loadbalancer.api.commands import Message
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.status import ServiceList, ServiceOwner, ServiceState
+from loadbalancer.api.status import ServiceList, ServiceState
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.errors import BadRequestError, UnknownReplicaError
 from loadbalancer.fleet.api_views import describe_version
+from loadbalancer.platform.control.control import Control
+from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.platform.routes.context import current_controller
 
 SERVICE_PATH_PREFIX = "/lb/services/"
 
@@ -70,52 +74,21 @@ def has_service_prefix() -> bool:
     return _SERVICE_EXTENSION in request.scope.get("extensions", {})
 
 
-def add_owner_hint(error: UnknownReplicaError, services: Mapping[str, ManagedService]) -> BadRequestError:
-    """Return an error that names the service to which the unknown replica belongs, or `error` itself if no
-    service has that replica.
-    """
-    for name, managed in services.items():
-        if managed is current_service():
-            continue
-        if any(replica.hostname == error.hostname for replica in managed.fleet.replica_set.all_members()):
-            return BadRequestError(
-                f"{error}: it belongs to the service '{name}' (--service {name})",
-                code=ErrorCode.REPLICA_IN_OTHER_SERVICE,
-            )
-    return error
-
-
-def add_service_check(app: Quart, services: Mapping[str, ManagedService]) -> None:
-    """Refuse a change that names no service, if projects share the server. The service that would be used may
-    be somebody else's.
-    """
+def add_service_hooks(app: Quart, services: Mapping[str, ServiceController]) -> None:
+    """Register the hooks that all routes need on a load balancer with several services."""
 
     @app.before_request
     async def require_service() -> None:
-        is_shared = len(services) > 1 and any(managed.project for managed in services.values())
+        """Refuse a change that names no service, if projects share the server. The service that would be used
+        may be somebody else's.
+        """
+        is_shared = len(services) > 1 and any(controller.project for controller in services.values())
         # `/add` and `/rm` have no way to name a service.
         if is_shared and request.path.startswith("/lb/") and _is_implicit_change():
             raise BadRequestError(
                 f"this server has several services; name one with --service: {', '.join(services)}",
                 code=ErrorCode.SERVICE_REQUIRED,
             )
-
-
-def _is_implicit_change() -> bool:
-    """Return whether the current request changes one service without naming it."""
-    is_global = request.path.startswith(GLOBAL_PATH_PREFIXES)
-    return is_mutating(request.method, request.path) and not is_global and not has_service_prefix()
-
-
-def add_service_routes(
-    app: Quart,
-    services: Mapping[str, ManagedService],
-    config_errors: Callable[[], Sequence[str]] = tuple,
-    retired: Callable[[], Sequence[str]] = tuple,
-    owners: Callable[[], dict[str, ServiceOwner]] = dict,
-    backend: str = "",
-) -> None:
-    """Register `/lb/services`. `AdminContext` describes the arguments."""
 
     @app.after_request
     async def add_service_header(response: Response) -> Response:
@@ -128,16 +101,59 @@ def add_service_routes(
             response.headers["X-Service"] = name
         return response
 
+    @app.after_request
+    async def restore_service_prefix(response: Response) -> Response:
+        """Put the service's name back into a redirect, because Werkzeug has seen only the rewritten path."""
+        is_redirect = (
+            isinstance(request.routing_exception, RequestRedirect) and "Location" in response.headers
+        )
+        if is_redirect and has_service_prefix():
+            location = urlsplit(response.headers["Location"])
+            path = SERVICE_PATH_PREFIX + get_current_service_name() + location.path.removeprefix("/lb")
+            response.headers["Location"] = location._replace(path=path).geturl()
+        return response
+
+    @app.errorhandler(UnknownReplicaError)
+    async def handle_unknown_replica(error: UnknownReplicaError) -> Response:
+        return await respond_to_error(_add_owner_hint(error, services))
+
+
+def _add_owner_hint(error: UnknownReplicaError, services: Mapping[str, ServiceController]) -> BadRequestError:
+    """Return an error that names the service to which the unknown replica belongs, or `error` itself if no
+    service has that replica.
+    """
+    for name, controller in services.items():
+        if controller is current_controller():
+            continue
+        if any(replica.hostname == error.hostname for replica in controller.fleet.replica_set.all_members()):
+            return BadRequestError(
+                f"{error}: it belongs to the service '{name}' (--service {name})",
+                code=ErrorCode.REPLICA_IN_OTHER_SERVICE,
+            )
+    return error
+
+
+def _is_implicit_change() -> bool:
+    """Return whether the current request changes one service without naming it."""
+    is_global = request.path.startswith(GLOBAL_PATH_PREFIXES)
+    return is_mutating(request.method, request.path) and not is_global and not has_service_prefix()
+
+
+def add_service_routes(app: Quart, control: Control) -> None:
+    services = control.controllers
+
     @app.get("/lb/services")
     @document_response(ServicesResponse)
     async def every_service() -> Response:
         """List the services with their routes and replica counts."""
-        summaries = [await _describe_service(managed) for managed in [*services.values()]]
+        summaries = [_describe_service(controller) for controller in services.values()]
         listed = ServiceList(
-            services=summaries, mistakes=[*config_errors()], retired=[*retired()], owners=owners()
+            services=summaries,
+            mistakes=control.list_config_errors(),
+            retired=list(control.desired.retired),
+            owners=control.desired.owners,
+            backend=control.context.settings.effective_backend(),
         )
-        if backend:
-            listed["backend"] = backend
         return success_response(listed)
 
     @app.route("/lb/services/<name>", defaults={"rest": ""}, methods=["GET", "POST", "DELETE"])
@@ -148,8 +164,8 @@ def add_service_routes(
         raise UnknownServiceError(Message(f"unknown service '{name}'; ", hint))
 
 
-async def _describe_service(managed: ManagedService) -> ServiceState:
-    service, fleet = managed.published, managed.fleet
+def _describe_service(controller: ServiceController) -> ServiceState:
+    service, fleet = controller.published, controller.fleet
     version = describe_version(fleet.version)
     return {
         "service": service.name,
@@ -159,7 +175,7 @@ async def _describe_service(managed: ManagedService) -> ServiceState:
         "up": len(fleet.snapshot.upstreams),
         "version": version["version"],
         "image": version["image"],
-        "trouble": managed.service.problem or None,
-        "project": managed.project or None,
+        "trouble": controller.service.problem or None,
+        "project": controller.project or None,
         "waiting": not service.routes and service.settings.web,
     }

@@ -4,8 +4,8 @@ dashboard.
 
 import asyncio
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from quart import Quart, Response, request
 from quart_schema import document_response
@@ -14,8 +14,7 @@ from loadbalancer import __version__
 from loadbalancer.admin.common.response_schemas import make_response_type
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import (
-    current_service,
-    find_current_service,
+    current_fleet,
     get_current_service_name,
 )
 from loadbalancer.api.advice import advise_on_drift
@@ -25,10 +24,13 @@ from loadbalancer.api.replicas import UsageReport
 from loadbalancer.api.status import BufferingSummary, StatusReport, TrafficStats
 from loadbalancer.artifacts.disk import LOW_SPACE_BYTES, read_free_space
 from loadbalancer.config.service_spec import WEB
-from loadbalancer.config.services import ConfigWarning, ServiceSettings
+from loadbalancer.config.services import ServiceSettings
 from loadbalancer.fleet.fleet import Fleet
 from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.platform.certificates.status import CertificateState, describe_missing_host
+from loadbalancer.platform.control.control import Control
+from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.platform.routes.context import find_current_controller
 from loadbalancer.platform.routes.serializers import (
     serialize_certificate,
     serialize_problem,
@@ -37,13 +39,12 @@ from loadbalancer.platform.routes.serializers import (
 )
 from loadbalancer.platform.routes.services import has_service_prefix
 from loadbalancer.platform.service.service import Service
+from loadbalancer.platform.state.desired import Deployment
 from loadbalancer.platform.status import summary
 from loadbalancer.platform.status.cron_problems import list_cron_problems
 from loadbalancer.platform.status.diagnosis import Diagnosis
 from loadbalancer.platform.status.summary import ServedBy, ServiceSummary, Severity, StatusProblem
-from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.routing.server_kind import is_buffered
-from loadbalancer.telemetry.counters import UnmatchedRequest
 from loadbalancer.telemetry.rates import SAMPLES_PER_MINUTE
 from loadbalancer.util.clock_and_random import wall_time
 from loadbalancer.util.tasks import collect_gradually, start_task
@@ -57,21 +58,6 @@ FOLDER_CACHE_SECONDS = 60.0
 """How long `/lb/status` caches whether a `folder` has been edited."""
 
 
-@dataclass(frozen=True, slots=True)
-class StatusInputs:
-    """The services, certificates and configuration problems from which `/lb/status` builds its report. See
-    `summary.list_problems`.
-    """
-
-    services: Sequence[tuple[ServiceSettings, TrafficSampler]]
-    certificates: Sequence[CertificateState] = ()
-    config_errors: Sequence[str] = ()
-    unmatched_requests: Iterable[UnmatchedRequest] = ()
-    warnings: Sequence[ConfigWarning] = ()
-    recovery: str = ""
-    startup_problems: Sequence[StatusProblem] = ()
-
-
 StatusResponse = make_response_type(
     "StatusResponse", StatusReport, "The overall status, with each problem and a suggested fix."
 )
@@ -82,60 +68,61 @@ UsageResponse = make_response_type(
 )
 
 
-def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None:
+def add_status_route(app: Quart, control: Control) -> None:
 
     @app.get("/lb/usage")
     @document_response(UsageResponse)
     async def usage() -> Response:
         """Measure the memory and CPU of each replica and worker."""
-        measured = await current_service().fleet.resources.get_usage()
+        measured = await current_fleet().resources.get_usage()
         return success_response(UsageReport(replicas=measured))
 
     @app.get("/lb/status")
     @document_response(StatusResponse)
     async def status() -> Response:
         """Get the status of all services, or of the one in the path, with problems and suggested fixes."""
-        inputs = get_inputs()
         name = get_current_service_name()
+        controllers = list(control.controllers.values())
+        certificates = control.context.certificates.list_states()
+        config_errors, config_warnings = control.list_config_errors(), control.context.warnings
         if has_service_prefix():
-            inputs = _select_config_problems(inputs, name)
+            config_errors = [error for error in config_errors if _concerns_service(error, name)]
+            config_warnings = tuple(warning for warning in config_warnings if warning.service in ("", name))
+
         diagnoses = await asyncio.gather(
-            *(start_task(sampler.monitor.diagnose_with_output()) for _, sampler in inputs.services)
+            *(start_task(controller.sampler.monitor.diagnose_with_output()) for controller in controllers)
         )
-        diagnosed = list(zip(inputs.services, diagnoses, strict=True))
-        all_services = [service for service, _ in inputs.services]
-        rows = await collect_gradually(
-            _summarize_service(service, sampler, diagnosis, inputs.certificates, all_services)
-            for (service, sampler), diagnosis in diagnosed
-        )
-        running = [sampler.service for _, sampler in inputs.services]
-        rows = await asyncio.gather(*map(start_task, map(_add_drift, rows, running)))
-        unmatched = [
-            entry for entry in inputs.unmatched_requests if wall_time() - entry.at < SAMPLES_PER_MINUTE
-        ]
-        services = [(service, diagnosis) for (service, _), diagnosis in diagnosed]
-        warnings = [*_find_warnings(inputs, rows)]
-        project_services = {row.service for row in rows if row.project}
-        failed = {
-            service.name: deployment
-            for service, sampler in inputs.services
-            if (deployment := summary.find_failed_change(sampler.service.desired))
-        }
-        config_errors = _list_current_config_errors(inputs)
+        rows = await _summarize_services(controllers, diagnoses, certificates)
+
+        warnings = [summary.describe_config_warning(warning) for warning in config_warnings]
+        warnings += _find_server_warnings(control)
+        for controller, row in zip(controllers, rows, strict=True):
+            warnings += _find_service_warnings(controller.service, row)
+
+        unmatched = control.context.registry.metrics.counters.unmatched_requests
         problems = summary.list_problems(
-            services, inputs.certificates, config_errors, unmatched, warnings, project_services, failed
+            [(one.published, diagnosis) for one, diagnosis in zip(controllers, diagnoses, strict=True)],
+            certificates,
+            _drop_outdated_errors(config_errors, controllers),
+            [entry for entry in unmatched if wall_time() - entry.at < SAMPLES_PER_MINUTE],
+            warnings,
+            {row.service for row in rows if row.project},
+            _find_failed_changes(controllers),
         )
-        level, verdict = summary.summarize_status(rows, problems)
+
+        judged_rows = rows
         if has_service_prefix():
             problems = [problem for problem in problems if not problem.services or name in problem.services]
-            level, verdict = summary.summarize_status([row for row in rows if row.service == name], problems)
+            judged_rows = [row for row in rows if row.service == name]
+        level, verdict = summary.summarize_status(judged_rows, problems)
+
         report = StatusReport(
             level=level.value,
             verdict=verdict,
             verdict_commands=list_commands(verdict),
-            problems=[*map(serialize_problem, problems)],
-            services=[*map(serialize_service, rows)],
-            certificates=[*map(serialize_certificate, inputs.certificates)],
+            problems=list(map(serialize_problem, problems)),
+            services=list(map(serialize_service, rows)),
+            certificates=list(map(serialize_certificate, certificates)),
             service=name,
             replicas=_get_replica_traffic(),
             release=__version__,
@@ -143,6 +130,29 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
         if os.environ.get("LOADBALANCER_IN_IMAGE"):
             report["image_build"] = "interpreted" if SPEEDUPS is None else "compiled"
         return success_response(report)
+
+
+async def _summarize_services(
+    controllers: Sequence[ServiceController],
+    diagnoses: Sequence[Diagnosis],
+    certificates: Sequence[CertificateState],
+) -> list[ServiceSummary]:
+    all_services = [controller.published for controller in controllers]
+    rows = await collect_gradually(
+        _summarize_service(controller, diagnosis, certificates, all_services)
+        for controller, diagnosis in zip(controllers, diagnoses, strict=True)
+    )
+
+    services = [controller.service for controller in controllers]
+    return await asyncio.gather(*map(start_task, map(_add_drift, rows, services)))
+
+
+def _find_failed_changes(controllers: Sequence[ServiceController]) -> dict[str, Deployment]:
+    return {
+        controller.published.name: deployment
+        for controller in controllers
+        if (deployment := summary.find_failed_change(controller.service.desired))
+    }
 
 
 async def _add_drift(row: ServiceSummary, service: Service) -> ServiceSummary:
@@ -159,7 +169,7 @@ async def _add_drift(row: ServiceSummary, service: Service) -> ServiceSummary:
 
 
 def _get_replica_traffic() -> dict[str, TrafficStats]:
-    if (current := find_current_service()) is None:
+    if (current := find_current_controller()) is None:
         return {}
     return {
         replica.hostname: serialize_traffic(current.sampler.rates.get_replica_traffic(replica.hostname))
@@ -167,16 +177,18 @@ def _get_replica_traffic() -> dict[str, TrafficStats]:
     }
 
 
-def _list_current_config_errors(inputs: StatusInputs) -> list[str]:
+def _drop_outdated_errors(
+    config_errors: Sequence[str], controllers: Sequence[ServiceController]
+) -> list[str]:
     """Return the configuration's errors, without the failed deployments that a rollback has followed."""
     outdated = {
-        (service.name, deployment.id)
-        for service, sampler in inputs.services
-        if (deployment := summary.find_outdated_failure(sampler.service.desired))
+        (controller.published.name, deployment.id)
+        for controller in controllers
+        if (deployment := summary.find_outdated_failure(controller.service.desired))
     }
 
     errors = []
-    for error in inputs.config_errors:
+    for error in config_errors:
         # A warning names an access control that is not in effect, and a rollback does not change that.
         if (
             isinstance(error, summary.ServiceConfigProblem)
@@ -188,55 +200,52 @@ def _list_current_config_errors(inputs: StatusInputs) -> list[str]:
     return errors
 
 
-def _select_config_problems(inputs: StatusInputs, service: str) -> StatusInputs:
-    """Return `inputs` without the configuration errors and warnings of other services. An error that names no
-    service, such as an unreadable file, holds up the changes of all.
+def _concerns_service(error: str, service: str) -> bool:
+    """Return whether a configuration error concerns `service`. An error that names no service, such as an
+    unreadable file, holds up the changes of all.
     """
-    errors = [
-        error
-        for error in inputs.config_errors
-        if not isinstance(error, summary.ServiceConfigProblem) or error.service == service
-    ]
-    warnings = [warning for warning in inputs.warnings if warning.service in ("", service)]
-    return replace(inputs, config_errors=errors, warnings=warnings)
+    return not isinstance(error, summary.ServiceConfigProblem) or error.service == service
 
 
-def _find_warnings(inputs: StatusInputs, rows: Sequence[ServiceSummary]) -> Iterator[StatusProblem]:
-    yield from map(summary.describe_config_warning, inputs.warnings)
-    yield from inputs.startup_problems
-    if (free_bytes := read_free_space(get_state_folder())) is not None and free_bytes < LOW_SPACE_BYTES:
+def _find_server_warnings(control: Control) -> Iterator[StatusProblem]:
+    yield from control.startup_problems
+
+    free_bytes = read_free_space(get_state_folder())
+    if free_bytes is not None and free_bytes < LOW_SPACE_BYTES:
         yield summary.describe_low_disk_space(str(get_state_folder()), free_bytes)
-    if inputs.recovery:
-        yield summary.describe_recovered_list(inputs.recovery)
-    for (service, sampler), row in zip(inputs.services, rows, strict=True):
-        exposed = [
-            (replica.hostname, instance.exposed_addresses)
-            for replica in sampler.service.fleet.replica_set.replicas
-            for instance in replica.instances
-            if instance.exposed_addresses
-        ]
-        if row.certificate == describe_missing_host():
-            yield summary.describe_missing_host(service.name)
-        if problem := sampler.service.fleet.store.problem:
-            hint = (
-                "free some space or restore access; until then, deployments wait and a restart loses changes"
-            )
-            yield StatusProblem(
-                Severity.WARN, "the state is not saved", problem, hint, services=(service.name,)
-            )
-        if recovery := sampler.service.desired.recovery:
-            yield summary.describe_recovered_service(service.name, sampler.service.name, recovery)
-        if failed := sampler.service.desired.failed_rollback:
-            yield summary.describe_failed_rollback(service.name, sampler.service.name, failed)
-        if held := sampler.service.desired.list_kept_controls():
-            yield summary.describe_held_controls(
-                service.name, sampler.service.name, held, sampler.service.desired.current or 0
-            )
-        if reverted := summary.find_reverted_rollback(sampler.service.desired):
-            yield summary.describe_reverted_rollback(service.name, sampler.service.name, reverted)
-        yield from list_cron_problems(service.name, sampler.service.name, row.cron)
-        if exposed:
-            yield summary.describe_exposure(service.name, exposed)
+
+    if control.desired.recovery:
+        yield summary.describe_recovered_list(control.desired.recovery)
+
+
+def _find_service_warnings(service: Service, row: ServiceSummary) -> Iterator[StatusProblem]:
+    name, desired = row.service, service.desired
+    if row.certificate == describe_missing_host():
+        yield summary.describe_missing_host(name)
+
+    if problem := service.fleet.store.problem:
+        hint = "free some space or restore access; until then, deployments wait and a restart loses changes"
+        yield StatusProblem(Severity.WARN, "the state is not saved", problem, hint, services=(name,))
+    if desired.recovery:
+        yield summary.describe_recovered_service(name, service.name, desired.recovery)
+
+    if failed := desired.failed_rollback:
+        yield summary.describe_failed_rollback(name, service.name, failed)
+    if held := desired.list_kept_controls():
+        yield summary.describe_held_controls(name, service.name, held, desired.current or 0)
+    if reverted := summary.find_reverted_rollback(desired):
+        yield summary.describe_reverted_rollback(name, service.name, reverted)
+
+    yield from list_cron_problems(name, service.name, row.cron)
+
+    exposed = [
+        (replica.hostname, instance.exposed_addresses)
+        for replica in service.fleet.replica_set.replicas
+        for instance in replica.instances
+        if instance.exposed_addresses
+    ]
+    if exposed:
+        yield summary.describe_exposure(name, exposed)
 
 
 def _classify_web(service: ServiceSettings, fleet: Fleet) -> ServedBy:
@@ -261,13 +270,14 @@ def _summarize_buffering(option: str, fleet: Fleet) -> BufferingSummary | None:
 
 
 def _summarize_service(
-    service: ServiceSettings,
-    sampler: TrafficSampler,
+    controller: ServiceController,
     diagnosis: Diagnosis,
     certificates: Sequence[CertificateState],
     all_services: Sequence[ServiceSettings],
 ) -> ServiceSummary:
-    fleet, desired = sampler.service.fleet, sampler.service.desired
+    service, sampler = controller.published, controller.sampler
+    fleet, desired = controller.fleet, controller.service.desired
+
     served_by = _classify_web(service, fleet)
     urls: tuple[str, ...] = ()
     certificate = None
@@ -294,9 +304,9 @@ def _summarize_service(
         has_web=served_by is not ServedBy.NOTHING,
         served_by=served_by,
         buffering=_summarize_buffering(service.settings.buffering, fleet),
-        cron=tuple(sampler.service.cron.describe()),
+        cron=tuple(controller.service.cron.describe()),
         commit=fleet.version.commit if fleet.version else None,
-        project=sampler.service.options.project or None,
+        project=controller.service.options.project or None,
         workers=tuple(process for process in fleet.describe_processes() if process["name"] != WEB)
         if fleet.replica_set.workers or fleet.running_spec.processes
         else (),

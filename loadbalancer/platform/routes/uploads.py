@@ -11,7 +11,9 @@ from quart_schema import document_querystring, document_request, document_respon
 from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.response_schemas import document_errors, make_response_type
 from loadbalancer.admin.common.responses import success_response
-from loadbalancer.admin.common.service_context import current_service, get_current_service_name
+from loadbalancer.admin.common.service_context import (
+    get_current_service_name,
+)
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
@@ -29,6 +31,7 @@ from loadbalancer.artifacts.uploads import Blob, UploadStore
 from loadbalancer.config.settings import get_state_folder
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.model.external import check_own_replicas
+from loadbalancer.platform.routes.context import current_service
 from loadbalancer.platform.routes.serializers import serialize_folder_upload, serialize_image_upload
 from loadbalancer.platform.service.service import Service
 
@@ -152,7 +155,7 @@ def get_upload_store() -> UploadStore:
 
 
 def _get_open_service() -> Service:
-    service = current_service().service
+    service = current_service()
     service.fleet.replica_set.check_open()
     return service
 

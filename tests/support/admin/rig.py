@@ -1,20 +1,23 @@
-"""The admin application for a single fleet, without the rest of the load balancer."""
+"""The admin application for a single service, without the rest of the load balancer."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
 from types import SimpleNamespace
-from typing import Any, NoReturn
+from typing import Any
 
 from pydantic import SecretStr
 from quart import Quart
 
-from loadbalancer.admin import app as application
+from loadbalancer.admin.app import create_admin_app
 from loadbalancer.admin.auth.token_auth import AdminAuth, IdentifySender
-from loadbalancer.admin.common.service_context import bind_service
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.platform.certificates.manager import CertificateManager
+from loadbalancer.platform.plan.desired_state import DesiredServices
+from loadbalancer.platform.routes.app import add_platform_routes
+from loadbalancer.platform.routes.context import bind_controller
 from loadbalancer.platform.service.service import Service
+from loadbalancer.platform.state.rollback import RollbackRequest
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
@@ -41,7 +44,7 @@ def create_admin(
 ) -> Quart:
     """Make the application. `options` are those of the service."""
     published = ServiceSettings(DEFAULT_SERVICE, Settings.model_construct(**options))
-    controller = SimpleNamespace(
+    controller: Any = SimpleNamespace(
         published=published,
         project=None,
         service=service,
@@ -50,22 +53,28 @@ def create_admin(
         sampler=recorder or TrafficSampler(service, metrics),
     )
 
-    def reject_change(*_: object) -> NoReturn:
-        raise AssertionError("the services of this application do not change")
-
-    context = application.AdminContext(
-        AdminAuth(token, identify),
-        {DEFAULT_SERVICE: controller},
-        reject_change,
-        reject_change,
-        metrics.collect_with_process,
-        CertificateManager(),
+    context = SimpleNamespace(
+        settings=Settings.model_validate({}),
+        certificates=CertificateManager(),
+        warnings=(),
+        registry=SimpleNamespace(metrics=metrics),
     )
-    app = application.create_admin_app(context, needs_token=token is not None)
+    control: Any = SimpleNamespace(
+        context=context,
+        controllers={DEFAULT_SERVICE: controller},
+        desired=DesiredServices(),
+        startup_problems=[],
+        list_config_errors=list,
+        rollbacks=SimpleNamespace(make_request=lambda _, to, key: RollbackRequest(to, key)),
+    )
+
+    auth = AdminAuth(token, identify)
+    app = create_admin_app(auth, metrics.collect_with_process)
+    add_platform_routes(app, control, auth, "")
     inner = app.asgi_app
 
     async def with_current_service(*request: Any) -> None:
-        with bind_service(controller):
+        with bind_controller(controller):
             await inner(*request)
 
     app.asgi_app = with_current_service  # type: ignore[method-assign, assignment]

@@ -1,0 +1,74 @@
+"""The commands of the leader's control plane, and the state that they share."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, TypeVar
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.services import ServiceSettings
+from loadbalancer.errors import LoadBalancerError, ShuttingDownError
+from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.platform.control.config_commands import ConfigCommands
+from loadbalancer.platform.control.process_context import BalancerProcessContext
+from loadbalancer.platform.control.rollback_commands import RollbackCommands
+from loadbalancer.platform.control.service_manager import ServiceManager
+from loadbalancer.platform.plan.desired_state import DesiredServices
+from loadbalancer.platform.status.summary import StatusProblem
+from loadbalancer.util.tasks import BackgroundTasks, get_task_result
+
+T = TypeVar("T")
+
+
+class Control:
+    """What the admin routes call during one leadership term.
+
+    A route that changes the services passes its command to `run`:
+
+        result = await control.run(control.config.down(project, names))
+
+    Args:
+        find_platform: Returns the platform for which images must be built.
+        make_backend: Creates the backend that runs a service's replicas.
+    """
+
+    def __init__(
+        self,
+        context: BalancerProcessContext,
+        manager: ServiceManager,
+        find_platform: Callable[[], Awaitable[str]],
+        make_backend: Callable[[ServiceSettings], Backend],
+    ) -> None:
+        self.context = context
+        self.manager = manager
+        self.controllers = manager.controllers
+        self.config = ConfigCommands(context, manager, find_platform, make_backend)
+        self.rollbacks = RollbackCommands(manager, self.config, context.shutdown)
+        self.tasks = BackgroundTasks(LoadBalancerError)
+        """The commands in progress. They are cancelled when the term ends."""
+        self.startup_problems: list[StatusProblem] = []
+        """The problems that the start of the control plane has found."""
+
+    @property
+    def desired(self) -> DesiredServices:
+        """The desired state of the list of services."""
+        return self.manager.store.desired
+
+    def list_config_errors(self) -> list[str]:
+        """Return the errors that keep all or part of the configuration from being applied."""
+        file_errors = [self.context.config_error] if self.context.config_error else []
+        return file_errors + self.config.reload_errors + self.manager.errors
+
+    async def run(self, command: Coroutine[Any, Any, T]) -> T:
+        """Run a command in a task of its own, so that a client that disconnects does not cancel it.
+
+        Raises:
+            ShuttingDownError: The leadership term has ended first.
+        """
+        task = self.tasks.start(command, "configuration change")
+        await asyncio.wait({task})
+        if task.cancelled():
+            raise ShuttingDownError(
+                "this load balancer is no longer the leader; the next leader will continue the change",
+                code=ErrorCode.NOT_ACTIVE,
+            )
+        return get_task_result(task)
