@@ -39,7 +39,7 @@ from loadbalancer.platform.routes.serializers import (
 )
 from loadbalancer.platform.routes.services import has_service_prefix
 from loadbalancer.platform.service.service import Service
-from loadbalancer.platform.state.desired import Deployment
+from loadbalancer.platform.state.deployment import Deployment
 from loadbalancer.platform.status import summary
 from loadbalancer.platform.status.cron_problems import list_cron_problems
 from loadbalancer.platform.status.diagnosis import Diagnosis
