@@ -6,6 +6,7 @@ The modules, in reading order:
 - `inventory`: finds the persistent paths and volumes of a service.
 - `data_export`: streams that data.
 - `restore`: restores a backup.
+- `project_restore`: replaces the data of one project.
 - `data_import`: receives its data, and puts that in place.
 - `quiescing`: stops the services whose data is copied or replaced.
 - `lease`: releases what a vanished client has left behind.

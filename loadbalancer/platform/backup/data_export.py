@@ -77,8 +77,10 @@ class DataExporter:
         """Return whether only an earlier move has put a service into maintenance mode. A second backup must
         not take that to the new server.
         """
-        replica_set = self._controllers[name].service.fleet.replica_set
-        return name in self._moved_while_serving and MOVED in replica_set.quiesced_by
+        controller = self._controllers.get(name)
+        if controller is None or name not in self._moved_while_serving:
+            return False
+        return MOVED in controller.service.fleet.replica_set.quiesced_by
 
     async def export(self, *, is_move: bool) -> AsyncGenerator[bytes]:
         """Yield the stream. May raise `LoadBalancerError`."""

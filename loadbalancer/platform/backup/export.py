@@ -9,20 +9,20 @@ import json
 import os
 import platform
 from collections.abc import AsyncGenerator, Iterator, Sequence
-from pathlib import PurePath
 
 from loadbalancer import __version__
+from loadbalancer.api.defaults import COMPOSE_PROJECT_PREFIX
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.backup.folder_archive import pack_folder
 from loadbalancer.artifacts.backup.format import BACKUP_FORMAT, ExternalData, ServerBackup, ServiceBackup
 from loadbalancer.artifacts.disk import run_disk_io
 from loadbalancer.artifacts.folders.manager import FolderManager
-from loadbalancer.artifacts.folders.persistent_paths import PersistentPaths
 from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.config.services import is_sample
-from loadbalancer.config.values.data_paths import parse_paths
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.platform.backup.data_export import DataExporter
+from loadbalancer.platform.backup.inventory import list_data, look_up
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
@@ -31,11 +31,12 @@ from loadbalancer.util.clock_and_random import to_datetime, wall_time
 
 
 class BackupExporter:
-    """Reads what a backup contains. It changes nothing."""
+    """Reads what a backup contains. Only a move changes anything."""
 
     def __init__(self, context: BalancerProcessContext, manager: ServiceManager) -> None:
         self._context = context
         self._manager = manager
+        self.data = DataExporter(manager.controllers)
 
     async def describe(self) -> ServerBackup:
         from loadbalancer.platform.backup.certificates import export_certificates  # It imports cryptography.
@@ -51,7 +52,10 @@ class BackupExporter:
         }
         services = []
         problems: list[str] = []
-        notes = [*self._list_notes(desired)]
+        notes = list(self._list_notes(desired))
+        if projects := await self._list_compose_projects(desired):
+            notes.append(f"Compose projects are not included: {', '.join(projects)}")
+
         for entry in desired.wanted:
             service = ServiceBackup(
                 name=entry.name,
@@ -60,6 +64,8 @@ class BackupExporter:
             )
             if entry.name in started:
                 backend, state = started[entry.name]
+                if self.data.is_in_maintenance_for_move(entry.name):
+                    state = state.set_maintenance(False)
                 service = await _add_versions(service, backend, state, problems)
                 if _runs_in_working_directory(state):
                     notes.append(
@@ -92,10 +98,21 @@ class BackupExporter:
             return controller.backend.backup_driver().export_image(artifact)
         return _export_folder(controller.backend.folders(), artifact)
 
+    async def _list_compose_projects(self, desired: DesiredServices) -> list[str]:
+        """Return the Compose projects to which this server forwards, or that run beside it."""
+        projects = {
+            entry.project.removeprefix(COMPOSE_PROJECT_PREFIX)
+            for entry in desired.wanted
+            if entry.project.startswith(COMPOSE_PROJECT_PREFIX)
+        }
+        backends = [one.backend for one in self._manager.controllers.values() if one.is_open]
+        if backends:
+            projects.update(await backends[0].backup_driver().list_compose_projects())
+        return sorted(projects)
+
     def _list_notes(self, desired: DesiredServices) -> Iterator[str]:
         settings = self._context.settings
-        if settings.effective_backend() == "docker":
-            yield "Compose projects are not included, because each has a load balancer of its own"
+        yield "the server's own options, as in server.toml, and its admin token are not included"
         if settings.tls_cert:
             yield "the files of --tls-cert and --tls-key are not included"
         if removed := [name for name in desired.retired if name in desired.retired_projects]:
@@ -126,11 +143,8 @@ async def _add_versions(
     driver = backend.backup_driver()
     images = set()
     folders = set()
-    data = []
     for version in state.versions:
         is_serving = version.number in state.serving_versions
-        if is_serving:
-            data += await driver.list_data(version.spec)
         try:
             if version.spec.files:
                 backend.folders().check_exists(version.spec.files)
@@ -142,10 +156,16 @@ async def _add_versions(
                 raise
             if is_serving or version.number in state.served:
                 problems.append(f"{service.name}: {error}")
+
+    # A persistent file that the application has not created yet is not missing on the next server either.
+    data = [
+        one
+        for one in await list_data(backend, state)
+        if one.kind != "persistent path" or (await look_up(backend, one)).exists is not False
+    ]
     if folders:
         store = FolderStore(backend.folders().root)
-        paths = parse_paths(backend.folders().get_persist())
-        data += await run_disk_io(store.root, lambda: [*_list_folder_data(store, sorted(folders), paths)])
+        data += await run_disk_io(store.root, lambda: list(_list_interpreters(store, sorted(folders))))
         service = service.model_copy(update={"folder_root": str(store.root)})
     return service.model_copy(
         update={
@@ -157,12 +177,7 @@ async def _add_versions(
     )
 
 
-def _list_folder_data(
-    store: FolderStore, folders: Sequence[str], persistent_paths: Sequence[PurePath]
-) -> Iterator[ExternalData]:
-    for path in persistent_paths:
-        if (location := PersistentPaths(store).locate(path)).exists():
-            yield ExternalData(kind="persistent path", name=str(path), location=str(location))
+def _list_interpreters(store: FolderStore, folders: Sequence[str]) -> Iterator[ExternalData]:
     for folder in folders:
         for config in (store.root / folder).glob("*/pyvenv.cfg"):
             python = os.path.realpath(config.with_name("bin") / "python")

@@ -6,4 +6,5 @@ The modules, in reading order:
 - `anonymous`: passes a replica's anonymous volumes to its next container.
 - `copy`: copies anonymous volumes to the container that replaces the load balancer.
 - `writable_layer`: copies a replica's other files to that container.
+- `data_container`: runs the program that copies volumes for a backup.
 """
