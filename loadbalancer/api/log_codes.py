@@ -217,6 +217,7 @@ class LogCode(StrEnum):
     STATIC_FILES_UNAVAILABLE = "static_files_unavailable"
     STATIC_LINKS_SKIPPED = "static_links_skipped"
     STOPPED = "stopped"
+    STOPPED_FOR_MOVE = "stopped_for_move"
     STOPPING = "stopping"
     STOP_TIMEOUT_EXCEEDED = "stop_timeout_exceeded"
     STORED_RING_FAILED = "stored_ring_failed"

@@ -10,9 +10,9 @@ The first line of the input is a request in JSON. Its `roots` are the files or d
     inspect     tells which roots have data
     pack        writes the roots as tar members, with the names `data/NUMBER/PATH`
     unpack      reads `size` bytes of such members into a staging directory for each root. At the next line of
-                input, it copies the present data aside. At the line after that, it puts the new data in place.
+                input, it copies the present data aside. At the one after that, it puts the new data in place.
 
-The output consists of frames. Each step ends with a message in JSON, which has `error` if the step has failed.
+The output consists of frames. Each step ends with a message in JSON, which has `error` if the step failed.
 The program exits when its input ends, and first removes whatever it has not put in place. Nothing is thus
 left half done if the load balancer is killed.
 """

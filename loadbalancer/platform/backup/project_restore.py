@@ -58,7 +58,9 @@ class ProjectRestore:
                     lookup = await look_up(controller.backend, counterpart)
                     needed.append(FoundData(service.name, data, lookup))
                 elif data.location in self._manifest.data:
-                    unused.append(f"{service.name}: {data.describe()} is not restored, as it is no longer used")
+                    unused.append(
+                        f"{service.name}: {data.describe()} is not restored, as it is no longer used"
+                    )
 
         aside = f"replaced-data-{to_datetime(wall_time()):%Y%m%d-%H%M%S}-{new_token(2)}"
         plan = plan_replacement(self._manifest, needed, aside)
@@ -103,7 +105,9 @@ class ProjectRestore:
     async def wait_until_started(self) -> list[str]:
         """Wait until each replica serves again or has failed, and return the failures."""
         counts = {
-            name: {replica: replica.down_count for replica in controller.service.fleet.replica_set.all_members()}
+            name: {
+                replica: replica.down_count for replica in controller.service.fleet.replica_set.all_members()
+            }
             for name, controller in self._writers.items()
         }
 

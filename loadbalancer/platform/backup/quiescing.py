@@ -51,7 +51,10 @@ async def quiesce(controllers: Controllers) -> AsyncIterator[None]:
         yield
     finally:
         for controller in controllers.values():
-            controller.service.fleet.replica_set.end_quiescing(holder)
+            replica_set = controller.service.fleet.replica_set
+            for replica in replica_set.all_replicas:
+                replica.skip_backoff()  # Other data may mend a replica that has kept failing.
+            replica_set.end_quiescing(holder)
 
 
 async def keep_stopped(service: Service) -> None:
@@ -76,7 +79,13 @@ async def _wait_until_stopped(service: Service) -> None:
     for job in jobs:
         job.cancel()
 
+    # An instance of an earlier version would otherwise serve its assets until the skew window ends.
     replica_set = service.fleet.replica_set
+    for replica in replica_set.replicas:
+        for instance in replica.instances:
+            if instance.is_lingering:
+                instance.stop_lingering()
+
     await replica_set.wait_until(
         lambda: all(not replica.instances or replica.stop_problem for replica in replica_set.all_replicas)
     )

@@ -57,7 +57,9 @@ async def has_volume(docker: Docker, name: str) -> bool:
 
 
 @asynccontextmanager
-async def run_container_tool(docker: Docker, volumes: Sequence[str], own_image: str) -> AsyncIterator[DataTool]:
+async def run_container_tool(
+    docker: Docker, volumes: Sequence[str], own_image: str
+) -> AsyncIterator[DataTool]:
     """Run the data tool on volumes. Those that do not exist are created, and stay only if the tool commits.
 
     Args:
