@@ -139,4 +139,4 @@ async def _wait_for_replicas(controller: ServiceController, down_counts: dict[Re
     await replica_set.wait_until(lambda: bool(replica_set.quiesced_by or list_failed() or not list_waiting()))
     if replica_set.quiesced_by:
         return "it stays stopped for a move"
-    return next((replica.reason for replica in list_failed()), "")
+    return next((replica.reason or "it has failed" for replica in list_failed()), "")

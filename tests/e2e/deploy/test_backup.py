@@ -60,7 +60,7 @@ def test_moves_to_a_server_with_other_paths(tmp_path: Path) -> None:
             assert_succeeds(run_in(shop, old, "up"))
         media = (find_folder(old) / "media").resolve()
         (media / "photo").write_text("photo")
-        saved = run(old, "backup", file)
+        saved = run(old, "backup", file, "--no-data")
         assert_succeeds(saved)
         assert str(media) in saved.stderr
         assert file.stat().st_mode & 0o777 == 0o600

@@ -1,6 +1,7 @@
 """Damaged backup files and folder archives."""
 
 import io
+import json
 import tarfile
 from pathlib import Path, PurePath
 
@@ -8,7 +9,7 @@ import pytest
 
 from loadbalancer.artifacts.backup.file import BackupReader, BackupWriter
 from loadbalancer.artifacts.backup.folder_archive import check_complete, pack_folder, unpack_folder
-from loadbalancer.artifacts.backup.format import BackupManifest, InvalidBackupError
+from loadbalancer.artifacts.backup.format import BackupManifest, InvalidBackupError, parse_manifest
 from loadbalancer.artifacts.folders.data_merge import DataMerge
 from loadbalancer.artifacts.folders.persistent_paths import PersistentPaths
 from loadbalancer.artifacts.folders.store import FolderStore
@@ -19,6 +20,14 @@ NAME = "20260101-000000-00000000"
 
 def write_backup(format: int = 1) -> bytes:
     blob = compute_blob([b"the code"])
+    file = io.BytesIO()
+    writer = BackupWriter(file)
+    writer.add_blob(blob, io.BytesIO(b"the code"))
+    if format > 1:
+        header = tarfile.TarInfo("data/0")
+        header.size = 512
+        writer.add_data(0, header.tobuf() + b"process".ljust(512))
+
     manifest = {
         "format": format,
         "release": "1.2.0",
@@ -32,26 +41,41 @@ def write_backup(format: int = 1) -> bytes:
         "problems": [],
         "images": {},
         "folders": {NAME: blob},
+        "data": {"rows": {"number": 0, "segments": writer.finish_data()[0]}} if format > 1 else {},
     }
-    file = io.BytesIO()
-    writer = BackupWriter(file)
-    writer.add_blob(blob, io.BytesIO(b"the code"))
     writer.finish(BackupManifest.model_validate(manifest))
     return file.getvalue()
 
 
 def verify(data: bytes) -> None:
-    BackupReader(io.BytesIO(data)).verify(lambda size: None)
+    reader = BackupReader(io.BytesIO(data))
+    reader.verify([*reader.manifest.blobs, *reader.manifest.segments], lambda size: None)
 
 
-def test_rejects_truncated_modified_and_newer_files() -> None:
-    data = write_backup()
+@pytest.mark.parametrize("format", [1, 2])
+def test_rejects_truncated_modified_and_newer_files(format: int) -> None:
+    data = write_backup(format)
     verify(data)
     truncated = [data[:size] for size in range(0, len(data.rstrip(b"\0")), 16)]
-    modified = [data.replace(part, part.upper()) for part in (b"the code", b"process", b"blobs")]
-    for damaged in (*truncated, *modified, write_backup(format=2)):
+    modified = [data.replace(part, part.upper(), 1) for part in (b"the code", b"process", b"blobs")]
+    for damaged in (*truncated, *modified, write_backup(format=3)):
         with pytest.raises(InvalidBackupError):
             verify(damaged)
+
+
+@pytest.mark.parametrize(
+    ("kind", "name"),
+    [("persistent path", "../x"), ("volume", "/etc"), ("anonymous volume", "/etc"), ("path", "/etc")],
+)
+def test_rejects_data_whose_destination_is_no_path_of_a_folder_or_volume(kind: str, name: str) -> None:
+    manifest = json.loads(BackupReader(io.BytesIO(write_backup(format=2))).manifest_text)
+    data = {"kind": kind, "name": name, "location": name}
+    manifest["services"] = [{"name": "shop", "wanted": {}, "active": {}, "data": [data]}]
+    parse_manifest(json.dumps(manifest).encode())
+
+    manifest["data"][name] = manifest["data"].pop("rows")
+    with pytest.raises(InvalidBackupError):
+        parse_manifest(json.dumps(manifest).encode())
 
 
 @pytest.mark.parametrize("path", ["../file", f"{NAME}/../../file", f"{NAME}/link/file", "persistent.json"])
