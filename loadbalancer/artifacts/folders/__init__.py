@@ -8,6 +8,7 @@ The modules, in reading order:
 - `persistent_paths`: links the paths of `persist` in each version folder to the data.
 - `written_files`: finds the files that an application has written into its folder.
 - `build_isolation`: keeps the data out of the reach of a build.
+- `dependencies`: gives a new folder the installed packages of the running one.
 - `data_merge`: adds the files of earlier folders, or of a renamed service, to the data.
 - `data_comparison`: finds what a switch to another folder does to the data.
 - `manager`: creates, deduplicates and removes version folders.

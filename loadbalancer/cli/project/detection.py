@@ -15,6 +15,7 @@ from loadbalancer.cli.project.guess import (
     list_files,
     list_program_files,
     read_source,
+    skip_if_reused,
 )
 from loadbalancer.config.values.text_file import read_text
 
@@ -164,7 +165,7 @@ def _guess_mkdocs(directory: Path) -> Guess | None:
 
     theme = "mkdocs-material" if "material" in read_source(directory / "mkdocs.yml") else "mkdocs"
     build = python_rules.list_python_steps(directory, theme)
-    build = build or ["python3 -m venv .venv", f".venv/bin/pip install {theme}"]
+    build = build or [skip_if_reused(".venv", ["python3 -m venv .venv", f".venv/bin/pip install {theme}"])]
     return Guess("a site that MkDocs builds", {"static": "site"}, build=[*build, "mkdocs build"])
 
 

@@ -3,7 +3,14 @@
 import re
 from pathlib import Path
 
-from loadbalancer.cli.project.guess import COMMAND_STEP, Guess, find_installer, list_files, read_source
+from loadbalancer.cli.project.guess import (
+    COMMAND_STEP,
+    Guess,
+    find_installer,
+    list_files,
+    read_source,
+    skip_if_reused,
+)
 
 _CREATE_VENV = "python3 -m venv .venv"
 
@@ -21,7 +28,7 @@ _INSTALLERS = {
     "pyproject.toml": f"{_CREATE_VENV} && .venv/bin/pip install .",
 }
 
-_MODULES = ("app.py", "main.py", "wsgi.py", "server.py", "app/main.py", "*/__init__.py")
+_MODULES = ("app.py", "main.py", "wsgi.py", "server.py", "app/main.py", "*/main.py", "*/__init__.py")
 
 _STREAMLIT_SCRIPTS = ("streamlit_app.py", "app.py", "main.py", "Home.py", "*.py")
 
@@ -98,7 +105,7 @@ def list_python_steps(directory: Path, *programs: str) -> list[str]:
     if build and programs:
         pip = "uv pip" if build == [_INSTALLERS["uv.lock"]] else ".venv/bin/pip"
         build.append(f"{pip} install {' '.join(programs)}")
-    return build
+    return [skip_if_reused(".venv", build)] if build else []
 
 
 def find_migration(directory: Path) -> str:
@@ -124,5 +131,6 @@ def _describe_server(directory: Path, framework: str, command: str) -> Guess:
     guess = Guess(f"a {framework} project", {"command": command}, build=list_python_steps(directory, program))
     if not guess.build:
         guess.steps.append("list the dependencies in requirements.txt")
-        guess.build = [_INSTALLERS["requirements.txt"], f".venv/bin/pip install {program}"]
+        build = [_INSTALLERS["requirements.txt"], f".venv/bin/pip install {program}"]
+        guess.build = [skip_if_reused(".venv", build)]
     return guess

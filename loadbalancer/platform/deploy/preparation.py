@@ -13,9 +13,11 @@ from collections.abc import Callable, Collection, Sequence
 
 import structlog
 
+from loadbalancer.api.defaults import REUSED_MARKER
 from loadbalancer.api.deployments import PreDeployState
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.artifacts.folders.dependencies import Build
 from loadbalancer.config.procfile import describe_postdeploy
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.errors import BackendError
@@ -178,19 +180,13 @@ class VersionPreparation:
         if requests := plan_commands(options, new, before, built, timeout):
             self.respond()  # The caller polls for the commands' output.
             try:
-                await self._run_commands(requests, new, options)
+                await self._run_commands(requests, new, options, base)
             finally:
                 # What these commands have written is no data, because the folder has not served yet.
                 if new.spec.files and new.spec.files not in built:
                     await self._backend.folders().mark_built(new.spec.files)
         await self._store_static_files(new)
         return new
-
-    async def _finish_build(self, folder: str) -> None:
-        report = await self._backend.folders().finish_build(folder)
-        for note in describe_build(report):
-            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
-            self._add_note(note)
 
     def _add_note(self, note: str) -> None:
         self.note = f"{self.note}; {note}" if self.note else note
@@ -224,7 +220,11 @@ class VersionPreparation:
             await wait_for_first(self.cancelled, work=self._static_files.prepare(version))
 
     async def _run_commands(
-        self, requests: Sequence[JobRequest], version: ServiceVersion, options: FleetOptions
+        self,
+        requests: Sequence[JobRequest],
+        version: ServiceVersion,
+        options: FleetOptions,
+        base: ServiceVersion | None,
     ) -> None:
         """Run the commands one after the other, once the service's dependencies are ready."""
         log.info("pre-deploy command started", code=LogCode.PRE_DEPLOY_STARTED, version=version.number)
@@ -238,28 +238,60 @@ class VersionPreparation:
                     return
             for request in requests:
                 if request.kind is JobKind.BUILD:
-                    await self._backend.folders().begin_build(version.spec.files, options.persist)
-                job = self._job_runner.start(request, version, options.timing.stop)
-                self.jobs.append(job)
-                try:
-                    await wait_for_first(job.finished, self.cancelled)
-                finally:
-                    job.cancel()
-                    result = await job.wait()
+                    await self._build(request, version, options, base)
+                else:
+                    await self._run_command(request, version, options)
                 if self.cancelled.done():
                     return
-                if result.error is not None:
-                    raise result.error
-                if result.status is not JobStatus.SUCCEEDED:
-                    option = job.instance.identity.command_option
-                    prefix = f"the {option} " if option.endswith("command") else f"the {option} command "
-                    if request.kind is JobKind.BUILD:  # An image, by contrast, is built on the client.
-                        prefix += "on the server "
-                    suffix = " (--before-timeout)" if result.status is JobStatus.TIMED_OUT else ""
-                    raise BackendError(result.reason.wrap(prefix, suffix), code=ErrorCode.PRE_DEPLOY_FAILED)
-                if request.kind is JobKind.BUILD:
-                    await self._finish_build(version.spec.files)
             ending = "done"
         finally:
             self._command_state = ending
         log.info("pre-deploy command succeeded", code=LogCode.PRE_DEPLOY_SUCCEEDED, version=version.number)
+
+    async def _build(
+        self, request: JobRequest, version: ServiceVersion, options: FleetOptions, base: ServiceVersion | None
+    ) -> None:
+        folders = self._backend.folders()
+        folder = version.spec.files
+        await folders.begin_build(folder, options.persist)
+
+        previous = "" if base is None else base.spec.files
+        reuse = await folders.reuse_dependencies(
+            Build(folder, request.command, dict(version.spec.env), previous)
+        )
+
+        await self._run_command(request, version, options)
+        if self.cancelled.done():
+            return
+
+        for note in describe_build(await folders.finish_build(folder)):
+            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
+            self._add_note(note)
+
+        for directory in await folders.record_dependencies(reuse):
+            self._add_note(
+                f"build-command installs {directory} again for each version; to keep unchanged packages, "
+                f"write that step as: if [ ! -e {directory}/{REUSED_MARKER} ]; then STEP; fi"
+            )
+
+    async def _run_command(self, request: JobRequest, version: ServiceVersion, options: FleetOptions) -> None:
+        """Run one command. Raise `BackendError` if it has not succeeded, unless it was cancelled."""
+        job = self._job_runner.start(request, version, options.timing.stop)
+        self.jobs.append(job)
+        try:
+            await wait_for_first(job.finished, self.cancelled)
+        finally:
+            job.cancel()
+            result = await job.wait()
+
+        if self.cancelled.done() or result.status is JobStatus.SUCCEEDED:
+            return
+        if result.error is not None:
+            raise result.error
+
+        option = job.instance.identity.command_option
+        prefix = f"the {option} " if option.endswith("command") else f"the {option} command "
+        if request.kind is JobKind.BUILD:  # An image, by contrast, is built on the client.
+            prefix += "on the server "
+        suffix = " (--before-timeout)" if result.status is JobStatus.TIMED_OUT else ""
+        raise BackendError(result.reason.wrap(prefix, suffix), code=ErrorCode.PRE_DEPLOY_FAILED)

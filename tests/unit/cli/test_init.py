@@ -61,7 +61,11 @@ def package(scripts: dict[str, str], **fields: object) -> dict[str, str]:
         ),
         (
             {**package({}, devDependencies={"@11ty/eleventy": "3"}), ".eleventy.js": "dir: {output: 'out'}"},
-            {"static": "out", "build-command": "npm install --include=dev && npx @11ty/eleventy"},
+            {
+                "static": "out",
+                "build-command": "if [ ! -e node_modules/.reused ]; then npm install --include=dev; fi"
+                " && npx @11ty/eleventy",
+            },
         ),
         ({"hugo.toml": "", **GO}, {"static": "public", "build-command": "hugo"}),
         ({"mkdocs.yml": ""}, {"static": "site"}),
