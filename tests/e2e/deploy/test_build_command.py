@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import FILE_SERVER, assert_succeeds, url_of
 from tests.support.folders import write_files
 from tests.support.harness import LoadBalancer, loadbalancer
@@ -56,3 +57,21 @@ def test_changed_variable_builds_again(tmp_path: Path) -> None:
         write_files(Path(describe(lb, "versions")["versions"][0]["folder"]), {"orders.db": "rows"})
         assert "orders.db" in deploy_variable("newest")
         assert lb.call("GET", "/orders.db").body == b"rows"
+
+
+def test_edit_keeps_the_packages_and_only_a_failed_build_is_printed(tmp_path: Path) -> None:
+    install = "mkdir node_modules && echo $SERVER_VERSION > node_modules/version"
+    build = f"if [ ! -e node_modules/.reused ]; then {install}; fi && cat TEXT && grep -q good TEXT"
+    table = f'folder = "."\ncommand = {json.dumps(FILE_SERVER)}\nbuild-command = "{build}"'
+    files = {"lb.toml": f"[service.shop]\n{table}\nreplicas = 1\nskew-window = 0", "package.json": "{}"}
+    project = write_files(tmp_path / "shop", files)
+
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        for text, status in (("good-start", 0), ("bad-edit", 1), ("good-edit", 0)):
+            write_files(project, {"TEXT": f"{text}\n"})
+            result = run_in(project, lb, "up")
+            assert (result.returncode, text in result.stderr) == (status, bool(status)), result
+            lb.wait_for(LogCode.REPLICA_OUTPUT, line=text)
+
+        assert lb.call("GET", "/TEXT").body == b"good-edit\n"
+        assert lb.call("GET", "/node_modules/version").body == b"1\n"

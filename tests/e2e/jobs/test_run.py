@@ -81,11 +81,11 @@ def test_build_and_release_output_reaches_the_client(tmp_path: Path) -> None:
     with LoadBalancer("--config", str(file), replicas=None) as lb:
         lb.wait_for(LogCode.REPLICA_UP)
         file.write_text(first + shop)
-        assert run("apply", str(file)) == (0, ["built 1", "released 1"])
+        assert run("apply", str(file), "--verbose") == (0, ["built 1", "released 1"])
         deploy = ("deploy", "--service", "shop", "--bake", "0")
-        assert run(*deploy, "--env", "A=1") == (0, ["built 2", "released 2"])
+        assert run(*deploy, "--env", "A=1") == (0, ["released 2"])
         (folder / "status").write_text("5")
-        assert run(*deploy, "--folder", str(folder)) == (1, ["built 3", "released 3"])
+        assert run(*deploy, "--folder", str(folder), "--verbose") == (1, ["built 3", "released 3"])
         assert lb.call("GET", "/lb/services/shop/versions").json["message"]["current"] == 2
 
 

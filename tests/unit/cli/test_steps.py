@@ -32,8 +32,27 @@ def test_failed_step_shows_all_its_output() -> None:
     assert pipe.getvalue() == "  building\n    first\n    last\n"
 
 
-def test_slow_step_shows_whole_lines_while_it_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_step_shows_only_its_title(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(steps, "SLOW_STEP_SECONDS", 0)
+    with redirect_stderr(io.StringIO()) as pipe, steps.Step("building") as step:
+        step.capture_output().write(b"noise\n")
+        eventually(pipe.getvalue, "the step shows its title")
+    assert pipe.getvalue() == "  building\n"
+
+
+def test_terminal_shows_the_latest_line_in_place(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TERM", "xterm")
+    with redirect_stderr(Terminal()) as terminal, suppress(CommandError), steps.Step("building") as step:
+        step.capture_output().write(b"first\nlatest\n\n")
+        eventually(lambda: "latest" in terminal.getvalue(), "the step shows its progress")
+        assert "first" not in terminal.getvalue()
+        raise CommandError("failed")
+    assert "first" in terminal.getvalue()
+
+
+def test_verbose_step_shows_whole_lines_while_it_runs(request: pytest.FixtureRequest) -> None:
+    steps.verbose.set()
+    request.addfinalizer(steps.verbose.clear)
     with redirect_stderr(io.StringIO()) as pipe, steps.Step("building") as step:
         output = step.capture_output()
         output.write(b"first\nla")
