@@ -36,7 +36,7 @@ def test_slow_step_shows_only_its_title(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(steps, "SLOW_STEP_SECONDS", 0)
     with redirect_stderr(io.StringIO()) as pipe, steps.Step("building") as step:
         step.capture_output().write(b"noise\n")
-        eventually(pipe.getvalue, "the step shows its title")
+        eventually(lambda: "building" in pipe.getvalue(), "the step shows its title")
     assert pipe.getvalue() == "  building\n"
 
 
