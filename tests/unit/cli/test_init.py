@@ -173,6 +173,7 @@ def test_poetry_installs_only_the_dependencies(files: dict[str, str]) -> None:
         ("ENV DATABASE=/data/a.db\nUSER app", "", ["shop-data:/data"], "chown app /data"),
         ("", "open('a.db')", ["shop-data:/data"], "/data/a.db"),
         ("", "open('lib/a.db')", ["shop-data:/data"], "/data/a.db"),
+        ("WORKDIR /data\nCOPY . .", "open('a.db')", ["shop-storage:/storage"], "/storage/a.db"),
         ("VOLUME /app", "", None, "remove VOLUME /app"),
     ],
 )
