@@ -1,10 +1,12 @@
-"""Measures how long a one-line edit takes to deploy, beside `docker compose up -d --build`.
+"""Measures how long a one-line edit of an ordinary application takes to deploy, beside
+`docker compose up -d --build`.
 
 Each time is that of the whole command in a new process, with default settings and without visitors. The
 projects take turns, so that a busy moment of the machine does not affect only one of them.
 """
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -13,14 +15,19 @@ import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from datetime import datetime
 from http.client import HTTPException
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 from analysis import CHECKOUT
 from analysis.bench.comparison import ComparisonError
+from analysis.bench.sample_projects import DJANGO, DJANGO_IMAGE, EXPRESS, Application
 from analysis.harness.docker_cli import docker
 from analysis.harness.load_balancer import PYTHON, LoadBalancer, free_port, request
+from loadbalancer.api.log_codes import LogCode
 
 COMMAND_TIMEOUT_SECONDS = 900
 """The first `up` of a Compose project builds the load balancer's image."""
@@ -31,10 +38,13 @@ THIS_BUILD = "this"
 
 PROCESS_KEYS = f"folder = '.'\ncommand = '{PYTHON} app.py'"
 
-CONTAINER_KEYS = "build = '.'\nreplica-port = 8000"
+CONTAINER_KEYS = "build = '.'\nreplica-port = 8000\nreplicas = 3"
+
+USUAL_ENVIRONMENT = 'env = ["PYTHONPATH=", "PYTHONSAFEPATH=", "PYTHONPYCACHEPREFIX="]'
+"""Processes inherit the variables of `_select_build`, which a user's server does not have."""
 
 PROGRAM = """\
-import os, signal
+import os
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 PAGE = b"{page}"
@@ -46,30 +56,31 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(PAGE)
 
-# Without a handler, plain Compose would wait ten seconds for the container to stop.
-signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
-address = os.environ.get("LISTEN", "127.0.0.1"), int(os.environ["PORT"])
-ThreadingHTTPServer(address, Handler).serve_forever()
+ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
 """
 
-DOCKERFILE = """\
-FROM python:3.13-slim
-LABEL benchmark={name}
-ENV LISTEN=0.0.0.0 PORT=8000
-CMD ["python", "/app.py"]
-COPY app.py /
-"""
+TINY = Application("app.py", PROGRAM, lambda folder: None)
 
 
 class Project:
-    """A directory with a tiny web program, and the command that deploys it.
+    """A directory with a web application, and the command that deploys it.
 
     Args:
         build: The directory with the package `loadbalancer` that the command runs, or None for this checkout.
     """
 
-    def __init__(self, folder: Path, port: int, command: Sequence[str], build: Path | None = None) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        port: int,
+        command: Sequence[str],
+        application: Application,
+        build: Path | None = None,
+    ) -> None:
         self.folder = folder
+        self.output = ""
+        """What the command has printed last."""
+        self._application = application
         self._build = build
         self._port = port
         self._command = command
@@ -77,7 +88,8 @@ class Project:
 
     def edit(self) -> None:
         self._page = uuid.uuid4().hex  # No build cache has seen it.
-        (self.folder / "app.py").write_text(PROGRAM.format(page=self._page))
+        source = self._application.source.replace("{page}", self._page)
+        (self.folder / self._application.file).write_text(source)
 
     def edit_page(self, path: str) -> None:
         """Edit the home page of a site that consists of static files."""
@@ -87,11 +99,11 @@ class Project:
     def deploy(self, log: Callable[[str], None]) -> float:
         """Run the command, check that the last edit is being served, and return the command's seconds."""
         start = time.perf_counter()
-        output = _run(self.folder, *self._command, build=self._build)
+        self.output = _run(self.folder, *self._command, build=self._build)
         seconds = time.perf_counter() - start
-        log(output)
+        log(self.output)
         if self._fetch_page() != self._page:
-            raise ComparisonError(f"the edit is not being served after this output:\n{output}")
+            raise ComparisonError(f"the edit is not being served after this output:\n{self.output}")
         return seconds
 
     def _fetch_page(self) -> str | None:
@@ -136,13 +148,13 @@ def _run(folder: Path, *argv: str, build: Path | None = None) -> str:
 
 
 @contextmanager
-def _make_folder(*, has_image: bool) -> Iterator[Path]:
+def _make_folder(application: Application) -> Iterator[Path]:
     """Yield a project's directory, whose name is unique. Afterwards, remove the images built from it."""
     with tempfile.TemporaryDirectory() as parent:
         folder = Path(parent) / f"lbbench{uuid.uuid4().hex[:8]}"
         folder.mkdir()
-        if has_image:
-            (folder / "Dockerfile").write_text(DOCKERFILE.format(name=folder.name))
+        application.create(folder)
+        has_image = (folder / "Dockerfile").exists()
         try:
             yield folder
         finally:
@@ -152,34 +164,39 @@ def _make_folder(*, has_image: bool) -> Iterator[Path]:
 
 @contextmanager
 def serve_project(
-    backend: str, keys: str, build: Path | None = None
+    backend: str, keys: str | None, build: Path | None = None, application: Application = TINY
 ) -> Iterator[tuple[Project, LoadBalancer]]:
-    """Yield a project whose only service has `keys`, and an empty load balancer to which it deploys."""
-    with _make_folder(has_image=backend == "docker") as folder, ExitStack() as stack:
-        (folder / "lb.toml").write_text(f"[service.web]\n{keys}\n")
+    """Yield a project with one service, and an empty load balancer to which it deploys.
+
+    Args:
+        keys: The service's keys, or None for those that the build's `init` writes, with three replicas.
+    """
+    with _make_folder(application) as folder, ExitStack() as stack:
+        file = folder / "lb.toml"
+        if keys is None:
+            _run(folder, *LOADBALANCER, "init", build=build)
+            text = re.sub(r"(?m)^replicas = .*", "replicas = 3", file.read_text())
+            file.write_text(f"{text}{USUAL_ENVIRONMENT}\n")
+        else:
+            file.write_text(f"[service.web]\n{keys}\n")
+
         if backend == "docker":
             stack.callback(_run, folder, *LOADBALANCER, "destroy", folder.name, "--backend=docker", "--yes")
 
         options = ("--backend", backend, "--fleet", folder.name, "--empty")
         server = stack.enter_context(LoadBalancer(*options, replicas=None, env=_select_build(build)))
         command = [*LOADBALANCER, "up", f"--url=http://127.0.0.1:{server.port}"]
-        yield Project(folder, server.port, command, build), server
+        yield Project(folder, server.port, command, application, build), server
 
 
 @contextmanager
-def _three_replicas(backend: str, keys: str, build: Path | None) -> Iterator[Project]:
-    with serve_project(backend, f"replicas = 3\n{keys}", build) as (project, _):
-        yield project
-
-
-@contextmanager
-def _compose_project(program: Sequence[str], *arguments: str) -> Iterator[Project]:
+def _compose_project(program: Sequence[str], *arguments: str) -> Iterator[tuple[Project, None]]:
     port = free_port()
-    with _make_folder(has_image=True) as folder:
+    with _make_folder(DJANGO_IMAGE) as folder:
         text = f'services:\n  web:\n    build: .\n    ports: ["127.0.0.1:{port}:8000"]\n'
         (folder / "compose.yaml").write_text(text)
         try:
-            yield Project(folder, port, [*program, "up", *arguments])
+            yield Project(folder, port, [*program, "up", *arguments], DJANGO_IMAGE), None
         finally:
             _run(folder, *program, "down")
             if volumes := docker("volume", "ls", "--quiet", f"--filter=name={folder.name}").split():
@@ -191,53 +208,106 @@ def _has_compose() -> bool:
     return bool(shutil.which("docker")) and subprocess.run(argv, capture_output=True).returncode == 0
 
 
+@dataclass
+class _Row:
+    """The measurements of one project. Only a project of processes has the last two."""
+
+    project: Project
+    server: LoadBalancer | None
+    edited: list[float] = field(default_factory=list)
+    unchanged: list[float] = field(default_factory=list)
+    lines: list[int] = field(default_factory=list)
+    build_seconds: list[float] = field(default_factory=list)
+    megabytes: list[float] = field(default_factory=list)
+
+    def measure(self, log: Callable[[str], None]) -> None:
+        size = self._read_size()
+        self.project.edit()
+        self.edited.append(self.project.deploy(log))
+        self.lines.append(len(self.project.output.splitlines()))
+        if size:
+            self.megabytes.append((self._read_size() - size) / 1e6)
+            self.build_seconds.append(self._read_build_seconds())
+        self.unchanged.append(self.project.deploy(log))
+
+    def format(self) -> str:
+        cells = [_summarize(self.edited)]
+        cells.append(f"{median(self.build_seconds):.1f}" if self.build_seconds else "")
+        cells.append(f"{median(self.lines):.0f}")
+        cells.append(f"{median(self.megabytes):.0f}" if self.megabytes else "")
+        return " | ".join([*cells, _summarize(self.unchanged)])
+
+    def _list_records(self, code: LogCode) -> list[dict[str, Any]]:
+        records = self.server.records if self.server else []
+        return [record for record in records if record.get("code") == code]
+
+    def _read_size(self) -> int:
+        """Return the bytes that all version folders take on the disk together, or 0 if there are none."""
+        created = self._list_records(LogCode.FOLDER_CREATED)
+        if not created:
+            return 0
+        output = _run(self.project.folder, "du", "-s", "-B1", str(Path(created[-1]["folder"]).parent))
+        return int(output.split()[0])
+
+    def _read_build_seconds(self) -> float:
+        """Return the time of the latest build, with what the server does to prepare it."""
+        start = self._list_records(LogCode.PRE_DEPLOY_STARTED)[-1]
+        end = [record for record in self._list_records(LogCode.JOB_FINISHED) if record["kind"] == "build"][-1]
+        elapsed = datetime.fromisoformat(end["timestamp"]) - datetime.fromisoformat(start["timestamp"])
+        return elapsed.total_seconds()
+
+
 def measure_deployments(
     runs: int, log: Callable[[str], None], builds: Mapping[str, Path], *, with_compose: bool = True
 ) -> list[str]:
-    """Deploy `runs` edits to each kind of project, and return the times as lines of Markdown.
+    """Deploy `runs` edits to each kind of project, and return the results as lines of Markdown.
 
     Args:
         builds: Further builds to measure with processes and with containers. See `BenchmarkOptions`.
         with_compose: Whether to measure Compose projects, whose first deployment takes minutes.
     """
     caption = (
-        f"Seconds for the command that deploys a one-line edit without visitors: the median of {runs} runs, "
-        "and their range. No process is pinned to a core."
+        "Seconds for the command that deploys a one-line edit to three replicas without visitors: the "
+        f"median of {runs} runs, and their range. A Compose project has one replica. No process is pinned to "
+        "a core."
     )
+    kinds: list[tuple[str, str, str | None, Application]] = [("Django, processes", "process", None, DJANGO)]
+    if shutil.which("npm"):
+        kinds.append(("Express, processes", "process", None, EXPRESS))
+    else:
+        caption += " npm is not installed, so Express was not measured."
+
     has_containers = _has_compose()
-    kinds = [("three processes", "process", PROCESS_KEYS)]
     if has_containers:
-        kinds.append(("three containers", "docker", CONTAINER_KEYS))
+        kinds.append(("Django, a Dockerfile", "docker", CONTAINER_KEYS, DJANGO_IMAGE))
     else:
         caption += " Docker Compose or its engine is unavailable, so containers were not measured."
 
-    setups: dict[str, AbstractContextManager[Project]] = {}
-    for kind, backend, keys in kinds:
+    setups: dict[str, AbstractContextManager[tuple[Project, LoadBalancer | None]]] = {}
+    for kind, backend, keys, application in kinds:
         for name, build in list_builds(builds).items():
-            label = f"`up`, {kind}" if build is None else f"`up`, {kind}, {name}"
-            setups[label] = _three_replicas(backend, keys, build)
-    if has_containers:
-        setups["`up`, three containers with `batch = 3`"] = _three_replicas(
-            "docker", f"{CONTAINER_KEYS}\nbatch = 3", None
-        )
+            label = kind if build is None else f"{kind}, {name}"
+            setups[label] = serve_project(backend, keys, build, application)
     if has_containers and with_compose:
-        setups["`up`, a Compose project"] = _compose_project(LOADBALANCER, "web")
-        setups["`docker compose up -d --build`"] = _compose_project(("docker", "compose"), "-d", "--build")
+        setups["Django, a Compose project"] = _compose_project(LOADBALANCER, "web")
+        setups["Django, `docker compose up -d --build`"] = _compose_project(
+            ("docker", "compose"), "-d", "--build"
+        )
 
-    edited: dict[str, list[float]] = {name: [] for name in setups}
-    unchanged: dict[str, list[float]] = {name: [] for name in setups}
     with ExitStack() as stack:
-        projects = {name: stack.enter_context(setup) for name, setup in setups.items()}
-        for project in projects.values():  # The first deployment fills the caches, and does not count.
-            project.edit()
-            project.deploy(log)
+        rows = {name: _Row(*stack.enter_context(setup)) for name, setup in setups.items()}
+        for row in rows.values():  # The first deployment fills the caches, and does not count.
+            row.project.edit()
+            row.project.deploy(log)
         for _ in range(runs):
-            for name, project in projects.items():
-                project.edit()
-                edited[name].append(project.deploy(log))
-                unchanged[name].append(project.deploy(log))
-    rows = [f"| {name} | {_summarize(edited[name])} | {_summarize(unchanged[name])} |" for name in setups]
-    return [caption, "", "| | one-line edit | no change |", "|---|--:|--:|", *rows, ""]
+            for row in rows.values():
+                row.measure(log)
+
+    heading = [
+        "| | one-line edit | its build | its lines | its MB | no change |",
+        "|---|--:|--:|--:|--:|--:|",
+    ]
+    return [caption, "", *heading, *(f"| {name} | {row.format()} |" for name, row in rows.items()), ""]
 
 
 def _summarize(times: Sequence[float]) -> str:
