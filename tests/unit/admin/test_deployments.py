@@ -20,7 +20,10 @@ from tests.support.fleet.fakes import FakeBackend, make_service
         ("", DeploymentRequest()),
         ("{}", DeploymentRequest()),
         ('{"image": null, "bake": 0}', DeploymentRequest(bake=0)),
-        ('{"image": "shop:2", "batch": 3, "canary": 50}', DeploymentRequest("shop:2", batch=3, canary=50)),
+        (
+            '{"image": "shop:2", "batch": 3, "canary": 50}',
+            DeploymentRequest(image="shop:2", batch=3, canary=50),
+        ),
         ('{"command": "serve \'a b\'", "bake": 1.5}', DeploymentRequest(command="serve 'a b'", bake=1.5)),
         ('{"start_timeout": 90}', DeploymentRequest(start_timeout=90)),
         ('{"env": {"A": "1=2", "B": null}}', DeploymentRequest(env={"A": "1=2", "B": None})),

@@ -1,7 +1,5 @@
 """Services that need longer to start than `--start-timeout`, in virtual time."""
 
-from dataclasses import replace
-
 import pytest
 from structlog.testing import capture_logs
 
@@ -55,7 +53,7 @@ async def test_deployment_start_timeout_persists() -> None:
         assert service.deployer.describe().cause == RollbackCause.REPLICA_DOWN
         assert "30 s" in reason
         assert "--start-timeout" in reason
-        await service.deployer.deploy(replace(QUICK_DEPLOYMENT, start_timeout=120.0))
+        await service.deployer.deploy(QUICK_DEPLOYMENT.model_copy(update={"start_timeout": 120.0}))
         await wait_for_stage(service, "done", within=200)
         assert service.fleet.running_spec.start_timeout == 120
         backend.crash("Server-1")

@@ -11,7 +11,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.folders import procfile_reader
 from loadbalancer.cli.commands.deploy import deploy
 from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.platform.routes.deployments import DeployRequest
+from loadbalancer.platform.deploy.request import DeploymentRequest
 from tests.support.assertions import assert_mentions
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 
@@ -38,7 +38,7 @@ async def test_start_warns_about_a_shell_operator_and_apply_rejects_it(world: Co
 
 @pytest.mark.parametrize("field", ["command", "before"])
 def test_deploy_runs_a_command_with_an_operator_in_a_shell(field: str) -> None:
-    request = DeployRequest.model_validate({field: "a && b"})
+    request = DeploymentRequest.model_validate({field: "a && b"})
     assert getattr(request, field) == "/bin/sh -c 'a && exec b'"
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from dataclasses import replace
 
 import pytest
 
@@ -102,7 +101,7 @@ def test_failure_replaces_nothing(seconds: float, how: str, value: str) -> None:
         backend = PreDeployBackend(seconds, how)
         async with running_service(backend, replicas=2) as (service, _):
             replicas = {*backend.engine.running}
-            await service.deployer.deploy(replace(MIGRATE, before_timeout=50.0))
+            await service.deployer.deploy(MIGRATE.model_copy(update={"before_timeout": 50.0}))
             await wait_for_stage(service, "rolled-back")
             deployment = service.deployer.describe()
             assert deployment.cause == RollbackCause.PREPARATION_FAILED
