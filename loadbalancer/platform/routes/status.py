@@ -11,7 +11,7 @@ from quart import Quart, Response, request
 from quart_schema import document_response
 
 from loadbalancer import __version__
-from loadbalancer.admin.common.response_schemas import make_response_type
+from loadbalancer.admin.common.response_schemas import document_errors, make_response_type
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import (
     current_service,
@@ -21,6 +21,7 @@ from loadbalancer.admin.common.service_context import (
 from loadbalancer.api.advice import advise_on_drift
 from loadbalancer.api.commands import list_commands
 from loadbalancer.api.defaults import get_state_folder
+from loadbalancer.api.deployments import PageCheckList
 from loadbalancer.api.replicas import UsageReport
 from loadbalancer.api.status import BufferingSummary, StatusReport, TrafficStats
 from loadbalancer.artifacts.disk import LOW_SPACE_BYTES, read_free_space
@@ -28,6 +29,7 @@ from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.services import ConfigWarning, ServiceSettings
 from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.platform.certificates.status import CertificateState, describe_missing_host
+from loadbalancer.platform.deploy.page_checker import check_serving_pages
 from loadbalancer.platform.routes.serializers import (
     serialize_certificate,
     serialize_problem,
@@ -81,6 +83,11 @@ UsageResponse = make_response_type(
 )
 
 
+PageChecksResponse = make_response_type(
+    "PageChecksResponse", PageCheckList, "What a replica in rotation responds for the check-paths."
+)
+
+
 def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None:
 
     @app.get("/lb/usage")
@@ -89,6 +96,15 @@ def add_status_route(app: Quart, get_inputs: Callable[[], StatusInputs]) -> None
         """Measure the memory and CPU of each replica and worker."""
         measured = await current_service().fleet.measure_usage()
         return success_response(UsageReport(replicas=measured))
+
+    @app.post("/lb/check-pages")
+    @document_response(PageChecksResponse)
+    @document_errors(403)
+    async def check_pages() -> Response:
+        """Request the `check-paths` from a replica in rotation."""
+        fleet = current_service().fleet
+        checks = await check_serving_pages(fleet.web_members, fleet.options)
+        return success_response(PageCheckList(checks=[check.as_dict() for check in checks]))
 
     @app.get("/lb/status")
     @document_response(StatusResponse)
