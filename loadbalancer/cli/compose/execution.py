@@ -38,7 +38,8 @@ from loadbalancer.cli.compose.steps import (
 from loadbalancer.cli.compose.steps.shared_change import SharedChange
 from loadbalancer.cli.compose.steps.shared_ports import PORT_LABEL, SharedPorts
 from loadbalancer.cli.compose.steps.transaction import Transaction, UndoRecord
-from loadbalancer.cli.errors import CommandError, DetachedError
+from loadbalancer.cli.errors import CommandError, DetachedError, raise_together
+from loadbalancer.cli.follow.verdict import Progress, judge_result
 from loadbalancer.cli.output.hints import format_command
 from loadbalancer.cli.output.steps import print_step_output
 from loadbalancer.cli.project.deployment import ProjectDeployment
@@ -95,6 +96,7 @@ class Execution:
         self._shared_change = SharedChange(change.project.name)
         self._own_pending: set[str] = set()
         """The names of the load balancers that this `up` has created, until their transactions end."""
+        self._deployments: list[ProjectDeployment] = []
 
     def run(self) -> None:
         """Raise `CommandError` if a step fails. A web service that has served then keeps its version."""
@@ -123,9 +125,30 @@ class Execution:
 
         if not change.is_unchanged or restarts.list_triggers(plan):
             self._finish(observe_project(self._project))
+
+        # This comes first, because the server would wait for minutes for a proxy that has exited.
+        self._judge_result()
         if plan.proxies:
             for web in plan.webs:
                 self._shared_ports.update(web)
+
+    def _judge_result(self) -> None:
+        """Judge each web service, now that the proxies and all other services have started."""
+        own = {found.web_service: found for found in connection.list_load_balancers(self._project.name)}
+        changed = {name for deployment in self._deployments for name in deployment.changed}
+
+        errors = []
+        for change in self._change.webs:
+            names = [change.table.name]
+            is_changed = change.table.name in changed or change.container is not ContainerChange.KEEP
+
+            with AdminClient(own[change.web.web.service].url) as client:
+                try:
+                    judge_result(client, names if is_changed else (), () if is_changed else names)
+                except CommandError as error:
+                    errors.append(error)
+
+        raise_together(errors)
 
     def _needs_compose(self, services: Sequence[str]) -> bool:
         if not self._change.is_unchanged:
@@ -333,7 +356,11 @@ class Execution:
             if waiting := self._without_dependent_workers(change.web, change.table):
                 self._deploy_alone(waiting, client)
                 self._wait_for_webs([worker.service for worker in change.web.workers])
-            self._deploy_alone(change.table, client)
+
+            # A first version has no predecessor with which the server could compare its pages. If they fail
+            # in a takeover, the container that has served so far must run again.
+            is_takeover = change.container is ContainerChange.TAKE_OVER
+            self._deploy_alone(change.table, client, Progress.PAGES if is_takeover else Progress.REPLICAS)
 
     def _start_load_balancer(self, change: WebChange) -> Container:
         """Start a load balancer that is stopped or missing, and return its container."""
@@ -422,15 +449,21 @@ class Execution:
             self._deploy_alone(table, client)
         yield
 
-    def _make_deployment(self, table: ServiceTable, client: AdminClient) -> ProjectDeployment:
+    def _make_deployment(
+        self, table: ServiceTable, client: AdminClient, progress: Progress = Progress.REPLICAS
+    ) -> ProjectDeployment:
         has_others = len(self._plan.webs) > 1
-        return ProjectDeployment(
-            self._project.name[:63], [table], [table.name], client, has_others=has_others
+        deployment = ProjectDeployment(
+            self._project.name[:63], [table], [table.name], client, has_others=has_others, progress=progress
         )
+        self._deployments.append(deployment)
+        return deployment
 
-    def _deploy_alone(self, table: ServiceTable, client: AdminClient) -> None:
+    def _deploy_alone(
+        self, table: ServiceTable, client: AdminClient, progress: Progress = Progress.REPLICAS
+    ) -> None:
         try:
-            self._make_deployment(table, client).run(suggests_down=False)
+            self._make_deployment(table, client, progress).run(suggests_down=False)
         except DetachedError as error:
             raise DetachedError(f"{error}\nTo finish the other steps instead, run `up` again.") from None
 

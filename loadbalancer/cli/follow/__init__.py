@@ -7,7 +7,9 @@ The modules, in reading order:
 - `job_output`: prints the output of jobs as it arrives.
 - `deploy_progress`: follows a deployment, and describes how it has ended.
 - `deployment_steps`: turns the states of a deployment into steps.
-- `certificates`: waits for the certificates of a service, and says why one is missing.
+- `verdict`: decides whether a command has succeeded, by what a visitor gets.
+- `certificates`: waits for the certificates of services, and says why one is missing.
+- `proxies`: checks the proxies in front of a Compose project's load balancer.
 - `outcome`: says which version serves, and at which URLs.
 - `status`: prints the status, once or live.
 - `status_render`: renders the status for a terminal.

@@ -29,8 +29,10 @@ def test_stop_first_compares_with_the_stopped_version(lb: LoadBalancer, tmp_path
 
 
 @pytest.mark.parametrize("keys", [{"folder": "."}, {}], ids=["folder", "command"])
-def test_first_version_only_gets_a_warning(lb: LoadBalancer, tmp_path: Path, keys: dict[str, str]) -> None:
-    ProjectSite(lb, tmp_path, PYTHON, **keys).up(make_version("/"))
+def test_first_version_stays_although_its_page_fails(
+    lb: LoadBalancer, tmp_path: Path, keys: dict[str, str]
+) -> None:
+    ProjectSite(lb, tmp_path, PYTHON, **keys).up(make_version("/"), status=1)
     (check,) = describe(lb, "deploy")["checks"]
     assert (check["outcome"], check["status"], check["output"]) == ("warning", 500, "KeyError: 'STRIPE_KEY'")
 

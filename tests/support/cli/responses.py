@@ -36,6 +36,14 @@ def make_row(hostname: str, requests: int, identifier: str | None = "a") -> Any:
     }
 
 
+def make_status(service: str, **fields: Any) -> Any:
+    """Return the response of `GET /lb/status` for one service, which serves unless `fields` say otherwise."""
+    row = {"service": service, "addresses": ["*"], "state": "serving", "N": 1, "up": 1, "version": 1}
+    row |= {"certificate": None, "workers": [], **fields}
+    problem = {"services": [service], "trouble": f"it is {row['state']}"}
+    return {"service": service, "services": [row], "problems": [] if row["state"] == "serving" else [problem]}
+
+
 def render_status(seen: Any, named: bool = False) -> str:
     console = Console(width=80, color_system=None)
     with console.capture() as captured:

@@ -26,13 +26,14 @@ from loadbalancer.cli.follow.deploy_progress import (
     follow_deployment,
     wait_for_deployment,
 )
-from tests.support.cli.responses import make_deployment, make_rollback
+from tests.support.cli.responses import make_deployment, make_rollback, make_status
 
 
 @pytest.fixture(autouse=True)
-def empty_status(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a failed deployment, the client asks whether the previous version serves."""
-    monkeypatch.setattr(AdminClient, "get_status", lambda client, **options: {"services": []})
+def serving_status(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a deployment, the client asks whether the service serves."""
+    monkeypatch.setattr(AdminClient, "get_status", lambda client, **options: make_status("default"))
+    monkeypatch.setattr(AdminClient, "check_pages", lambda client: {"checks": []})
 
 
 def test_bare_variable_is_inherited_or_unset(
@@ -148,13 +149,14 @@ def test_failure_waits_for_the_previous_version(outcome: str, monkeypatch: pytes
     monkeypatch.setattr("time.sleep", lambda seconds: None)
     states = ["starting", "starting", outcome]
 
-    def get_status(client: AdminClient) -> Any:
-        return {"service": "shop", "services": [{"service": "shop", "state": states.pop(0)}]}
+    def get_status(client: AdminClient, **options: object) -> Any:
+        state = states.pop(0) if len(states) > 1 else states[0]
+        return make_status("shop", state=state, up=int(state == "serving"))
 
     monkeypatch.setattr(AdminClient, "get_status", get_status)
     with pytest.raises(CommandError) as failure:
         wait_for_deployment(make_deployment("rolled-back", reason="it died"), AdminClient(""), "done")
-    assert (states, "still serving" in str(failure.value)) == ([], outcome == "serving")
+    assert (states, "still serving" in str(failure.value)) == ([outcome], outcome == "serving")
 
 
 FAILED_CHECK = {"outcome": "failed", "message": "GET /: 500", "output": "KeyError", "seconds": 0.1}
@@ -268,7 +270,6 @@ def test_interrupted_change_prints_the_finished_services(
     responses = [make_deployment("done", 3), make_deployment("replacing"), KeyboardInterrupt()]
     monkeypatch.setattr("time.sleep", lambda seconds: None)
     monkeypatch.setattr(AdminClient, "send", mock.Mock(side_effect=responses))
-    monkeypatch.setattr(AdminClient, "get_status", lambda _: {"services": []})
     applied: Any = {"failures": [], "deploying": ["api", "blog"]}
     with pytest.raises(KeyboardInterrupt):
         follow_changes(applied, AdminClient(""), make_printers(applied["deploying"]))

@@ -120,6 +120,10 @@ class Plan:
         deployed = (process.service for web in self.webs for process in web.processes)
         return [*self.before, *deployed, *self.after]
 
+    def list_entrances(self) -> tuple[str, ...]:
+        """Return the services without which visitors do not reach the web services."""
+        return tuple(name for name in self.proxies if queries.count_replicas(self.model["services"][name]))
+
     def find_process(self, service: str) -> tuple[WebPlan, str] | None:
         """Return the load balancer and the process type of a service, or None if Compose runs it."""
         for web in self.webs:

@@ -16,7 +16,6 @@ from urllib.parse import urlsplit
 
 from loadbalancer.api.defaults import COMPOSE_PROJECT_PREFIX
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.status import ServiceSummary
 from loadbalancer.cli.address import SERVER_FOLDER, SERVER_SOCKET, SSH_SCHEME
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient, Fields
@@ -28,9 +27,8 @@ from loadbalancer.cli.compose.reading.model import ProjectRefusedError
 from loadbalancer.cli.compose.reading.plan import Plan, WebPlan, to_valid_name
 from loadbalancer.cli.compose.reading.settings import EXTENSION
 from loadbalancer.cli.errors import CommandError, DetachedError
-from loadbalancer.cli.follow.certificates import wait_for_certificates
 from loadbalancer.cli.follow.change_progress import follow_changes
-from loadbalancer.cli.project.deployment import START_TIMEOUT_SECONDS
+from loadbalancer.cli.follow.verdict import judge_result
 from loadbalancer.cli.server.plan import ServerFacts
 from loadbalancer.cli.server.shell import ServerShell
 from loadbalancer.config.values.types import split_lines
@@ -43,6 +41,8 @@ The port is 0 if the project's own proxy is the upstream.
 
 PORTS = range(20000, 30000)
 """These lie below the ephemeral ports. A port that Docker chose would change at each restart."""
+
+UPSTREAM_TIMEOUT_SECONDS = 120.0
 
 _LISTENER_KEY_PREFIXES = ("acme_", "tls_", "http3", "http_port", "port", "proxy_protocol")
 """The global options of the public port, which now belongs to the server."""
@@ -165,8 +165,10 @@ class SharedPorts:
                 ) from None
             if failures:
                 raise CommandError("\n".join(failures), code=ErrorCode.DEPLOYMENT_FAILED)
-            row = _wait_until_forwarding(client, _get_service_name(web.fleet))
-        print(f"{web.web.service}: is public at {', '.join(row.get('urls') or row['addresses'])}", flush=True)
+
+            name = _get_service_name(web.fleet)
+            urls = ", ".join(_wait_for_upstream(client, name))
+            judge_result(client, [name], sentences={name: f"{web.web.service}: is public at {urls}"})
 
     def remove(self, fleets: Collection[str]) -> None:
         """Remove the services of these fleets from the server.
@@ -307,23 +309,18 @@ def _read_reserved_ports() -> dict[str, int]:
     return {fleet: int(port) for fleet, _, port in (label.partition(":") for label in labels)}
 
 
-def _wait_until_forwarding(client: AdminClient, name: str) -> ServiceSummary:
-    """Wait until the server has a certificate and reaches the project, and return the service's status.
+def _wait_for_upstream(client: AdminClient, name: str) -> list[str]:
+    """Wait until the server reaches the project, and return the URLs of its service.
 
-    Failed requests do not count, because they may be what the project's deployment has just fixed.
+    The server has not started this upstream. After a restart of the project, it reports the service as down
+    until its next heartbeat, and not as starting.
     """
-    if rejection := wait_for_certificates(client, name):
-        raise CommandError(rejection, code=ErrorCode.DEPLOYMENT_FAILED)
-
-    for _ in waiting.poll(START_TIMEOUT_SECONDS):
+    for _ in waiting.poll(UPSTREAM_TIMEOUT_SECONDS):
         rows = client.get_status(retry_if=waiting.is_restarting)["services"]
         row = next((row for row in rows if row["service"] == name), None)
-        if row is None:
-            raise CommandError("another command has removed it", code=ErrorCode.DEPLOYMENT_FAILED)
-        if row["up"]:
-            return row
-    raise CommandError(
-        f"{name} is not ready after {START_TIMEOUT_SECONDS:g} s; for the reason, run: loadbalancer status "
-        f"--url {client.address}",
-        code=ErrorCode.DEPLOYMENT_FAILED,
-    )
+        if row is None or row["up"]:
+            break
+
+    if row is None:
+        return []
+    return row.get("urls") or row["addresses"]
