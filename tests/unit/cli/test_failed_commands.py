@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.root import commands
 from loadbalancer.cli.errors import CommandError, ConnectionLostError
-from tests.support.cli.responses import make_rollback
+from tests.support.cli.responses import make_rollback, make_status
 
 URL = ("--url", "http://127.0.0.1:1")
 
@@ -48,6 +48,9 @@ def test_rollback_after_a_failed_apply(
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setattr(AdminClient, "apply", apply)
     monkeypatch.setattr(AdminClient, "undo_change", undo_change)
+    monkeypatch.setattr(
+        AdminClient, "get_status", lambda client, **options: make_status("default", up=0, N=0)
+    )
     Path("server.toml").write_text("replicas = 1")
 
     assert CliRunner().invoke(commands, ["apply", "server.toml", *URL]).exit_code == 1
