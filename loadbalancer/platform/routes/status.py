@@ -42,10 +42,39 @@ from loadbalancer.platform.routes.serializers import (
 from loadbalancer.platform.routes.services import has_service_prefix
 from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.state.deployment import Deployment
-from loadbalancer.platform.status import summary
 from loadbalancer.platform.status.cron_problems import list_cron_problems
 from loadbalancer.platform.status.diagnosis import Diagnosis
-from loadbalancer.platform.status.summary import ServedBy, ServiceSummary, Severity, StatusProblem
+from loadbalancer.platform.status.problems import (
+    ServiceConfigProblem,
+    describe_config_warning,
+    describe_exposure,
+    describe_failed_rollback,
+    describe_held_controls,
+    describe_hostless_service,
+    describe_low_disk_space,
+    describe_recovered_list,
+    describe_recovered_service,
+    describe_reverted_rollback,
+    find_failed_change,
+    find_outdated_failure,
+    find_reverted_rollback,
+    list_problems,
+)
+from loadbalancer.platform.status.summary import (
+    ServedBy,
+    ServiceSummary,
+    Severity,
+    StatusProblem,
+    get_severity,
+    summarize_middleware,
+)
+from loadbalancer.platform.status.urls import (
+    find_worst_certificate,
+    format_routes,
+    get_effective_status,
+    list_urls,
+)
+from loadbalancer.platform.status.verdict import summarize_status
 from loadbalancer.routing.server_kind import is_buffered
 from loadbalancer.telemetry.rates import SAMPLES_PER_MINUTE
 from loadbalancer.util.clock_and_random import wall_time
@@ -110,13 +139,13 @@ def add_status_route(app: Quart, control: Control) -> None:
         )
         rows = await _summarize_services(controllers, diagnoses, certificates)
 
-        warnings = [summary.describe_config_warning(warning) for warning in config_warnings]
+        warnings = [describe_config_warning(warning) for warning in config_warnings]
         warnings += _find_server_warnings(control)
         for controller, row in zip(controllers, rows, strict=True):
             warnings += _find_service_warnings(controller.service, row)
 
         unmatched = control.context.registry.metrics.counters.unmatched_requests
-        problems = summary.list_problems(
+        problems = list_problems(
             [(one.published, diagnosis) for one, diagnosis in zip(controllers, diagnoses, strict=True)],
             certificates,
             _drop_outdated_errors(config_errors, controllers),
@@ -130,7 +159,7 @@ def add_status_route(app: Quart, control: Control) -> None:
         if has_service_prefix():
             problems = [problem for problem in problems if not problem.services or name in problem.services]
             judged_rows = [row for row in rows if row.service == name]
-        level, verdict = summary.summarize_status(judged_rows, problems)
+        level, verdict = summarize_status(judged_rows, problems)
 
         report = StatusReport(
             level=level.value,
@@ -167,7 +196,7 @@ def _find_failed_changes(controllers: Sequence[ServiceController]) -> dict[str, 
     return {
         controller.published.name: deployment
         for controller in controllers
-        if (deployment := summary.find_failed_change(controller.service.desired))
+        if (deployment := find_failed_change(controller.service.desired))
     }
 
 
@@ -176,9 +205,7 @@ async def _add_drift(row: ServiceSummary, service: Service) -> ServiceSummary:
     drift += await service.history.find_folder_drift(service.desired.current_version, FOLDER_CACHE_SECONDS)
     advice = advise_on_drift(service.name, drift, is_project=bool(row.project))
     # A deployment is about to remove the difference, and a failed one is a problem with advice of its own.
-    has_failed = summary.find_failed_change(service.desired) and not summary.find_outdated_failure(
-        service.desired
-    )
+    has_failed = find_failed_change(service.desired) and not find_outdated_failure(service.desired)
     if row.deploying is not None or has_failed:
         advice = []
     return replace(row, drift=tuple(drift), drift_advice=tuple(advice))
@@ -200,14 +227,14 @@ def _drop_outdated_errors(
     outdated = {
         (controller.published.name, deployment.id)
         for controller in controllers
-        if (deployment := summary.find_outdated_failure(controller.service.desired))
+        if (deployment := find_outdated_failure(controller.service.desired))
     }
 
     errors = []
     for error in config_errors:
         # A warning names an access control that is not in effect, and a rollback does not change that.
         if (
-            isinstance(error, summary.ServiceConfigProblem)
+            isinstance(error, ServiceConfigProblem)
             and (error.service, error.deployment) in outdated
             and not error.warning
         ):
@@ -220,7 +247,7 @@ def _concerns_service(error: str, service: str) -> bool:
     """Return whether a configuration error concerns `service`. An error that names no service, such as an
     unreadable file, holds up the changes of all.
     """
-    return not isinstance(error, summary.ServiceConfigProblem) or error.service == service
+    return not isinstance(error, ServiceConfigProblem) or error.service == service
 
 
 def _find_server_warnings(control: Control) -> Iterator[StatusProblem]:
@@ -228,29 +255,29 @@ def _find_server_warnings(control: Control) -> Iterator[StatusProblem]:
 
     free_bytes = read_free_space(get_state_folder())
     if free_bytes is not None and free_bytes < LOW_SPACE_BYTES:
-        yield summary.describe_low_disk_space(str(get_state_folder()), free_bytes)
+        yield describe_low_disk_space(str(get_state_folder()), free_bytes)
 
     if control.desired.recovery:
-        yield summary.describe_recovered_list(control.desired.recovery)
+        yield describe_recovered_list(control.desired.recovery)
 
 
 def _find_service_warnings(service: Service, row: ServiceSummary) -> Iterator[StatusProblem]:
     name, desired = row.service, service.desired
     if row.certificate == describe_missing_host():
-        yield summary.describe_missing_host(name)
+        yield describe_hostless_service(name)
 
     if problem := service.fleet.store.problem:
         hint = "free some space or restore access; until then, deployments wait and a restart loses changes"
         yield StatusProblem(Severity.WARN, "the state is not saved", problem, hint, services=(name,))
     if desired.recovery:
-        yield summary.describe_recovered_service(name, service.name, desired.recovery)
+        yield describe_recovered_service(name, service.name, desired.recovery)
 
     if failed := desired.failed_rollback:
-        yield summary.describe_failed_rollback(name, service.name, failed)
+        yield describe_failed_rollback(name, service.name, failed)
     if held := desired.list_kept_controls():
-        yield summary.describe_held_controls(name, service.name, held, desired.current or 0)
-    if reverted := summary.find_reverted_rollback(desired):
-        yield summary.describe_reverted_rollback(name, service.name, reverted)
+        yield describe_held_controls(name, service.name, held, desired.current or 0)
+    if reverted := find_reverted_rollback(desired):
+        yield describe_reverted_rollback(name, service.name, reverted)
 
     yield from list_cron_problems(name, service.name, row.cron)
 
@@ -261,7 +288,7 @@ def _find_service_warnings(service: Service, row: ServiceSummary) -> Iterator[St
         if instance.exposed_addresses
     ]
     if exposed:
-        yield summary.describe_exposure(name, exposed)
+        yield describe_exposure(name, exposed)
 
 
 def _classify_web(service: ServiceSettings, fleet: Fleet) -> ServedBy:
@@ -298,20 +325,20 @@ def _summarize_service(
     urls: tuple[str, ...] = ()
     certificate = None
     if served_by is not ServedBy.NOTHING:
-        urls = summary.list_urls(service, request.host, all_services, certificates)
-        certificate = summary.find_worst_certificate(service, certificates)
+        urls = list_urls(service, request.host, all_services, certificates)
+        certificate = find_worst_certificate(service, certificates)
         if service.routes and not urls:
             certificate = describe_missing_host()
 
-    state = summary.get_effective_status(diagnosis.state, certificate)
+    state = get_effective_status(diagnosis.state, certificate)
     deployment = desired.preparing or desired.running
     return ServiceSummary(
         service=service.name,
-        addresses=summary.format_routes(service),
+        addresses=format_routes(service),
         urls=urls,
         state=state,
         deploying=deployment.target if deployment else None,
-        level=summary.get_severity(state),
+        level=get_severity(state),
         N=fleet.size,
         up=fleet.replica_set.count_by_state()["up"],
         version=fleet.version.number if fleet.version else 0,
@@ -326,7 +353,5 @@ def _summarize_service(
         workers=tuple(process for process in fleet.describe_processes() if process["name"] != WEB)
         if fleet.replica_set.workers or fleet.running_spec.processes
         else (),
-        front=summary.summarize_middleware(
-            service, sampler.rejections, maintenance=fleet.snapshot.maintenance
-        ),
+        front=summarize_middleware(service, sampler.rejections, maintenance=fleet.snapshot.maintenance),
     )

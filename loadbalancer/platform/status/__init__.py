@@ -4,8 +4,11 @@ The modules, in reading order:
 
 - `diagnosis`: derives a service's status, problem and suggested fix.
 - `monitor`: collects the inputs of the diagnosis, and logs status changes.
-- `summary`: combines the diagnoses into the overall status.
+- `summary`: the summary of a service, and the type of a problem.
+- `problems`: lists the problems of all services, with suggested fixes.
 - `cron_problems`: describes the problems of cron jobs. No I/O.
+- `urls`: the URLs of a service, and its certificates.
+- `verdict`: puts the overall status into one line.
 - `ready_announcement`: ends the log of a start with the addresses to open.
 - `traffic_sampler`: samples the traffic once per second.
 """

@@ -17,7 +17,7 @@ from loadbalancer.platform.state.deployment import Deployment, RollbackCause
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.upgrade import SavedFleet
 from loadbalancer.platform.status.diagnosis import Diagnosis, ServiceStatus
-from loadbalancer.platform.status.summary import ServiceConfigProblem, list_problems
+from loadbalancer.platform.status.problems import ServiceConfigProblem, list_problems
 from tests.support.fleet.deployment_records import make_deployment
 
 STORED_BY_DEA37D5 = {
