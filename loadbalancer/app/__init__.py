@@ -5,7 +5,8 @@ The modules, in reading order:
 - `main`: builds the components from the settings, runs them and shuts them down.
 - `control_session`: builds the control plane and failover for the chosen backend.
 - `frontend`: runs the proxy on the listening sockets, in this process or in proxy processes.
-- `control_plane`: reloads configurations and serves the admin API for one leadership term.
+- `control_plane`: connects the services, their commands and the admin API for one leadership term.
+- `config_merger`: merges the configuration into the saved state, at the start and at each reload.
 - `former_fleet`: finds the state that a sample service saved before it had a fleet of its own.
 - `stop_timeout`: extends systemd's stop timeout during a shutdown.
 """

@@ -7,7 +7,7 @@ The next load balancer would otherwise start the last version first, whatever ha
 import asyncio
 import sys
 
-from loadbalancer.app.control_plane import STATE_SERVICE_NAME
+from loadbalancer.app.config_merger import STATE_SERVICE_NAME
 from loadbalancer.backends.docker.client import connect
 from loadbalancer.backends.docker.removal import check_no_leader
 from loadbalancer.backends.docker.state.store import VolumeStorage

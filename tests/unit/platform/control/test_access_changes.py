@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.app.control_plane import STATE_SERVICE_NAME
+from loadbalancer.app.config_merger import STATE_SERVICE_NAME
 from tests.support.control.access import BOB, EVE, get_active_settings, reload
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.fleet.fakes import advance_time

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.app.control_plane import STATE_SERVICE_NAME
+from loadbalancer.app.config_merger import STATE_SERVICE_NAME
 from tests.support.control.access import get_active_settings
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.fleet.fakes import advance_time

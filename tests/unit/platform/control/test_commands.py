@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.app.control_plane import STATE_SERVICE_NAME
+from loadbalancer.app.config_merger import STATE_SERVICE_NAME
 from loadbalancer.config.settings import get_state_folder
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.platform.state.deployment import RollbackCause
