@@ -16,7 +16,7 @@ INHERITANCE_VARIABLE = "LOADBALANCER_HOT_RESTART"
 
 
 @dataclass(frozen=True, slots=True)
-class Inheritance:
+class InheritedDescriptors:
     """What the new process gets from the old one.
 
     Args:
@@ -49,7 +49,7 @@ def describe_inheritance(channel: int, relay: int, sockets: Sequence[int], stder
 
 
 @cache
-def get_inheritance() -> Inheritance | None:
+def get_inheritance() -> InheritedDescriptors | None:
     """Return what this process has inherited, or None if no hot restart has started it."""
     text = os.environ.pop(INHERITANCE_VARIABLE, "")  # Replicas must not see it.
     if not text:
@@ -57,7 +57,7 @@ def get_inheritance() -> Inheritance | None:
     fds = json.loads(text)
     for fd in (fds["channel"], fds["relay"], fds["stderr"], *fds["sockets"]):
         os.set_inheritable(fd, False)
-    return Inheritance(
+    return InheritedDescriptors(
         channel=socket.socket(fileno=fds["channel"]),
         relay=socket.socket(fileno=fds["relay"]),
         sockets=[socket.socket(fileno=fd) for fd in fds["sockets"]],

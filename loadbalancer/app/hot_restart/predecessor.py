@@ -10,7 +10,7 @@ from hypercorn.typing import ASGIFramework
 
 from loadbalancer import __version__
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.app.hot_restart.inheritance import Inheritance
+from loadbalancer.app.hot_restart.inheritance import InheritedDescriptors
 from loadbalancer.app.hot_restart.messages import Committed, Prepared, Released, Serving, receive_message
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.autoscaler import RequestDemand
@@ -30,7 +30,7 @@ class Predecessor:
     def __init__(
         self,
         context: BalancerProcessContext,
-        inheritance: Inheritance,
+        inheritance: InheritedDescriptors,
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
     ) -> None:
@@ -120,7 +120,7 @@ class Predecessor:
 
 @asynccontextmanager
 async def connect_to_predecessor(
-    context: BalancerProcessContext, inheritance: Inheritance | None
+    context: BalancerProcessContext, inheritance: InheritedDescriptors | None
 ) -> AsyncIterator[Predecessor | None]:
     """Yield the connection to the process that this one replaces, or None after a normal start."""
     if inheritance is None:

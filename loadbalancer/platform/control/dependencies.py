@@ -54,8 +54,8 @@ def _list_dependencies(entry: ServiceEntry) -> Iterable[str]:
 def _list_needed(controller: ServiceController) -> set[str]:
     """Return what the running replicas may need. During a change, they follow the old or the new options."""
     return {
-        *_list_dependencies(controller.active),
-        *_list_dependencies(controller.wanted or controller.active),
+        *_list_dependencies(controller.published_entry),
+        *_list_dependencies(controller.wanted or controller.published_entry),
     }
 
 

@@ -44,7 +44,7 @@ def observe_member(controller: ServiceController) -> GroupMember:
     if stage is MemberStage.DONE:
         return GroupMember(stage)
 
-    before = set(controller.active.routes)
+    before = set(controller.published_entry.routes)
     after = set(controller.target_routes)
     return GroupMember(stage, gained=after - before, lost=before - after)
 
@@ -132,4 +132,4 @@ def form_next_group(
 
 
 def _is_sample(controller: ServiceController) -> bool:
-    return controller.active.name == DEFAULT_SERVICE and controller.runs_sample
+    return controller.published_entry.name == DEFAULT_SERVICE and controller.runs_sample

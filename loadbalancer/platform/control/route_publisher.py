@@ -1,11 +1,12 @@
 """Gives the proxy each service's routes and the settings that its fleet has in effect."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
-from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
+from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey, ServiceSettings
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.platform.plan.routes import assign_routes
+from loadbalancer.platform.plan.desired_state import ServiceEntry
+from loadbalancer.platform.plan.routes import RouteClaim, assign_routes
 from loadbalancer.util.time_slicing import yield_if_needed
 
 
@@ -26,7 +27,7 @@ class RoutePublisher:
         """Publish without yielding to the event loop, so that no request comes between a switch and this."""
         controllers = self._controllers
         routes = assign_routes(
-            {name: controller.describe_claim() for name, controller in controllers.items()}
+            {name: _describe_claim(controller) for name, controller in controllers.items()}
         )
 
         # The proxy keeps its global metrics under the default service, even if that does not run.
@@ -34,9 +35,9 @@ class RoutePublisher:
             DEFAULT_SERVICE: ServiceSettings(DEFAULT_SERVICE, self._context.settings, has_replicas=False)
         }
         for name, controller in controllers.items():
-            entry = controller.make_entry(routes[name])
+            entry = _make_entry(controller, routes[name])
             services[name] = controller.build_service(entry)
-            controller.set_active(entry)
+            controller.set_published(entry)
 
         # Avoid notifying proxy processes and standbys needlessly.
         self._publication_count += 1
@@ -51,14 +52,14 @@ class RoutePublisher:
         Args:
             force: Publish even if no service has changed, because one has come or gone.
         """
-        if not force and all(controller.is_published for controller in self._controllers.values()):
+        if not force and all(is_published(controller) for controller in self._controllers.values()):
             return
 
         claims = {}
         controllers = dict(self._controllers)
         publication_count = self._publication_count
         for name, controller in controllers.items():
-            claims[name] = controller.describe_claim()
+            claims[name] = _describe_claim(controller)
             await yield_if_needed()
 
         for name, routes in assign_routes(claims).items():
@@ -66,8 +67,8 @@ class RoutePublisher:
                 break  # These routes are stale, and that publication has built everything.
 
             controller = controllers[name]
-            entry = controller.make_entry(routes)
-            if force or entry != controller.active:
+            entry = _make_entry(controller, routes)
+            if force or entry != controller.published_entry:
                 service = controller.build_service(entry)
                 if service != self._context.registry.get_or_create(service).service:
                     self._published = []
@@ -75,3 +76,76 @@ class RoutePublisher:
             await yield_if_needed()
 
         self.publish()
+
+
+def is_published(controller: ServiceController) -> bool:
+    """Return whether the proxy has the live entry with all its routes, so that there is nothing to follow."""
+    return (
+        controller.wanted is not None
+        and controller.published_entry is controller.live_entry
+        and not controller.published_entry.is_new
+    )
+
+
+def _describe_claim(controller: ServiceController) -> RouteClaim:
+    held = controller.published_entry.routes
+
+    # A removed service keeps its routes until the change has succeeded in the other services.
+    is_leaving = controller.wanted is None
+    claimed = [] if is_leaving and not controller.group else controller.live_entry.routes
+    return RouteClaim(
+        held=held,
+        claimed=claimed,
+        configured=controller.wanted.routes if controller.wanted else (),
+        awaited=_list_awaited_routes(controller),
+        former=_list_former_routes(controller),
+        is_serving=claimed == held or (controller.is_open and controller.observe_replicas()[0]),
+        has_version=controller.fleet.version is not None or not controller.is_open,
+        is_leaving=is_leaving,
+    )
+
+
+def _list_former_routes(controller: ServiceController) -> list[RouteKey]:
+    desired = controller.service.desired
+    serving = desired.serving_versions
+    record = desired.find_deployment(lambda other: other.is_kept_despite_failure and other.new in serving)
+    if controller.wanted is None or record is None:
+        return []
+    return desired.get_settings(record.old).routes
+
+
+def _list_awaited_routes(controller: ServiceController) -> list[RouteKey]:
+    if controller.wanted is None:
+        return []
+
+    has_begun = (
+        controller.is_attempted if controller.rollback else bool(controller.change or controller.failure)
+    )
+    if not has_begun:
+        return controller.target_routes
+
+    desired = controller.service.desired
+    deployment = desired.in_progress
+    if deployment is None:
+        return []
+
+    routes = []
+    if deployment.target is not None:
+        routes += desired.get_settings(deployment.target).routes
+
+    # A service that fails returns at once, and the others of its change follow a moment later. It must
+    # keep a route that it has taken from one of them until that one has it again.
+    if deployment.group and deployment.old is not None and deployment.is_rolling_forward:
+        routes += desired.get_settings(deployment.old).routes
+    return routes
+
+
+def _make_entry(controller: ServiceController, routes: Sequence[RouteKey]) -> ServiceEntry:
+    """Return the value that `published_entry` gets with these routes."""
+    entry = controller.live_entry.with_routes(routes)
+    is_new = controller.published_entry.is_new and not (
+        controller.has_version and controller.observe_replicas()[0]
+    )
+    if entry.is_new != is_new:
+        entry = entry.model_copy(update={"is_new": is_new})
+    return entry
