@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import AsyncIterator
-from dataclasses import replace
 
 import pytest
 
@@ -14,7 +13,7 @@ from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.service.service import Service
-from loadbalancer.platform.state.desired import RollbackCause
+from loadbalancer.platform.state.deployment import RollbackCause
 from tests.support.error_assertions import raises_code
 from tests.support.fleet.deployments import get_stage, get_versions, wait_for_stage
 from tests.support.fleet.fakes import (
@@ -102,7 +101,7 @@ def test_failure_replaces_nothing(seconds: float, how: str, value: str) -> None:
         backend = PreDeployBackend(seconds, how)
         async with running_service(backend, replicas=2) as (service, _):
             replicas = {*backend.engine.running}
-            await service.deployer.deploy(replace(MIGRATE, before_timeout=50.0))
+            await service.deployer.deploy(MIGRATE.model_copy(update={"before_timeout": 50.0}))
             await wait_for_stage(service, "rolled-back")
             deployment = service.deployer.describe()
             assert deployment.cause == RollbackCause.PREPARATION_FAILED
