@@ -8,7 +8,7 @@ import pytest
 from analysis.harness.docker_cli import docker
 from tests.support.docker.user_project import DOCKERFILE, SECRET, UserProject
 from tests.support.harness import eventually, free_port, request
-from tests.support.readme import find_commands
+from tests.support.manual import read_current_manual
 
 WITH_DATABASE = """\
 services:
@@ -62,7 +62,9 @@ def test_a_running_project_gets_deployments_and_rollback(project: UserProject) -
     project.add_row()
     database = project.get_start("db")
 
-    first_up, next_up, rollback = (line.split()[1:] for line in find_commands("loadbalancer up web"))
+    (example,) = read_current_manual().find_blocks("loadbalancer up --dry-run  ", "compose.md")
+    commands = example.replace("--worker celery", "--worker worker").splitlines()[:3]
+    first_up, next_up, rollback = (line.partition("#")[0].split()[1:] for line in commands)
     project.loadbalancer(*first_up)
     assert project.list_services() == ["db", "migrate", "web"]
     assert request(project.port, "GET", "/add").json == {"release": "one", "secret": SECRET}

@@ -31,9 +31,9 @@ def make_environment(**variables: str) -> dict[str, str]:
     return {**inherited, "PATH": f"{BIN}:{os.environ['PATH']}", **variables}
 
 
-def find_commands(start: str) -> list[str]:
+def find_commands(start: str, page: str = "README.md") -> list[str]:
     """Return the lines, without comments, of the only shell example that begins with `start`."""
-    (example,) = (example for example in find_examples("sh") if example.startswith(start))
+    (example,) = (example for example in find_examples("sh", page) if example.startswith(start))
     return [line.partition("  #")[0].strip() for line in example.splitlines()]
 
 

@@ -16,6 +16,7 @@ from tests.support.releases import (
     WITH_MIDDLEWARE,
     WITH_PROCESS_TYPES,
     WITH_PROJECTS,
+    WITH_WHOLE_CHANGES,
     extract_release,
 )
 
@@ -26,11 +27,13 @@ TUTORIAL_TESTS = {
         WITH_PROCESS_TYPES: "tests/docker/test_django_tutorial.py",
         WITH_PROJECTS: "tests/docker/test_django_tutorial.py",
         WITH_BACKUPS: "tests/docker/test_django_tutorial.py",
+        WITH_WHOLE_CHANGES: "tests/docker/test_django_tutorial.py",
     },
     "without Docker": {
         WITH_PROCESS_TYPES: "tests/extended/test_django_tutorial.py",
         WITH_PROJECTS: "tests/extended/test_django_tutorial.py",
         WITH_BACKUPS: "tests/e2e/guides/test_django_tutorial.py",
+        WITH_WHOLE_CHANGES: "tests/e2e/guides/test_django_tutorial.py",
     },
 }
 """For each variant of the Django tutorial, the test file of each release that has that variant."""

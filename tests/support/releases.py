@@ -37,7 +37,10 @@ WITH_PROJECTS = "5d67778d"
 WITH_BACKUPS = "f959da8e"
 """1.2.0, the first release with `backup` and buffering."""
 
-WITH_HOT_RESTART = (WITH_PROJECTS, WITH_BACKUPS)
+WITH_WHOLE_CHANGES = "3c7e2cc3"
+"""1.3.0, the first release in which a change to several services happens whole or not at all."""
+
+WITH_HOT_RESTART = (WITH_PROJECTS, WITH_BACKUPS, WITH_WHOLE_CHANGES)
 """The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
 
 WITH_IMPORT_ALIASES = (WITH_MIDDLEWARE, WITH_PROCESS_TYPES, *WITH_HOT_RESTART)

@@ -26,6 +26,7 @@ from tests.support.readme import (
     split_steps,
 )
 
+GETTING_STARTED_PAGE = "docs/getting-started.md"
 SAMPLES_PAGE = "docs/learning/sample-services.md"
 
 
@@ -94,12 +95,12 @@ def mask_numbers(log: str) -> str:
 
 
 def deploy_and_roll_back(shop: Path, port: int) -> None:
-    (table,) = find_examples("toml")
+    table = find_examples("toml", GETTING_STARTED_PAGE)[-1]
     shop.mkdir()
     (shop / "lb.toml").write_text(table)
     (shop / "index.html").write_text("Version 1\n")
     pages = []
-    for command in find_commands("loadbalancer up  "):
+    for command in find_commands("loadbalancer up  ", GETTING_STARTED_PAGE):
         run_in_shell(command, port, shop)
         pages.append(request(port, "GET", "/").body)
     assert pages == [b"Version 1\n", b"Version 1\n", b"Version 2\n", b"Version 1\n"]
@@ -162,7 +163,6 @@ def test_examples_work_in_order(tmp_path: Path) -> None:
     commands = find_examples("sh", SAMPLES_PAGE)[0].splitlines()
     examples = find_examples("console", SAMPLES_PAGE)
     for command, example, replicas in zip(commands, examples, (3, 3, 5), strict=True):
-        assert command in (ROOT / "README.md").read_text()
         with checkout.serve(command, replicas):
             run_sample_example(example, port)
             assert request(port, "GET", "/page").status == 200
@@ -186,3 +186,10 @@ def test_the_sentences_about_the_chart_match_its_data() -> None:
     assert f"send {max(counts['ring classic']) / 10_000:.0%} of them" in readme
     (limit,) = re.findall(r"within (\d+)%", readme)
     assert max(abs(count * 3 / 10_000 - 1) for count in counts["ring default"]) <= int(limit) / 100
+
+
+def test_the_table_of_figures_matches_the_benchmark_results() -> None:
+    rows = re.findall(r"\| (\d+) \| (\d+) \| (\d+) \|$", (ROOT / "README.md").read_text(), re.MULTILINE)
+    results = (ROOT / "analysis/results/bench/README.md").read_text()
+    assert rows
+    assert [row for row in rows if f"| {', '.join(row)} |" not in results] == []

@@ -1,6 +1,5 @@
 """What `up` reports about a service that does not simply serve, and the steps of Getting started."""
 
-import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -99,15 +98,6 @@ def test_failed_up_names_the_service_that_it_has_deployed(lb: LoadBalancer, tmp_
     )
     assert (result.returncode, result.stderr.count("NO_DATABASE")) == (1, 1)
     assert f"http://blog.test:{lb.port}" in result.stdout
-
-
-def test_first_project_of_the_manual(lb: LoadBalancer, tmp_path: Path) -> None:
-    page = "docs/getting-started.md"
-    _, table = re.findall(r"^```toml\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
-    project = write_files(tmp_path / "hello", {"lb.toml": table, "index.html": "Hello"})
-    assert_succeeds(run_up(lb, project))
-    assert lb.call("GET", "/").body == b"Hello"
-    assert lb.call("GET", "/lb.toml").status == 404
 
 
 @pytest.mark.wording
