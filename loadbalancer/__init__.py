@@ -15,6 +15,6 @@ The modules, in reading order:
 
 from loadbalancer import compat
 
-__version__ = "1.3.0"
+__version__ = "1.4.0"
 
 compat.install(__name__)
