@@ -48,19 +48,21 @@ class IdempotencyCache:
             IdempotencyKeyReusedError: The key was already used for a different request.
         """
         if key not in self._entries:
-            for old_key in [old_key for old_key, (_, response) in self._entries.items() if response.done()][
-                : 1 - MAX_CACHED_RESPONSES
-            ]:
+            finished = [old_key for old_key, (_, response) in self._entries.items() if response.done()]
+            for old_key in finished[: 1 - MAX_CACHED_RESPONSES]:
                 del self._entries[old_key]
+
             response = asyncio.get_running_loop().create_future()
             self._entries[key] = fingerprint, response
             # A task would keep the whole request in memory, so only the response is cached.
             task = asyncio.create_task(self._run_handler(key, response, handler), name="change")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
+
         cached_fingerprint, response = self._entries[key]
         if cached_fingerprint != fingerprint:
             raise IdempotencyKeyReusedError
+
         await asyncio.wait([response])
         return response.result()
 

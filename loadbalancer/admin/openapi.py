@@ -106,31 +106,40 @@ class AdminOpenApiProvider(OpenAPIProvider):
         """Build and cache the OpenAPI operations of one URL rule, including the error responses that each can
         return.
         """
-        if (name := (rule.rule, rule.endpoint)) in self._paths:
+        name = (rule.rule, rule.endpoint)
+        if name in self._paths:
             return self._paths[name]
+
         paths, components = super().build_paths(rule)
         failure, error_components = self.build_response_object(FailureResponse, None)
         needs_token = bool(self._extension.security) and not is_public_path(rule.rule)
         statuses = (*_COMMON_ERROR_STATUSES, *_AUTH_ERROR_STATUSES) if needs_token else _COMMON_ERROR_STATUSES
+
         for operations in paths.values():
             for operation in operations.values():
                 if not needs_token:
                     operation["security"] = []
                 responses = {str(status): response for status, response in operation["responses"].items()}
                 operation["responses"] = {**dict.fromkeys(statuses, failure), **responses}
-                body = operation.get("requestBody")
-                if body is not None and any(
-                    parameter["in"] == "query" for parameter in operation["parameters"]
-                ):
-                    # The fields may be passed either in the body or in the query.
-                    operation["requestBody"] = {**body, "required": False}
-                    operation["parameters"] = [
-                        {**parameter, "required": False} if parameter["in"] == "query" else parameter
-                        for parameter in operation["parameters"]
-                    ]
+
+                _allow_body_or_query(operation)
                 if rule.rule.startswith(UPLOADS_PREFIX):
                     _describe_upload(operation)
+
         return self._paths.setdefault(name, (paths, {**components, **error_components}))
+
+
+def _allow_body_or_query(operation: dict[str, Any]) -> None:
+    """If an operation takes both a body and a query, mark both as optional, because either may suffice."""
+    body = operation.get("requestBody")
+    if body is None or not any(parameter["in"] == "query" for parameter in operation["parameters"]):
+        return
+
+    operation["requestBody"] = {**body, "required": False}
+    operation["parameters"] = [
+        {**parameter, "required": False} if parameter["in"] == "query" else parameter
+        for parameter in operation["parameters"]
+    ]
 
 
 def _describe_upload(operation: dict[str, Any]) -> None:

@@ -48,6 +48,7 @@ def reject_cross_site(method: str, path: str, headers: Headers) -> None:
     """
     if not is_mutating(method, path):
         return
+
     sites, origins = headers.getlist("Sec-Fetch-Site"), headers.getlist("Origin")
     for site in sites:
         if site not in _SAME_SITE_VALUES:
@@ -55,6 +56,7 @@ def reject_cross_site(method: str, path: str, headers: Headers) -> None:
                 f"cross-site requests cannot make changes: Sec-Fetch-Site is '{site}'",
                 code=ErrorCode.CROSS_SITE_REQUEST,
             )
+
     host = headers.get("Host", "")
     for origin in origins:
         if not _is_same_origin(origin, host):
@@ -62,14 +64,12 @@ def reject_cross_site(method: str, path: str, headers: Headers) -> None:
                 f"cross-site requests cannot make changes: Origin is '{origin}', Host is '{host}'",
                 code=ErrorCode.CROSS_SITE_REQUEST,
             )
+
     # Browsers omit Sec-Fetch-Site over plain HTTP to another machine. For a GET, such as an image request,
     # they omit Origin too. Such a request could come from any site.
     is_site_known = bool(sites or origins)
-    if (
-        method in _SAFE_METHODS
-        and not is_site_known
-        and headers.get("User-Agent", "").lower().startswith(_BROWSER_AGENT_PREFIX)
-    ):
+    is_browser = headers.get("User-Agent", "").lower().startswith(_BROWSER_AGENT_PREFIX)
+    if method in _SAFE_METHODS and is_browser and not is_site_known:
         raise ForbiddenError(
             f"cannot verify the origin of the browser request {method} {path}; use POST, DELETE or curl",
             code=ErrorCode.ORIGIN_REQUIRED,

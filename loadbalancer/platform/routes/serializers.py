@@ -18,7 +18,7 @@ from loadbalancer.telemetry.rates import TrafficStats
 def serialize_started_job(job: Job) -> JobState:
     state = job.describe()
     if job.request.runs_in is None and job.instance.anonymous_volumes:
-        state["unshared_volumes"] = [*job.instance.anonymous_volumes]
+        state["unshared_volumes"] = list(job.instance.anonymous_volumes)
     return state
 
 
@@ -61,7 +61,7 @@ def serialize_problem(problem: StatusProblem) -> status.StatusProblem:
         "remedy": problem.remedy,
         "commands": list_commands(problem.remedy),
         "output": problem.output,
-        "services": [*problem.services],
+        "services": list(problem.services),
         "logs": problem.logs,
         "replica": problem.replica,
         "deployment": problem.deployment,
@@ -81,7 +81,7 @@ def serialize_service(service: ServiceSummary) -> status.ServiceSummary:
         "traffic": serialize_traffic(service.traffic),
         "certificate": serialize_certificate(service.certificate) if service.certificate else None,
         "front": list(service.front),
-        "drift": [*service.drift],
+        "drift": list(service.drift),
         "has_web": service.has_web,
         "workers": list(service.workers),
         "served_by": service.served_by.value,
@@ -89,7 +89,7 @@ def serialize_service(service: ServiceSummary) -> status.ServiceSummary:
         "cron": list(service.cron),
         "commit": service.commit,
         "project": service.project,
-        "drift_advice": [*service.drift_advice],
+        "drift_advice": list(service.drift_advice),
         "deploying": service.deploying,
-        "urls": [*service.urls],
+        "urls": list(service.urls),
     }

@@ -164,7 +164,7 @@ class CertificateServer:
         previous = CertificateUpdate(requested=[])
         while True:
             version = self._version
-            update = await asyncio.to_thread(self._build_update, standby, [*self._challenges])
+            update = await asyncio.to_thread(self._build_update, standby, list(self._challenges))
             standby.report = await self._exchange(update, receive, send)
             standby.confirmed_version = version
             self._confirmed.interrupt()
