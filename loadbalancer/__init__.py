@@ -1,7 +1,13 @@
 """An HTTP load balancer and reverse proxy that manages its own replicas.
 
-The control plane (`control`, `fleet`, `backends`) starts replicas, checks their health and publishes routing
-snapshots. The data plane (`proxy`, `routing`) reads those snapshots to forward requests.
+**The core** balances requests. `fleet` keeps the replicas running on one of the `backends`, checks their
+health and publishes routing snapshots. `proxy` reads those snapshots and forwards each request to the replica
+that `routing` picks, in this process or in several `workers`. `admin` serves `/rep`, `/add` and `/rm`.
+
+**The platform** (`platform`) adds deployments, jobs, backups, automatic certificates and failover. The core
+never imports it, so a reader of the core can skip it.
+
+`app` assembles both into the server, and `cli` is the command line. The other packages are shared.
 `docs/architecture.md` describes each package.
 
 The modules, in reading order:

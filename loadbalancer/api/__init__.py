@@ -1,6 +1,6 @@
-"""The JSON documents of the admin API, as types that the server and the client share.
+"""What the server and the client share: the admin API's JSON documents, its codes and its defaults.
 
-The types are `TypedDict`s, because importing pydantic would slow down every command. They come from
+The documents are `TypedDict`s, because importing pydantic would slow down every command. They come from
 `typing_extensions`, which pydantic requires before Python 3.12 to generate the OpenAPI document. That
 document publishes their names and docstrings.
 
@@ -9,16 +9,16 @@ earlier release omits it.
 
 The modules, in reading order:
 
-- `commands`: the commands that a message suggests.
 - `replicas`: replicas, process types and autoscaling.
+- `status`: the state of the whole load balancer.
 - `deployments`: deployments, versions and their variables.
+- `plan`: the plan of a configuration change, and the responses that contain it.
 - `jobs`: jobs and cron jobs.
 - `uploads`: uploads of images and folders.
-- `status`: the state of the whole load balancer.
-- `plan`: the plan of a configuration change, and the responses that contain it.
 - `backup`: the result of a restore.
-- `advice`: the commands and remedies that messages suggest.
 - `error_codes`: the stable codes of errors.
 - `log_codes`: the stable codes of log records.
+- `commands`: the commands that a message suggests.
+- `advice`: the remedies that several messages suggest.
 - `defaults`: the defaults and names that the client commands share with the server.
 """

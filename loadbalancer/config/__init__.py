@@ -2,15 +2,15 @@
 
 The modules, in reading order:
 
-- `settings`: `Settings`, which combines the two, and the names of their flags and variables.
+- `settings`: `Settings`, which combines the models in `options`, and the names of their flags and variables.
+- `services`: the complete configuration: global options, services and their routes.
+- `service_spec`: `ServiceSpec` and `ServiceVersion`, which describe what a replica runs.
+- `request_settings`: the routes and options with which the proxy treats a version's requests.
 - `key_spelling`: writes the flags in a message as the keys of a file.
 - `key_kinds`: sorts the options by what a rollback does to them.
 - `access_controls`: extracts and compares the access controls of a service.
-- `services`: the complete configuration: global options, services and their routes.
 - `dependencies`: checks and orders the dependencies between services.
 - `admin_paths`: recognizes the paths of the admin API.
-- `service_spec`: `ServiceSpec` and `ServiceVersion`, which describe what a replica runs.
-- `request_settings`: the routes and options with which the proxy treats a version's requests.
 - `image_record`: the ID, content digest and origin of a version's image.
 - `version_options`: the options that a `ServiceSpec` stores as they were given.
 - `container_template`: the inspect data of a container, from which replicas are cloned.

@@ -9,19 +9,20 @@ condition that may clear. A `reason` explains an event, whether good or bad.
 
 The modules, in reading order:
 
-- `model`: the types that the fleet and the backends share.
-- `state`: the desired state and its persistence.
 - `fleet`: the commands and queries that other packages call. It wires the parts together.
-- `api_views`: the immutable values that describe a fleet to the admin API.
-- `replica_count`: applies the configured replica count.
 - `replica_manager`: membership changes (`/add`, `/rm`, scaling) and restarts.
-- `resize_log`: logs the outcome of `/add` and `/rm`.
+- `model`: the types that the fleet and the backends share.
+- `rules`: the decisions about health, names and scaling.
+- `state`: the desired state and its persistence.
 - `reconcile`: starts and stops instances to match the desired state.
 - `health`: active and passive health checks.
+- `replica_count`: applies the configured replica count.
 - `autoscaler`: adjusts the replica count to the load.
 - `pause`: pauses requests and controls maintenance mode.
+- `api_views`: describes a fleet in the types of the admin API.
+- `resize_log`: logs the outcome of `/add` and `/rm`.
+- `ring_history`: remembers the latest changes of the hash ring.
 - `member_list_announcer`: sends the member list to each replica.
 - `resource_usage`: measures the memory and CPU of replicas on demand.
 - `adapters`: runs backends and probers that were written against an earlier release.
-- `ring_history`: remembers the latest changes of the hash ring.
 """

@@ -1,4 +1,17 @@
 """The platform: deployments, projects, jobs, backups, certificates and failover, built on the core.
 
-The core never imports this package. `docs/architecture.md` describes its subpackages.
+The core never imports this package. Each subpackage imports only those that follow it:
+
+- `routes`: the endpoints that the platform adds to the admin API.
+- `backup`: creates and restores backups.
+- `control`: carries out `up`, `apply`, `down` and `rollback`.
+- `plan`: decides what those commands do. No I/O.
+- `status`: diagnoses the services.
+- `service`: one service, which is a fleet with versions, jobs and logs.
+- `deploy`: rolls a version out, or back.
+- `logs`: keeps the output of replicas and jobs.
+- `jobs`: runs commands, on demand or on a schedule.
+- `standby`: fails over to another load balancer.
+- `certificates`: orders and renews certificates.
+- `state`: the stored versions, deployments and changes.
 """

@@ -2,12 +2,12 @@
 
 The modules, in reading order:
 
-- `service_context`: the service that the current request addresses.
-- `json_parsing`: parses JSON bodies.
-- `validation`: converts validation errors into messages and error codes.
+- `service_context`: the fleet that the current request addresses.
 - `add_remove_requests`: the request model and validation errors of `/add` and `/rm`.
-- `body_limits`: size limits for request bodies.
+- `json_parsing`: parses JSON bodies.
 - `query_parsing`: parses query strings into models.
-- `response_schemas`: the response schemas.
+- `validation`: converts validation errors into messages and error codes.
+- `body_limits`: size limits for request bodies.
 - `responses`: builds JSON responses.
+- `response_schemas`: the response schemas.
 """

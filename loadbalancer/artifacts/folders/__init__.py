@@ -2,15 +2,15 @@
 
 The modules, in reading order:
 
-- `index`: tells without reading them which files of a version folder are unchanged.
+- `manager`: creates, deduplicates and removes version folders.
 - `store`: the on-disk layout of version folders.
-- `file_kinds`: tells databases and uploads from generated files.
+- `index`: tells without reading them which files of a version folder are unchanged.
 - `persistent_paths`: links the paths of `persist` in each version folder to the data.
+- `file_kinds`: tells databases and uploads from generated files.
 - `written_files`: finds the files that an application has written into its folder.
 - `build_isolation`: keeps the data out of the reach of a build.
 - `dependencies`: gives a new folder the installed packages of the running one.
 - `data_merge`: adds the files of earlier folders, or of a renamed service, to the data.
 - `data_comparison`: finds what a switch to another folder does to the data.
-- `manager`: creates, deduplicates and removes version folders.
 - `procfile_reader`: reads a version's Procfile from its folder or image.
 """

@@ -15,5 +15,5 @@ The modules, in reading order:
 - `resumable_transfer`: chunked uploads that survive connection failures.
 - `run_client`: connects the terminal to a remote command.
 - `backup`: downloads and uploads a backup.
-- `containers`: finds the load balancer of a project.
+- `containers`: finds the load balancer of a Compose project.
 """

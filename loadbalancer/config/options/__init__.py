@@ -4,13 +4,13 @@ The modules, in reading order:
 
 - `global_options`: the options of the whole load balancer, with their types, defaults, limits and help texts.
 - `service_options`: the options of one service, declared in the same way.
-- `access_rules`: the traits of access controls, which say which of two values is stricter.
-- `rollout`: the options that control how a new version is rolled out.
-- `data`: the options that keep and share a service's data.
 - `replica`: the options from which a `ServiceSpec` is built.
 - `process`: the options of a process type.
-- `static`: the options for static files.
-- `uploaded`: what `up` sends in place of a project's paths.
-- `cron`: the options of a cron job.
+- `rollout`: the options that control how a new version is rolled out.
 - `middleware`: the options of a service's middleware.
+- `access_rules`: the traits of access controls, which say which of two values is stricter.
+- `static`: the options for static files.
+- `cron`: the options of a cron job.
+- `data`: the options that keep and share a service's data.
+- `uploaded`: what `up` sends in place of a project's paths.
 """

@@ -1,18 +1,18 @@
-"""Domain model: the types and pure decision functions that the fleet and the backends share.
+"""Domain model: the types and interfaces that the fleet and the backends share.
 
 The modules, in reading order:
 
+- `replica`: a stable identity and its instances.
+- `instance`: one container or process.
+- `replica_set`: the observed state of all replicas, and its observers.
 - `options`: the fleet's options, as one immutable value.
 - `backend`: the interface that a backend implements to run instances.
 - `storage`: the interface to the place where a desired state is saved.
-- `instance`: one container or process.
+- `version_source`: the interface that chooses the version of a new replica.
 - `job_streams`: the standard streams of a command to which a client is attached.
 - `external`: rules for a version whose servers run elsewhere.
-- `replica`: a stable identity and its instances.
-- `replica_set`: the observed state of all replicas, and its observers.
 - `output_feed`: an instance's output, with the time of each line.
 - `dependencies`: waits for the services that a fleet depends on.
-- `version_source`: the interface that chooses the version of a new replica.
 - `version_gate`: the interface that keeps versions with different request settings apart.
 - `update_order`: whether a replica's new instance may run next to its old one.
 - `process_plan`: which process types run, and which workers to add and remove.

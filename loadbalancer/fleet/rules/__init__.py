@@ -2,14 +2,14 @@
 
 The modules, in reading order:
 
-- `timing`: intervals, timeouts and restart backoff.
-- `page_check`: judges a page of a new version against the old one.
 - `names`: generated hostnames and ring numbers.
+- `timing`: intervals, timeouts and restart backoff.
+- `busy_detection`: classifies an unresponsive replica as busy or dead.
+- `outlier_detection`: finds replicas that fail more often than the others.
+- `failure_rates`: a statistical comparison of two failure rates.
+- `autoscale_policy`: computes the replica count from the load.
 - `reason_codes`: failure reasons with stable codes.
 - `exit_reasons`: messages that explain why an instance exited.
-- `busy_detection`: classifies an unresponsive replica as busy or dead.
-- `failure_rates`: a statistical comparison of two failure rates.
-- `outlier_detection`: finds replicas that fail more often than the others.
-- `autoscale_policy`: computes the replica count from the load.
+- `page_check`: judges a page of a new version against the old one.
 - `member_list_delivery`: tracks the delivery of the member list to each replica.
 """

@@ -2,8 +2,8 @@
 
 The modules, in reading order:
 
-- `store`: persists each update before it takes effect.
-- `start_timeouts`: carries the newest `start-timeout` through a rollback. No I/O.
 - `replicas`: the part of the desired state that `/add`, `/rm` and scaling change.
+- `store`: persists each update before it takes effect.
 - `adoption`: matches the instances found at startup with the saved state. No I/O.
+- `start_timeouts`: carries the newest `start-timeout` through a rollback. No I/O.
 """

@@ -6,7 +6,7 @@ equal.
 
 The modules, in reading order:
 
-- `schedule`: decides when to order a certificate and with which challenge. No I/O.
+- `schedule`: decides when to order a certificate, and with which challenge. No I/O.
 - `status`: derives the status of a certificate. No I/O.
 - `peers`: the interface to the other load balancers of the fleet.
 - `renewal`: orders and renews certificates.

@@ -2,22 +2,22 @@
 
 The modules, in reading order:
 
-- `static_files`: stores and publishes the static files of the versions.
-- `group_decision`: what a service must do because of the other services in its change.
 - `request`: the parameters of a deployment.
 - `deployer`: accepts and records deployments and rollbacks.
 - `preparation`: resolves a new version, runs its commands and stores its static files.
-- `version_folder`: takes over the data of process replicas, and repeats a build whose variables change.
-- `new_hosts`: obtains the certificates for a new version's hosts.
 - `rollout`: the state machine that decides each step. No I/O.
 - `run`: the in-memory state of the rollout in progress.
 - `runner`: applies the state machine's decisions, and saves its progress.
 - `switch`: keeps the options in effect in step with the version that serves.
-- `group`: a service's part in a change that it shares with other services.
 - `page_checker`: compares the pages of a new version with those of the old one.
-- `rollback_note`: names the variables and workers that a rollback changes. No I/O.
+- `page_request`: requests one of the `check-paths` from a replica.
 - `version_stats`: request outcomes for the old and the new version.
+- `group`: a service's part in a change that it shares with other services.
+- `group_decision`: what a service must do because of the other services in its change.
+- `static_files`: stores and publishes the static files of the versions.
+- `version_folder`: takes over the data of process replicas, and repeats a build whose variables change.
+- `new_hosts`: obtains the certificates for a new version's hosts.
+- `rollback_note`: names the variables and workers that a rollback changes. No I/O.
 - `history`: lists the versions, and finds their drift from the configuration.
 - `drift_log`: logs that drift at startup and at shutdown.
-- `page_request`: requests one of the `check-paths` from a replica.
 """

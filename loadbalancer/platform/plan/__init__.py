@@ -2,15 +2,15 @@
 
 The modules, in reading order:
 
-- `desired_state`: the immutable desired state of all services, and its updates. No I/O.
-- `change_status`: derives the status of a service's change from the stored state. No I/O.
-- `routes`: decides which service has each route. No I/O.
-- `change_groups`: makes a change to several services succeed or fail as one. No I/O.
-- `transitions`: the updates that commands make to the desired state. No I/O.
+- `desired_state`: the immutable desired state of all services, and its updates.
+- `change_plan`: turns the stored state and a change request into a plan.
+- `projects`: decides which services are wanted when a project changes its own.
+- `renaming`: decides about `renamed-from`, and recognizes a renamed service.
 - `data_notes`: finds the steps of a plan that would detach or share data.
-- `renaming`: decides about `renamed-from`, and recognizes a renamed service. No I/O.
-- `projects`: decides which services are wanted when a project changes its own. No I/O.
-- `change_plan`: turns the stored state and a change request into a plan. No I/O.
-- `rollback_plan`: finds a project's last change, and what each service does to undo it. No I/O.
+- `transitions`: the updates that commands make to the desired state.
+- `routes`: decides which service has each route.
+- `change_groups`: makes a change to several services succeed or fail as one.
+- `change_status`: derives the status of a service's change from the stored state.
 - `failure_causes`: codes for why a configuration was not applied.
+- `rollback_plan`: finds a project's last change, and what each service does to undo it.
 """

@@ -3,17 +3,17 @@
 The modules, in reading order:
 
 - `config`: container configuration and labels.
+- `names`: container naming.
+- `watcher`: detects container exits and their causes.
+- `events`: parses engine events.
+- `healthcheck`: evaluates `HEALTHCHECK` results.
+- `health_command`: runs the health command of a worker.
 - `template_config`: container configuration from a container template.
 - `template_readiness`: the protocol check and the `healthcheck` of such a container.
-- `names`: container naming.
 - `stats`: reads the memory and CPU counters of containers.
 - `log_limits`: default log rotation options.
 - `ulimits`: the resource limits of a container.
 - `engine_defaults`: detects the engine's log configuration and its limit of open files.
 - `suspended_containers`: keeps the stopped containers of a Compose project for their next start.
-- `watcher`: detects container exits and their causes.
-- `events`: parses engine events.
-- `health_command`: runs the health command of a worker.
-- `healthcheck`: evaluates `HEALTHCHECK` results.
 - `failed_start_cleanup`: removes the leftovers of failed starts.
 """
