@@ -102,7 +102,17 @@ def get_next_order_time(
         due = min(due, suggested_renewal)
     if attempts.last > now:  # The clock has been set back since the last order.
         return due
-    return max(due, attempts.last + min(attempts.pause, _get_max_backoff(validity, attempts)))
+
+    backoff = min(attempts.pause, _get_max_backoff(validity, attempts))
+    return max(due, attempts.last + backoff, get_earliest_order_time(attempts))
+
+
+def get_earliest_order_time(attempts: OrderAttempts) -> float:
+    """Return the time before which the CA has asked for no further order (RFC 8555, section 6.6).
+
+    Unlike our own backoff, this does not shrink when a certificate nears its expiry.
+    """
+    return attempts.last + min(attempts.retry_after, MAX_RETRY_AFTER_SECONDS)
 
 
 def _get_max_backoff(validity: ValidityPeriod | None, attempts: OrderAttempts) -> float:

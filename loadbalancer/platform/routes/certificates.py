@@ -1,6 +1,6 @@
 """The endpoints `/lb/certificates` (certificate status) and `/lb/certificates/retry`."""
 
-from quart import Quart, Response
+from quart import Quart, Response, request
 from quart_schema import document_response
 
 from loadbalancer.admin.common.response_schemas import document_errors, make_response_type
@@ -26,9 +26,15 @@ def add_certificate_routes(app: Quart, certificates: CertificateManager) -> None
     @document_response(CertificatesResponse)
     @document_errors(403)
     async def retry_certificates() -> Response:
-        """Reload the certificate files and retry failed orders. Waits up to 20 s for the orders."""
-        certificates.retry()
-        await certificates.wait_for_orders()
+        """Reload the certificate files and retry failed orders. Waits up to 20 s for the orders.
+
+        With `?hosts=A,B`, it only orders the missing certificates of those hosts, and waits for the results.
+        """
+        if hosts := request.args.get("hosts"):
+            await certificates.order_again(hosts.split(","))
+        else:
+            certificates.retry()
+            await certificates.wait_for_orders()
         return success_response(_list_certificates(certificates))
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from tests.support.certificates import https_status
 from tests.support.harness import CommandResult, LoadBalancer, free_port, loadbalancer
 from tests.support.pebble import INSTALLED, SKIP_REASON, Pebble
@@ -82,6 +83,12 @@ def test_first_version_stays_without_a_certificate(server: Server) -> None:
 
     assert_no_address(result, FORBIDDEN_BY_PEBBLE)
     assert "blog" in loadbalancer("services", "--url", server.admin_url).stdout
+
+    # Although nothing changes, the next `up` places an order instead of repeating the old error.
+    mark = server.lb.mark()
+    assert_no_address(server.up("blog", f'host = "blog.{REFUSED_HOST}"'), FORBIDDEN_BY_PEBBLE)
+    server.lb.wait_for(LogCode.CERTIFICATE_ORDERED, after=mark)
+
     # The site has no visitors to lose, so it takes another host that does not work yet.
     assert_no_address(server.up("blog", f'host = "journal.{REFUSED_HOST}"'), "journal")
     assert "journal" in loadbalancer("services", "--url", server.admin_url).stdout

@@ -226,3 +226,20 @@ async def test_obtain_gives_up_on_an_unreachable_ca(tmp_path: Path) -> None:
     orders.refusal = IssuanceError("no route", is_counted=False)
 
     assert await make_manager(orders).obtain(["a.example"]) == {"a.example": "no route"}
+
+
+@pytest.mark.parametrize(("retry_after", "is_ordered"), [(0.0, True), (HOURS, False)])
+async def test_order_on_request_skips_only_our_own_backoff(
+    tmp_path: Path, retry_after: float, is_ordered: bool
+) -> None:
+    orders = RenewalRig(tmp_path, "a.example", "b.example")
+    orders.refusal = IssuanceError("no", retry_after=retry_after)
+    renewer, _ = orders.make_renewal()
+    for _ in range(2):  # The second order follows at once, with another challenge.
+        await renewer.wait_for_orders()
+    orders.refusal = None
+    orders.ordered.clear()
+
+    await renewer.order_now(["a.example"])
+
+    assert [host for host, _ in orders.ordered] == (["a.example"] if is_ordered else [])

@@ -54,6 +54,12 @@ def test_respects_retry_after() -> None:
     )
 
 
+def test_expiry_does_not_shorten_retry_after() -> None:
+    failed_at = VALIDITY.not_after - 3600
+    attempts = OrderAttempts().with_failure(failed_at, random.Random(1), retry_after=DAY, reason="no")
+    assert get_next_order_time(VALIDITY, attempts, failed_at) == failed_at + DAY
+
+
 def test_ignores_attempt_in_future() -> None:
     attempts = OrderAttempts(failures=9, last=NOW + 3650 * DAY, pause=MAX_BACKOFF_SECONDS)
     assert get_next_order_time(None, attempts, NOW) == NOW
