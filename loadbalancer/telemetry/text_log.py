@@ -270,5 +270,11 @@ _SENTENCES: dict[str, Callable[[Record], str]] = {
     LogCode.REPLICAS_ADDED: lambda record: _describe_resize("Added", record),
     LogCode.REPLICAS_REMOVED: lambda record: _describe_resize("Removed", record),
     LogCode.REPLICAS_SCALED: "Scaled from {before} to {after} replicas".format_map,
+    LogCode.DEPLOYMENT_REPLACING: "Rolling out version {version}".format_map,
+    LogCode.DEPLOYMENT_BAKING: "Monitoring version {version}".format_map,
+    LogCode.DEPLOYMENT_ROLLING_BACK: "Rolling back version {version}".format_map,
+    LogCode.DEPLOYMENT_DONE: "Version {version} is deployed".format_map,
+    LogCode.DEPLOYMENT_ROLLED_BACK: "Version {version} was rolled back".format_map,
+    LogCode.DEPLOYMENT_FAILED: "The deployment of version {version} has failed".format_map,
     LogCode.DESIRED_STATE_RETAINED: _describe_retained_state,
 }

@@ -88,6 +88,6 @@ def check_saved(change: str) -> None:
     if problem := current_fleet().store.problem:
         raise BackendError(
             f"{change} is in effect, but it could not be saved: {problem}. A restart of the load balancer "
-            "would undo it. Free some space or restore access; the load balancer keeps trying to save it",
+            "would undo it. Remove that cause; the load balancer keeps trying to save it",
             code=ErrorCode.STORAGE_ERROR,
         )

@@ -267,7 +267,7 @@ def _find_service_warnings(service: Service, row: ServiceSummary) -> Iterator[St
         yield describe_hostless_service(name)
 
     if problem := service.fleet.store.problem:
-        hint = "free some space or restore access; until then, deployments wait and a restart loses changes"
+        hint = "remove that cause; until then, deployments wait and a restart loses changes"
         yield StatusProblem(Severity.WARN, "the state is not saved", problem, hint, services=(name,))
     if desired.recovery:
         yield describe_recovered_service(name, service.name, desired.recovery)
