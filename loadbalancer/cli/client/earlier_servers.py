@@ -1,6 +1,7 @@
-"""Explains the refusals of a server whose release is earlier than that of this command line.
+"""Refuses what a server cannot do, if its release is earlier than that of this command line.
 
-Such a server reports a newer feature as a mistake of the user: an invalid parameter, or an unknown key.
+Such a server reports a newer feature as a mistake of the user: an invalid parameter, or an unknown key. It
+may also accept a request, and give it another meaning.
 """
 
 import re
@@ -14,27 +15,74 @@ from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
 from loadbalancer.cli.output.hints import format_command
 
 
+def require_release(client: AdminClient, needed: str, feature: str, alternative: str) -> None:
+    """Raise `CommandError` unless the server runs the release `needed`, such as "1.3.0", or a later one.
+
+    Args:
+        feature: What an earlier release lacks.
+        alternative: What the user can do instead of an upgrade.
+    """
+    try:
+        release = client.for_service("").get_status().get("release", "")
+    except EndpointNotFoundError:
+        release = ""
+
+    if _parse_release(release) < _parse_release(needed):
+        raise CommandError(
+            f"the load balancer is too old for {feature}, which needs release {needed}; upgrade the server, "
+            f"or {alternative}",
+            code=ErrorCode.UNSUPPORTED_BY_SERVER,
+        )
+
+
+def _parse_release(release: str) -> list[int]:
+    """Return the numbers of a release, without the suffix of an untagged commit."""
+    return [int(number) for number in re.findall(r"\d+", release)[:3]]
+
+
+def check_values(client: AdminClient, tables: Iterable[Mapping[str, Any]]) -> None:
+    """Raise `CommandError` for a value that the server would misread. `tables` has one for each service."""
+    for table in tables:
+        value = table.get("persist", "")
+        entries = value if isinstance(value, list | tuple) else str(value).splitlines()
+
+        # Release 1.2.0 takes the prefix for a part of the path, so the file would not be kept.
+        if any(str(entry).strip().startswith("file:") for entry in entries):
+            require_release(client, "1.3.0", '"file:" in persist', "name the file's directory instead")
+            return
+
+
+def check_bare_rollback(client: AdminClient, *, has_failed_here: bool) -> None:
+    """Raise `CommandError` if an earlier server would answer `up || rollback` by withdrawing a good version.
+
+    Up to release 1.2.0, a rollback after a failed change returns to the version before the one that serves.
+
+    Args:
+        has_failed_here: Whether the last command on this machine has failed, perhaps before it was sent.
+    """
+    latest = client.get_deployment()
+    if latest["state"] in ("replacing", "baking", "rolling-back", "failed"):
+        return  # The rollback aborts this deployment, or finishes undoing it.
+
+    has_failed = latest["state"] == "rolled-back" and latest.get("cause", "manual") != "manual"
+    if has_failed or has_failed_here:
+        command = format_command("rollback", "N", service=client.service)
+        alternative = f"name the version that you want with `{command}`"
+        require_release(client, "1.3.0", "a bare `rollback` after a failed change", alternative)
+
+
 @contextmanager
 def explain_missing_exec(client: AdminClient) -> Iterator[None]:
     """Raise a `CommandError` that asks for an upgrade, if the block fails because the server lacks `exec`."""
-    too_old = CommandError(
-        "the load balancer is too old for `exec`; upgrade the server, or use "
-        f"`{format_command('run', service=client.service)}`",
-        code=ErrorCode.UNSUPPORTED_BY_SERVER,
-    )
     try:
         yield
-    except EndpointNotFoundError:
-        raise too_old from None
     except CommandError as error:
-        if error.code is not ErrorCode.INVALID_PARAMETER:
-            raise
-
         # Release 1.1.0 has the endpoint, and rejects the field `replica` with the code of any invalid value.
-        # The release that added `exec` also added `owners` to the list of services.
-        if "owners" in client.for_service("").list_services():
-            raise
-        raise too_old from None
+        if isinstance(error, EndpointNotFoundError) or error.code is ErrorCode.INVALID_PARAMETER:
+            require_release(
+                client, "1.2.0", "`exec`", f"use `{format_command('run', service=client.service)}`"
+            )
+        raise
 
 
 @contextmanager
