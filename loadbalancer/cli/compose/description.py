@@ -83,7 +83,7 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
     if "idle_timeout" not in web.settings.own:
         idle = GlobalOptions.model_fields["idle_timeout"].default
         yield f"a client may pause a download for {idle:g} s (idle-timeout)"
-    for proxy in plan.proxies:
+    for proxy in plan.fronts:
         yield f"{proxy} stays in front, and is restarted to look {name} up again"
     if stopped := ", ".join(_list_stopped_after_reboot(plan)):
         yield f"{name} starts again after a reboot, but these services need a `restart` policy: {stopped}"

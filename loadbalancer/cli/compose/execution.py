@@ -108,7 +108,7 @@ class Execution:
 
         # The old version may need an orphan, so it runs until another service needs its port or volume.
         early = [orphan for orphan in change.removed_orphans if orphan.successors - set(plan.after)]
-        with self._removing_orphans(early):
+        with self._forgetting_failed_takeovers(), self._removing_orphans(early):
             if self._needs_compose(plan.before):
                 dependencies.start_dependencies(self._project, plan)
             self._shared_change.run(map(self._deploying, change.webs))
@@ -131,6 +131,32 @@ class Execution:
         if plan.proxies:
             for web in plan.webs:
                 self._shared_ports.update(web)
+
+    @contextmanager
+    def _forgetting_failed_takeovers(self) -> Iterator[None]:
+        """Forget each newly named service that is back with Compose because the block has failed.
+
+        A takeover stops the service. If its name was a mistake, every bare `up` would stop it again.
+        """
+        try:
+            yield
+        except CommandError:
+            named = {
+                change.web.web.service
+                for change in self._change.webs
+                if change.container is ContainerChange.TAKE_OVER
+            }
+            named -= self._project.stored.webs.keys()
+            if named:
+                with suppress(CommandError):  # The first error says more.
+                    self._forget(named)
+            raise
+
+    def _forget(self, named: set[str]) -> None:
+        taken_over = {own.web_service for own in connection.list_load_balancers(self._project.name)}
+        choices = self._change.choices
+        webs = {web: workers for web, workers in choices.webs.items() if web not in named - taken_over}
+        write_choices(self._project.name, choices.model_copy(update={"webs": webs}), keeps_options=True)
 
     def _judge_result(self) -> None:
         """Judge each web service, now that the proxies and all other services have started."""
@@ -317,7 +343,7 @@ class Execution:
                 for worker in web.workers
                 if any(map(is_running, self._observed.list_replicas(web.fleet, worker.name)))
             ],
-            proxies=list(self._plan.proxies),
+            proxies=list(self._plan.fronts),
             client=transaction.ClientProcess.get_current(),
         )
 
@@ -391,20 +417,21 @@ class Execution:
             print(f"{name}: restarted, because {dependency} has changed", flush=True)
 
     def _restart_proxies(self, *, update: bool) -> None:
-        """Restart the running proxies, because nginx resolves a name only when it starts.
+        """Restart the running services in front, because nginx resolves a name only when it starts.
 
         Args:
             update: Whether Compose updates them first. Compose 2.26 recreates a service when it first starts
                 it without its dependencies, which would otherwise be a second interruption.
         """
-        running = self._project.find_running(self._plan.proxies)
-        if update and running:
+        running = self._project.find_running(self._plan.fronts)
+        proxies = [name for name in dict.fromkeys(running.values()) if name in self._plan.proxies]
+        if update and proxies:
             self._project.run(
-                *("up", "--detach", "--no-deps", "--no-build", *dict.fromkeys(running.values())),
+                *("up", "--detach", "--no-deps", "--no-build", *proxies),
                 failure="Compose cannot update the proxy; see its message above",
                 step=("updating the proxy", "updated the proxy"),
             )
-        if unchanged := running.keys() & self._project.find_running(self._plan.proxies).keys():
+        if unchanged := running.keys() & self._project.find_running(self._plan.fronts).keys():
             run_docker("restart", *unchanged)
 
     def _without_dependent_workers(self, web: WebPlan, table: ServiceTable) -> ServiceTable | None:

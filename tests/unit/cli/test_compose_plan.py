@@ -496,3 +496,32 @@ def test_no_secret_is_shown_or_put_into_a_label() -> None:
         json.dumps(define_own(model)["labels"]),
     ]
     assert "s3cret" not in "".join([*shown, repr(plan)])
+
+
+@pytest.mark.parametrize("source", ["file", "image"])
+def test_a_database_is_no_web_service(source: str) -> None:
+    web = {"image": "shop", "expose": ["5432"]} if source == "file" else {"image": "shop"}
+    image = ImageDefaults(("5432/tcp",))
+
+    with pytest.raises(ProjectRefusedError, match="5432") as refused:
+        plan_for(make_model(web=web), image=image)
+
+    assert refused.value.code is ErrorCode.INVALID_PARAMETER
+    assert plan_for(make_model({"replica-port": 5432}, web=web), image=image).webs[0].port == 5432
+
+
+@pytest.mark.parametrize(
+    ("web", "entrances"), [({"expose": ["8000"]}, ("frontend",)), ({"ports": publish(8000)}, ())]
+)
+def test_any_server_that_depends_on_the_web_service_may_be_its_proxy(
+    web: Service, entrances: tuple[str, ...]
+) -> None:
+    model = make_model(
+        web={"image": "shop", **web},
+        frontend={"image": "pages", "ports": publish(80), "depends_on": {"web": STARTED}},
+        crawler={"image": "crawler", "depends_on": {"web": STARTED}},
+    )
+
+    plan = plan_for(model)
+
+    assert (plan.fronts, plan.list_entrances()) == (("frontend",), entrances)

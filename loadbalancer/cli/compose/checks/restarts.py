@@ -22,7 +22,7 @@ def list_triggers(plan: Plan) -> list[tuple[str, str]]:
         for name in plan.services
         for dependency, options in plan.model["services"][name].get("depends_on", {}).items()
         # A proxy asks for this to learn the new address, but the load balancer keeps its address.
-        if options.get("restart") and not (name in plan.proxies and dependency in webs)
+        if options.get("restart") and not (name in plan.fronts and dependency in webs)
     ]
 
 

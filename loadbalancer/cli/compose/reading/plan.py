@@ -120,9 +120,34 @@ class Plan:
         deployed = (process.service for web in self.webs for process in web.processes)
         return [*self.before, *deployed, *self.after]
 
+    @property
+    def fronts(self) -> tuple[str, ...]:
+        """The services that may have looked a web service up only once, as nginx does.
+
+        A proxy with its own image can have any name. So these are the known `proxies`, and every other server
+        that depends on a web service.
+        """
+        webs = {web.web.service for web in self.webs}
+        fronts = list(self.proxies)
+        for name in self.after:
+            service = self.model["services"][name]
+            is_server = service.get("ports") or service.get("expose")
+            if name not in fronts and is_server and not webs.isdisjoint(service.get("depends_on", ())):
+                fronts.append(name)
+        return tuple(fronts)
+
     def list_entrances(self) -> tuple[str, ...]:
         """Return the services without which visitors do not reach the web services."""
-        return tuple(name for name in self.proxies if queries.count_replicas(self.model["services"][name]))
+        services = self.model["services"]
+        has_own_port = any(
+            services[web.web.service].get("ports") or web.settings.uses_https for web in self.webs
+        )
+
+        # Beside a web service with its own port, another server is more likely a console than a proxy.
+        entrances = list(self.proxies)
+        if not has_own_port and not entrances:
+            entrances = [name for name in self.fronts if services[name].get("ports")]
+        return tuple(name for name in entrances if queries.count_replicas(services[name]))
 
     def find_process(self, service: str) -> tuple[WebPlan, str] | None:
         """Return the load balancer and the process type of a service, or None if Compose runs it."""

@@ -14,6 +14,9 @@ MAX_RELAYED_PORTS = 256
 _NOT_PLAIN_HTTP = frozenset({21, 22, 25, 53, 110, 143, 389, 443, 465, 587, 636, 993, 995, 1883, 2222, 8443})
 """The usual ports of FTP, SSH, mail, DNS, LDAP, MQTT and HTTPS."""
 
+_DATABASE_PORTS = frozenset({1433, 1521, 3306, 4222, 5432, 5672, 6379, 6432, 9042, 11211, 26257, 27017})
+"""The usual ports of databases, caches and brokers, none of which speaks HTTP there."""
+
 _TRAEFIK_PORT_LABEL = re.compile(r"traefik\.http\.services\.[^.]+\.loadbalancer\.server\.port")
 _TRAEFIK_ANY_PORT_LABEL = re.compile(r"traefik\.(http|tcp)\.services\.[^.]+\.loadbalancer\.server\.port")
 _TCP_PORTS = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/tcp)?")
@@ -26,7 +29,8 @@ def choose_http_port(
     """Return the port on which a web service speaks HTTP, or None if only its missing image can tell.
 
     Raises:
-        ProjectRefusedError: The port is ambiguous, or the service has one that is not TCP.
+        ProjectRefusedError: The port is ambiguous or is that of a database, or the service has one that is
+            not TCP.
     """
     declared = _read_declared_ports(name, service)
     if (given := settings.options.get("replica_port")) is not None:
@@ -39,6 +43,8 @@ def choose_http_port(
     sources = [*declared.items(), ("labels", routed), ("expose", _parse_tcp_ports(image_ports or ()))]
     for key, ports in sources:
         candidates = ports & routed or ports - _NOT_PLAIN_HTTP
+        if candidates and candidates <= _DATABASE_PORTS:
+            raise _make_database_refusal(name, min(candidates))
         if len(candidates) == 1:
             return min(candidates)
         if candidates:
@@ -51,6 +57,19 @@ def choose_http_port(
     if len(unusual := {port for _, ports in sources for port in ports}) == 1:
         return min(unusual)
     raise limits.make_refusal(name, "expose", "has no HTTP port, and the image exposes none; add it there")
+
+
+def _make_database_refusal(name: str, port: int) -> ProjectRefusedError:
+    """People type `up db` as they would for Compose. The database would be stopped for the whole
+    `start-timeout`, while the load balancer waits for an HTTP response.
+    """
+    return ProjectRefusedError(
+        f"{name} listens on {port}, as a database does, but `up` takes the name of a service that speaks "
+        f"HTTP. A bare `up` updates {name} too, and so does: docker compose up --detach --no-deps {name}\n"
+        f"If {name} does speak HTTP there, set replica-port in its {EXTENSION}. If an earlier `up` has "
+        f"remembered it, run: loadbalancer down {name}",
+        code=ErrorCode.INVALID_PARAMETER,
+    )
 
 
 def list_other_ports(

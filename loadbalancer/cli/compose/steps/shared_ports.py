@@ -27,6 +27,7 @@ from loadbalancer.cli.compose.reading.model import ProjectRefusedError
 from loadbalancer.cli.compose.reading.plan import Plan, WebPlan, to_valid_name
 from loadbalancer.cli.compose.reading.settings import EXTENSION
 from loadbalancer.cli.errors import CommandError, DetachedError
+from loadbalancer.cli.follow.certificates import order_again
 from loadbalancer.cli.follow.change_progress import follow_changes
 from loadbalancer.cli.follow.verdict import judge_result
 from loadbalancer.cli.server.plan import ServerFacts
@@ -167,6 +168,7 @@ class SharedPorts:
                 raise CommandError("\n".join(failures), code=ErrorCode.DEPLOYMENT_FAILED)
 
             name = _get_service_name(web.fleet)
+            order_again(client, applied, [name])
             urls = ", ".join(_wait_for_upstream(client, name))
             judge_result(client, [name], sentences={name: f"{web.web.service}: is public at {urls}"})
 
