@@ -228,14 +228,18 @@ def test_rollback_loosens_a_control_only_if_the_user_agrees(
     assert (dry_run["check"], real["restore_access"]) == (True, restores)
 
 
-def test_rollback_uses_the_endpoint_of_an_earlier_server(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rollback_uses_the_endpoint_of_an_earlier_server(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     state = make_deployment("rolled-back") | {"cause": "manual"}
-    send = mock.Mock(side_effect=[EndpointNotFoundError("no such path"), state, {"versions": []}])
+    latest = make_deployment("done")
+    send = mock.Mock(side_effect=[EndpointNotFoundError("no such path"), latest, state, {"versions": []}])
     monkeypatch.setattr(AdminClient, "send", send)
 
     assert commands(["rollback", "--url", "unix:/absent"], standalone_mode=False) == 0
 
-    assert send.call_args_list[1].args[:2] == ("DELETE", "/lb/deploy")
+    assert send.call_args_list[2].args[:2] == ("DELETE", "/lb/deploy")
 
 
 @pytest.mark.parametrize("command", ["deploy", "rollback", "apply serve.toml"])
@@ -275,3 +279,32 @@ def test_interrupted_change_prints_the_finished_services(
         follow_changes(applied, AdminClient(""), make_printers(applied["deploying"]))
     (line,) = capsys.readouterr().out.splitlines()
     assert "api" in line
+
+
+@pytest.mark.wording
+def test_several_services_report_in_the_order_of_time(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    returned = make_deployment("rolled-back", reason="the change of api has failed")
+    states = {
+        "api": [
+            make_deployment("replacing"),
+            make_deployment("baking"),
+            make_deployment("rolled-back", reason="it died") | {"cause": "replica_down"},
+        ],
+        "web": [make_deployment("baking"), returned | {"cause": "other_service_failed"}],
+    }
+
+    def get_deployment(client: AdminClient, *arguments: object, **options: object) -> Any:
+        remaining = states[client.service]
+        return remaining.pop(0) if len(remaining) > 1 else remaining[0]
+
+    monkeypatch.setattr("time.sleep", lambda seconds: None)
+    monkeypatch.setattr(AdminClient, "get_deployment", get_deployment)
+    applied: Any = {"failures": [], "deploying": ["api", "web"], "deployments": {"api": 7, "web": 7}}
+
+    bystander, culprit = follow_changes(applied, AdminClient(""), make_printers(applied["deploying"]))
+
+    assert re.findall(r"(\w+): started", capsys.readouterr().err) == ["web", "api"]
+    assert bystander.startswith("Version 2 of web was withdrawn")
+    assert culprit.startswith("Version 2 of api failed")
