@@ -1,0 +1,83 @@
+"""Which trouble fails a command, and how long it waits for a service whose change is done."""
+
+from contextlib import nullcontext
+from typing import Any
+
+import click
+import pytest
+
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.commands.operator import operator_commands
+from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.follow.verdict import is_starting, judge_result
+from tests.support.cli.responses import make_status
+from tests.support.verdicts import COMMANDS
+
+WITHOUT_A_VERSION = {
+    *("backup", "certificates", "client", "cron", "dashboard", "env", "exec", "get", "init", "jobs", "logs"),
+    *("rep", "ring", "run", "services", "status", "versions"),
+    *(
+        "add",
+        "destroy",
+        "down",
+        "forget",
+        "hot-restart",
+        "pause",
+        "restart",
+        "resume",
+        "rm",
+        "scale",
+        "setup",
+    ),
+}
+"""The commands that only read or run something, and those that change a server but choose no version."""
+
+
+def test_every_command_that_chooses_a_version_is_in_the_table() -> None:
+    names = operator_commands.list_commands(click.Context(operator_commands))
+    assert set(names) - WITHOUT_A_VERSION == set(COMMANDS)
+
+
+@pytest.mark.parametrize(
+    ("state", "page", "role", "result"),
+    [
+        ("failing", "passed", "changed", "serves"),
+        ("failing", "passed", "unchanged", "serves"),
+        ("failing", "passed", "must serve", "fails"),
+        ("serving", "failed", "changed", "fails"),
+        ("serving", "failed", "unchanged", "warns"),
+        ("serving", "failed", "must serve", "fails"),
+        ("serving", "warning", "changed", "serves"),
+        ("down", "passed", "unchanged", "fails"),
+    ],
+)
+def test_only_present_trouble_of_a_changed_service_fails(
+    state: str,
+    page: str,
+    role: str,
+    result: str,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    status = make_status("shop", state=state, up=int(state != "down"))
+    checks = [{"outcome": page, "status": 500 if page == "failed" else 200, "message": "GET /"}]
+    monkeypatch.setattr(AdminClient, "get_status", lambda client, **options: status)
+    monkeypatch.setattr(AdminClient, "check_pages", lambda client: {"checks": checks})
+    changed, unchanged = (["shop"], []) if role == "changed" else ([], ["shop"])
+
+    with pytest.raises(CommandError) if result == "fails" else nullcontext():
+        judge_result(AdminClient(""), changed, unchanged, must_serve=role == "must serve")
+
+    output = capsys.readouterr()
+    assert bool(output.out) is (result == "serves")
+    assert output.err or result != "warns"
+
+
+@pytest.mark.parametrize(
+    ("problems", "waits"),
+    [([], True), ([{"replica": None}], True), ([{"replica": "web-jobs-1"}], False), ([{}], False)],
+    ids=["no problem", "a failing healthcheck", "the worker has failed", "an earlier release"],
+)
+def test_only_a_failed_replica_ends_the_wait_for_a_worker(problems: Any, waits: bool) -> None:
+    row: Any = {"state": "impaired" if problems else "serving", "workers": [{"desired": 1, "up": 0}]}
+    assert is_starting(row, problems) is waits
