@@ -70,6 +70,7 @@ class RollbackRequest:
         restores_access: Whether the user has agreed to loosen access controls.
         taken_routes: The routes that other services keep.
         group: The ID of the change, if the service rolls back together with others.
+        expects_reversal: Whether the request came through `/lb/deploy`. See `Deployment.reported`.
     """
 
     to: int | None = None
@@ -77,6 +78,7 @@ class RollbackRequest:
     restores_access: bool = False
     taken_routes: Container[RouteKey] = ()
     group: str = ""
+    expects_reversal: bool = False
 
 
 def find_last_change(desired: DesiredFleet) -> LastChange:
@@ -162,7 +164,7 @@ def start_rollback(
     ):
         return _restore_settings(desired, request.to, request, live)
 
-    changed = begin_rollback(desired, request.to, request.key, now, service, request.group)
+    changed = begin_rollback(desired, request, now, service)
     target = changed.in_progress.target if changed.in_progress else None
     if target is None:
         return changed
@@ -170,55 +172,54 @@ def start_rollback(
 
 
 def begin_rollback(
-    desired: DesiredFleet, to: int | None, key: str, now: datetime, service: str, group: str = ""
+    desired: DesiredFleet, request: RollbackRequest, now: datetime, service: str
 ) -> DesiredFleet:
-    """Return a copy of `desired` in which a rollback has started.
+    """Return a copy of `desired` in which the replicas are on their way back. It restores no settings.
 
-    A deployment in progress is reversed. Otherwise the service returns to version `to`, or to
-    `rollback_target` if `to` is None.
-
-    Args:
-        key: The command's idempotency key, or an empty string.
-        service: The service name, for error messages.
-        group: The ID of the change, if other services roll back too. The earlier version then returns
-            through a deployment of its own, which can wait for them and be reversed if one fails.
-
-    Raises:
-        BadRequestError: There is no such version.
-        ConflictError: A deployment is running, and `to` is not the version that it replaces.
+    A deployment that has not ended is aborted. Otherwise the earlier version returns through an ordinary
+    deployment, so the present one stays if that fails. See `start_rollback` for the errors.
     """
     last = desired.latest
-    manual = {"reason": MANUAL_ROLLBACK_REASON, "cause": RollbackCause.MANUAL}
+    to = request.to
 
-    # The rollback that the user asks for is already in progress, so the command joins it.
-    if last is not None and last.is_rolling_forward and last.is_manual_rollback and to in (None, last.new):
-        return desired.record(last.update(now, keys=(*last.keys, key)))
+    if last is not None and last.stage not in (DeploymentStage.DONE, DeploymentStage.ROLLED_BACK):
+        # The rollback that the user asks for is already in progress, so the command joins it.
+        if last.is_rolling_forward and last.is_manual_rollback and to in (None, last.new):
+            return desired.record(last.update(now, keys=(*last.keys, request.key)))
 
-    if last is not None and last.stage is DeploymentStage.DONE:
-        to = _check_rollback_target(desired, to, service)
-        can_reverse = to == last.old and not last.is_manual_rollback and not group
-    else:
-        can_reverse = last is not None and last.stage is not DeploymentStage.ROLLED_BACK
-    if last is not None and can_reverse and to in (None, last.old):
-        return _reverse(desired, last.update(now, rollback_keys=(*last.rollback_keys, key)), now)
+        # This also retries the return of a deployment that has got stuck between its two versions.
+        if to in (None, last.old):
+            return _abort(desired, last.update(now, rollback_keys=(*last.rollback_keys, request.key)), now)
 
-    if last is not None and last.get_outcome() == "pending":
-        advice = "wait for it to finish" if last.cause else "wait for it to finish, or roll it back first"
-        raise ConflictError(
-            f"the deployment of version {last.new} is running; {advice}",
-            code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
-        )
+        if last.get_outcome() == "pending":
+            advice = "wait for it to finish" if last.cause else "wait for it to finish, or roll it back first"
+            raise ConflictError(
+                f"the deployment of version {last.new} is running; {advice}",
+                code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
+            )
 
-    # Any other version returns through a deployment of its own. It has served, so it needs no bake.
     number = _check_rollback_target(desired, to, service)
+    undoes_last = last is not None and last.cause is None and last.old == number
+
+    # The version has served before, so it needs no preparation and no bake.
     desired = _keep_start_timeouts(desired, number)
-    target = desired.get_version(number)
-    pace = {"batch": last.batch if last else DEFAULT_BATCH_SIZE, "canary": 100, "bake": 0.0}
-    return desired.begin(target, DeploymentStage.REPLACING, now, keys=(key,), group=group, **manual, **pace)
+    return desired.begin(
+        desired.get_version(number),
+        DeploymentStage.REPLACING,
+        now,
+        keys=(request.key,),
+        group=request.group,
+        reason=MANUAL_ROLLBACK_REASON,
+        cause=RollbackCause.MANUAL,
+        batch=last.batch if last else DEFAULT_BATCH_SIZE,
+        canary=100,
+        bake=0.0,
+        is_reported_as_reversal=request.expects_reversal and undoes_last,
+    )
 
 
-def _reverse(desired: DesiredFleet, record: Deployment, now: datetime) -> DesiredFleet:
-    """Return a copy of `desired` in which a user reverses the latest deployment, `record`."""
+def _abort(desired: DesiredFleet, record: Deployment, now: datetime) -> DesiredFleet:
+    """Return a copy of `desired` in which a user aborts the latest deployment, `record`."""
     if record.stage is DeploymentStage.ROLLING_BACK:
         return desired.record(record)
 

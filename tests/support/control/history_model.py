@@ -179,11 +179,7 @@ def _list_overlaps(history: History, first: Command, second: Command) -> Iterato
             False,
             True,
         )
-        if after_first.served != history.served:
-            # It reverses the finished deployment before the first command has seen its end. That command
-            # fails, because its change does not serve when it exits.
-            yield after_both, False, True
-        else:  # It joins the automatic rollback.
+        if after_first.served == history.served:  # It joins the automatic rollback.
             yield after_first, False, True
     elif pending := _build_candidate(history, history.current, first):
         # The second command deploys its changes on top of the first one's, as a single version.

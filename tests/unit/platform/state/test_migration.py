@@ -13,7 +13,7 @@ from pydantic import ValidationError
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.platform.state.deployment import DeploymentStage
 from loadbalancer.platform.state.desired import DesiredFleet
-from loadbalancer.platform.state.rollback import begin_rollback
+from loadbalancer.platform.state.rollback import RollbackRequest, begin_rollback
 from loadbalancer.platform.state.upgrade import SavedFleet
 from tests.support.releases import WITH_MIDDLEWARE, extract_release
 
@@ -80,8 +80,8 @@ def test_malformed_earlier_state_is_rejected(text: str) -> None:
 def test_history_survives_standby_of_previous_release(tmp_path: Path) -> None:
     done = read_earlier("done", 2, 3)
     preparing = done.begin(ServiceVersion(number=5), DeploymentStage.PREPARING, NOW)
-    rolling_back = begin_rollback(done, None, "key", NOW, "")
-    record = rolling_back.deployments[-1].update(NOW, stage=DeploymentStage.ROLLED_BACK)
+    rolling_back = begin_rollback(done, RollbackRequest(key="key"), NOW, "")
+    record = rolling_back.deployments[-1].update(NOW, stage=DeploymentStage.DONE)
     states = [done, preparing, rolling_back.record(record).mark_served(2, NOW)]
     rewritten = subprocess.run(
         [sys.executable, "-c", REWRITE_PROGRAM],
