@@ -14,8 +14,13 @@ from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.platform.plan import data_notes, projects
 from loadbalancer.platform.plan.data_notes import ServiceData
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
+from loadbalancer.platform.state.config_merge import diff_fields
 from loadbalancer.platform.state.desired import DesiredFleet
-from loadbalancer.platform.state.reconfiguration import plan_deployment
+from loadbalancer.platform.state.reconfiguration import (
+    ServiceChangeRequest,
+    list_operation_keys,
+    plan_deployment,
+)
 from loadbalancer.platform.state.shared_replicas import restarts_replicas
 from loadbalancer.platform.state.version_plan import VersionPlan
 
@@ -127,6 +132,9 @@ def plan_change(
             planned = plan_deployment(service.desired, config)
             planned_spec = planned.version.spec if planned else None
             notes += data_notes.check_service_data(state, entry, planned_spec, data[name])
+            if service.is_settled:
+                reverted = _list_reverted_keys(service.desired, config)
+                keys = [key for key in keys if key not in reverted]
             change = _describe_update(name, keys, planned)
             applied = service.desired.expected_spec
             running = service.desired.expected_version
@@ -172,7 +180,11 @@ def _plan_services(
     if not request.project:
         return projects.replace_own_services(state, request.services)
     if request.removed:
-        return projects.remove_from_project(state, request.project, request.removed)
+        remaining = projects.remove_from_project(state, request.project, request.removed)
+        if not request.services:
+            return remaining
+        state = state.with_services(remaining, state.given)
+
     runs_sample = DEFAULT_SERVICE in observed and observed[DEFAULT_SERVICE].runs_sample
     return projects.update_project(state, request.services, runs_sample=runs_sample)
 
@@ -181,6 +193,18 @@ def _make_change(name: str, action: Action, keys: Sequence[str] = ()) -> Service
     return ServiceChange(
         service=name, action=action, keys=[*keys], fields=[], creates_version=action == "add"
     )
+
+
+def _list_reverted_keys(desired: DesiredFleet, request: ServiceChangeRequest) -> set[str]:
+    """Return the keys in which the file only catches up with a rollback, as after `git revert`."""
+    version = desired.current_version
+    if not desired.is_rolled_back or version is None or desired.applied is None or desired.config is None:
+        return set()
+
+    settings = desired.get_settings(version.number)
+    differed = diff_fields(version.spec, desired.applied) + settings.diff(desired.config.settings)
+    differs = diff_fields(version.spec, request.spec) + settings.diff(request.config.settings)
+    return set(list_keys(differed)) - set(list_keys(differs + list_operation_keys(desired, request)))
 
 
 def _describe_update(name: str, edited: Sequence[str], plan: VersionPlan | None) -> ServiceChange:
