@@ -1,38 +1,17 @@
 """The endpoint of `loadbalancer rollback`, which undoes the last change in all its services."""
 
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
-from typing import Literal
-
-from pydantic import BaseModel, ConfigDict, Field
 from quart import Quart, Response, request
 from quart_schema import document_request, document_response
 
 from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.response_schemas import document_errors, make_response_type
 from loadbalancer.admin.common.responses import success_response
-from loadbalancer.admin.common.service_context import current_service
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.api.deployments import RollbackResult
-from loadbalancer.config.loader.project_tables import SharedChangeId
-from loadbalancer.platform.routes.deployments import MakeRollbackRequest, read_idempotency_key
-
-
-class RollbackOptions(BaseModel):
-    """What to roll back."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
-
-    version: int | None = Field(None, ge=1, description="version to return to; default: undo the last change")
-    scope: Literal["service", "change", "project"] = Field(
-        "change",
-        description="service: only this one; change: also the others that its last change has changed; "
-        "project: those of the last change to any service of its project",
-    )
-    restore_access: bool = Field(False, description="also loosen access controls")
-    check: bool = Field(False, description="dry run: only report what would change")
-    shared_change: SharedChangeId = ""
-
+from loadbalancer.platform.control.control import Control
+from loadbalancer.platform.plan.rollback_plan import RollbackOptions
+from loadbalancer.platform.routes.context import current_controller
+from loadbalancer.platform.routes.deployments import read_idempotency_key
 
 RollbackResponse = make_response_type(
     "RollbackResponse",
@@ -41,15 +20,7 @@ RollbackResponse = make_response_type(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class RollbackRoutes:
-    """What the control plane supplies for rollbacks. Both functions take the name of a service first."""
-
-    make_request: MakeRollbackRequest
-    roll_back: Callable[[str, RollbackOptions, str], Awaitable[RollbackResult]]
-
-
-def add_rollback_route(app: Quart, routes: RollbackRoutes) -> None:
+def add_rollback_route(app: Quart, control: Control) -> None:
 
     @app.post("/lb/rollback")
     @document_request(RollbackOptions)
@@ -63,5 +34,6 @@ def add_rollback_route(app: Quart, routes: RollbackRoutes) -> None:
         fields = parse_json_object(body, example='{"version": 3}') if body.strip() else {}
         options = validate_fields(RollbackOptions, fields)
 
-        name = current_service().published.name
-        return success_response(await routes.roll_back(name, options, await read_idempotency_key()))
+        name = current_controller().published.name
+        key = await read_idempotency_key()
+        return success_response(await control.run(control.rollbacks.roll_back(name, options, key)))
