@@ -12,4 +12,5 @@ The modules, in reading order:
 - `status`: prints the status, once or live.
 - `status_render`: renders the status for a terminal.
 - `versions`: prints the versions of a service.
+- `project_changes`: prints the changes of a project across its services.
 """

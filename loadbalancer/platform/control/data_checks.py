@@ -109,7 +109,7 @@ async def _compare(
 
 
 async def check_switch(service: Service, running: ServiceSpec, new: ServiceSpec) -> list[PlanNote]:
-    """Return the warnings for `deploy` and `rollback`, which ask nothing."""
+    """Return the notes for a `deploy` or a `rollback`."""
     notes = list(data_notes.check_detached_volumes("", running, new, running))
     if running.files and running.files != new.files:
         options = service.options
@@ -121,4 +121,4 @@ async def check_switch(service: Service, running: ServiceSpec, new: ServiceSpec)
             notes.append(PlanNote(service="", code="leaves_files", message=message))
         else:
             notes += data_notes.check_new_folder("", options.settings.persist, data)
-    return [{**note, "needs_confirmation": False} for note in notes]
+    return notes

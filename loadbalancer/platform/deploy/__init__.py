@@ -15,6 +15,7 @@ The modules, in reading order:
 - `switch`: keeps the options in effect in step with the version that serves.
 - `group`: a service's part in a change that it shares with other services.
 - `page_checker`: compares the pages of a new version with those of the old one.
+- `own_data`: recognizes a service whose earlier version may be unable to read its data. No I/O.
 - `rollback_note`: names the variables and workers that a rollback changes. No I/O.
 - `version_stats`: request outcomes for the old and the new version.
 - `history`: lists the versions, and finds their drift from the configuration.

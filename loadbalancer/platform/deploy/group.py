@@ -5,20 +5,16 @@ that far, they finish. If one fails, the others return, as they would after a fa
 `platform.plan.change_groups` makes that decision, and this module carries it out.
 """
 
-from collections.abc import Collection
-
-from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.config.values.mounts import list_data_mounts
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.platform.deploy.deployer import Deployer
+from loadbalancer.platform.deploy.own_data import has_own_data
 from loadbalancer.platform.deploy.run import DeploymentRun
 from loadbalancer.platform.deploy.runner import RolloutRunner
 from loadbalancer.platform.state import reconfiguration
 from loadbalancer.platform.state.deployment import RollbackCause
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.rollback import RollbackRequest
-from loadbalancer.platform.state.service_config import ResolvedConfig
 
 
 class GroupFollower:
@@ -120,20 +116,6 @@ class GroupFollower:
             # rollback would first let it come up, and then run the old version on the data that it leaves.
             started = [replica.version, *(instance.version for instance in replica.instances if instance.id)]
             for version in started:
-                if version.number == run.new.number and (
-                    _has_own_volume(version.spec, options.settings.shared_volume)
-                    or _is_database_process(options)
-                ):
+                if version.number == run.new.number and has_own_data(version.spec, options):
                     return True
         return False
-
-
-def _has_own_volume(spec: ServiceSpec, shared: Collection[str]) -> bool:
-    return any(
-        mount.is_writable and mount.source not in shared for mount in list_data_mounts(spec.all_volumes)
-    )
-
-
-def _is_database_process(options: ResolvedConfig) -> bool:
-    """Processes have no volumes. A service that gets no requests uses its persistent paths as one."""
-    return bool(options.settings.persist) and not options.spec.has_web

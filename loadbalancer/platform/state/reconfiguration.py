@@ -32,7 +32,8 @@ class ServiceChangeRequest:
         project: The project whose `up` makes the request, or empty.
         commit: The Git commit of the code that `up` has uploaded.
         commit_subject: The first line of that commit's message.
-        is_leaving: Whether the configuration has dropped the service, so that it begins no change.
+        begins_no_change: Whether the configuration has dropped the service, or a rollback concerns it. Even a
+            failed change is then not tried again.
         force: Whether to undo what `deploy` and `rollback` have changed.
         has_other_code: Whether the configured tag or folder holds other code than the running version.
     """
@@ -44,7 +45,7 @@ class ServiceChangeRequest:
     project: str = ""
     commit: str | None = None
     commit_subject: str | None = None
-    is_leaving: bool = False
+    begins_no_change: bool = False
     force: bool = False
     has_other_code: bool = False
 
@@ -77,7 +78,7 @@ def needs_attempt(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
     """Return whether `request` is new or forced, or its change may be tried again now."""
     if request.force:
         return True
-    if request.is_leaving:
+    if request.begins_no_change:
         return False
     if (change := find_change(desired, request)) is None:
         return True

@@ -46,6 +46,7 @@ class LastChange:
         deployment: Its deployment, if it has one.
         keys: With `OPERATION_ONLY`, the edited keys.
         served: When each version that the service can return to first served, if that is known.
+        is_superseded: Whether the service has since kept the version of a failed change, because of its data.
     """
 
     result: ChangeResult
@@ -54,6 +55,7 @@ class LastChange:
     deployment: Deployment | None = None
     keys: tuple[str, ...] = ()
     served: Collection[datetime | None] = ()
+    is_superseded: bool = False
 
     @property
     def is_kept_despite_failure(self) -> bool:
@@ -70,6 +72,7 @@ class RollbackRequest:
         restores_access: Whether the user has agreed to loosen access controls.
         taken_routes: The routes that other services keep.
         group: The ID of the change, if the service rolls back together with others.
+        skips_failed: Whether the changes that have failed do not count as the last one.
         expects_reversal: Whether the request came through `/lb/deploy`. See `Deployment.reported`.
     """
 
@@ -78,22 +81,36 @@ class RollbackRequest:
     restores_access: bool = False
     taken_routes: Container[RouteKey] = ()
     group: str = ""
+    skips_failed: bool = False
     expects_reversal: bool = False
 
 
-def find_last_change(desired: DesiredFleet) -> LastChange:
+def find_last_change(desired: DesiredFleet, *, skips_failed: bool = False) -> LastChange:
+    """Return a service's last change. With `skips_failed`, return the last one that has not failed."""
     served = tuple(desired.served.values())
-    if (edit := desired.unversioned_change) is not None and desired.in_progress is None:
+
+    edit = desired.unversioned_change
+    if edit is not None and desired.in_progress is None and not (edit.has_failed and skips_failed):
         result = ChangeResult.FAILED if edit.has_failed else ChangeResult.OPERATION_ONLY
         return LastChange(result, edit.started_at, edit.group, keys=edit.keys, served=served)
 
     record = desired.latest
+    is_superseded = False
+    if skips_failed and desired.in_progress is None:
+        record = desired.find_deployment(lambda other: not _is_part_of_failed_change(desired, other))
+        later = [other for other in desired.deployments if record is None or other.id > record.id]
+        is_superseded = any(other.is_kept_despite_failure for other in later)
     if record is None:
         return LastChange(ChangeResult.NONE, served=served)
 
     result = _classify_deployment(desired, record)
     keys = ("start-timeout",) if result is ChangeResult.OPERATION_ONLY else ()
-    return LastChange(result, record.started_at or record.since, record.group, record, keys, served)
+    started_at = record.started_at or record.since
+    return LastChange(result, started_at, record.group, record, keys, served, is_superseded)
+
+
+def _is_part_of_failed_change(desired: DesiredFleet, record: Deployment) -> bool:
+    return record.is_kept_despite_failure or _classify_deployment(desired, record) is ChangeResult.FAILED
 
 
 def _classify_deployment(desired: DesiredFleet, record: Deployment) -> ChangeResult:
@@ -117,8 +134,10 @@ def _classify_deployment(desired: DesiredFleet, record: Deployment) -> ChangeRes
 def _changes_only_start_timeout(desired: DesiredFleet, record: Deployment) -> bool:
     """`start-timeout` is the one key of operation that is stored in a version, and so creates one."""
     old = desired.find_version(record.old)
-    new = desired.get_version(record.new)
-    if old is None or not new.shares_replicas_with(old) or desired.diff_settings(old.number, new.number):
+    new = desired.find_version(record.new)
+    if old is None or new is None:
+        return False
+    if not new.shares_replicas_with(old) or desired.diff_settings(old.number, new.number):
         return False
     return not config_merge.diff_fields(copy_start_timeouts(old, new.spec).spec, new.spec)
 
@@ -146,7 +165,7 @@ def start_rollback(
             services have all the routes that the version could serve.
     """
     if request.to is None:
-        last = find_last_change(desired)
+        last = find_last_change(desired, skips_failed=request.skips_failed)
         if last.result is ChangeResult.FAILED and desired.latest is not None:
             return desired
         if last.result is ChangeResult.OPERATION_ONLY:
