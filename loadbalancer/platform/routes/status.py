@@ -11,7 +11,7 @@ from quart import Quart, Response, request
 from quart_schema import document_response
 
 from loadbalancer import __version__
-from loadbalancer.admin.common.response_schemas import make_response_type
+from loadbalancer.admin.common.response_schemas import document_errors, make_response_type
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import (
     current_fleet,
@@ -20,6 +20,7 @@ from loadbalancer.admin.common.service_context import (
 from loadbalancer.api.advice import advise_on_drift
 from loadbalancer.api.commands import list_commands
 from loadbalancer.api.defaults import get_state_folder
+from loadbalancer.api.deployments import PageCheckList
 from loadbalancer.api.replicas import UsageReport
 from loadbalancer.api.status import BufferingSummary, StatusReport, TrafficStats
 from loadbalancer.artifacts.disk import LOW_SPACE_BYTES, read_free_space
@@ -30,7 +31,8 @@ from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.platform.certificates.status import CertificateState, describe_missing_host
 from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.platform.routes.context import find_current_controller
+from loadbalancer.platform.deploy.page_checker import check_serving_pages
+from loadbalancer.platform.routes.context import current_service, find_current_controller
 from loadbalancer.platform.routes.serializers import (
     serialize_certificate,
     serialize_problem,
@@ -68,6 +70,11 @@ UsageResponse = make_response_type(
 )
 
 
+PageChecksResponse = make_response_type(
+    "PageChecksResponse", PageCheckList, "What a replica in rotation responds for the check-paths."
+)
+
+
 def add_status_route(app: Quart, control: Control) -> None:
 
     @app.get("/lb/usage")
@@ -76,6 +83,15 @@ def add_status_route(app: Quart, control: Control) -> None:
         """Measure the memory and CPU of each replica and worker."""
         measured = await current_fleet().resources.get_usage()
         return success_response(UsageReport(replicas=measured))
+
+    @app.post("/lb/check-pages")
+    @document_response(PageChecksResponse)
+    @document_errors(403)
+    async def check_pages() -> Response:
+        """Request the `check-paths` from a replica in rotation."""
+        service = current_service()
+        checks = await check_serving_pages(service.fleet.replica_set.members(), service.options)
+        return success_response(PageCheckList(checks=[check.as_dict() for check in checks]))
 
     @app.get("/lb/status")
     @document_response(StatusResponse)
