@@ -63,6 +63,10 @@ class DetachedError(CommandError):
     code = ErrorCode.DEPLOYMENT_IN_PROGRESS
 
 
+class UnchangedOutageError(CommandError):
+    """The command had nothing to change, and has failed only because a service does not serve."""
+
+
 def raise_together(errors: Sequence[CommandError]) -> None:
     """Raise one error with the messages of all `errors` and the code of the first, unless there are none."""
     if len(errors) == 1:

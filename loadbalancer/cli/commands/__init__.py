@@ -10,7 +10,7 @@ The modules, in reading order:
 - `replicas`: the commands `rep`, `add`, `rm`, `scale` and `restart`.
 - `deploy`: the commands `deploy` and `versions`.
 - `rollback`: the command `rollback`.
-- `failed_commands`: remembers a failed `up` or `deploy`, for `rollback`.
+- `failed_commands`: remembers the changes that the server cannot know about, for `rollback`.
 - `config`: the commands `apply` and `forget`.
 - `init`: the command `init`.
 - `project`: the commands `up`, `down` and `env`.

@@ -5,7 +5,7 @@ Nothing here asks a question. It looks at the engine again only where an earlier
 
 import copy
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, replace
 
@@ -23,7 +23,13 @@ from loadbalancer.cli.compose.reading import definitions
 from loadbalancer.cli.compose.reading import model as queries
 from loadbalancer.cli.compose.reading.choices import Choices, write_choices, write_copy
 from loadbalancer.cli.compose.reading.model import Model
-from loadbalancer.cli.compose.reading.observed import ObservedProject, get_name, is_running, observe_project
+from loadbalancer.cli.compose.reading.observed import (
+    ObservedProject,
+    get_name,
+    get_service,
+    is_running,
+    observe_project,
+)
 from loadbalancer.cli.compose.reading.plan import Plan, WebPlan
 from loadbalancer.cli.compose.reading.project import ComposeProject, Container
 from loadbalancer.cli.compose.steps import (
@@ -98,7 +104,7 @@ class Execution:
         """The names of the load balancers that this `up` has created, until their transactions end."""
         self._deployments: list[ProjectDeployment] = []
 
-    def run(self) -> None:
+    def run(self, on_replaced: Callable[[list[str]], None]) -> None:
         """Raise `CommandError` if a step fails. A web service that has served then keeps its version."""
         change, plan = self._change, self._plan
 
@@ -124,7 +130,10 @@ class Execution:
                 )
 
         if not change.is_unchanged or restarts.list_triggers(plan):
-            self._finish(observe_project(self._project))
+            after = observe_project(self._project)
+            if replaced := self._list_replaced(after):
+                on_replaced(replaced)
+            self._finish(after)
 
         # This comes first, because the server would wait for minutes for a proxy that has exited.
         self._judge_result()
@@ -149,6 +158,10 @@ class Execution:
                     errors.append(error)
 
         raise_together(errors)
+
+    def _list_replaced(self, after: ObservedProject) -> list[str]:
+        known = {container["Id"] for container in self._change.observed.containers}
+        return sorted({get_service(one) for one in after.list_plain() if one["Id"] not in known})
 
     def _needs_compose(self, services: Sequence[str]) -> bool:
         if not self._change.is_unchanged:

@@ -28,7 +28,8 @@ def check_database_downgrade(
     if spec.has_web or not has_own_data(spec, options):
         return []
 
-    has_other_image = bool(spec.image) and not spec.code and not running.has_same_build(target)
+    is_same_image = running.image == target.image and running.has_same_image(target)
+    has_other_image = not (is_same_image or spec.code)
     has_other_program = not spec.image and _list_programs(spec) != _list_programs(target.spec)
     if not (has_other_image or has_other_program):
         return []

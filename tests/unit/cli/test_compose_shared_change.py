@@ -7,13 +7,13 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
-import click
 import pytest
 
 from loadbalancer.api.deployments import LastChangeSummary
 from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.commands import rollback
 from loadbalancer.cli.commands.failed_commands import remember_failure
-from loadbalancer.cli.commands.rollback import _connect_to_last_changed, _select_last_change
+from loadbalancer.cli.commands.rollback import _select_last_change
 from loadbalancer.cli.compose.steps.shared_change import SharedChange
 from loadbalancer.cli.compose.steps.transaction import UpInterruptedError
 from loadbalancer.cli.errors import CommandError
@@ -138,21 +138,26 @@ def test_rollback_after_a_failed_up_leaves_a_teammates_deployment_alone(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     containers: Any = [
-        SimpleNamespace(service=name, url=f"docker://shop-{name}") for name in ("api", "admin")
+        SimpleNamespace(project="shop", service=name, url=f"docker://shop-{name}")
+        for name in ("api", "admin")
     ]
     monkeypatch.setattr(clock_and_random, "wall_time", iter([10, 30]).__next__)
     with pytest.raises(CommandError), remember_failure(AdminClient(containers[0].url), is_compose=True):
         raise CommandError("the image does not build")
 
-    history = {"last_change": summarize("a", 20, is_deploying=is_deploying)}
+    history = {"versions": [], "last_change": summarize("a", 20, is_deploying=is_deploying)}
     monkeypatch.setattr(AdminClient, "list_versions", lambda _: history)
     monkeypatch.setattr(
         AdminClient,
         "undo_change",
         lambda client, _: {"services": [{"service": client.service, "from_version": 2, "to_version": 1}]},
     )
-    with click.Context(click.Command("rollback")):
-        clients = _connect_to_last_changed(containers)
+    together = Mock()
+    monkeypatch.setattr(rollback, "_roll_back_together", together)
+    monkeypatch.setattr(rollback, "get_compose_load_balancers", lambda: containers)
+    monkeypatch.setattr(rollback, "judge_result", Mock())
+    clients = {one.service: AdminClient(one.url).for_service(one.service) for one in containers}
+    rollback._roll_back_web_services(clients, rollback._Choices(False, False, False, False))
 
-    assert [client.service for client in clients] == undone
+    assert [client.service for call in together.call_args_list for client in call.args[1]] == undone
     assert ("rollback 1 --service api" in capsys.readouterr().out) is is_deploying
