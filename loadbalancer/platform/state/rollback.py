@@ -218,7 +218,6 @@ def begin_rollback(
             )
 
     number = _check_rollback_target(desired, to, service)
-    undoes_last = last is not None and last.cause is None and last.old == number
 
     # The version has served before, so it needs no preparation and no bake.
     desired = _keep_start_timeouts(desired, number)
@@ -233,8 +232,17 @@ def begin_rollback(
         batch=last.batch if last else DEFAULT_BATCH_SIZE,
         canary=100,
         bake=0.0,
-        is_reported_as_reversal=request.expects_reversal and undoes_last,
+        is_reported_as_reversal=request.expects_reversal and _is_undone_by(last, number),
     )
+
+
+def _is_undone_by(last: Deployment | None, number: int) -> bool:
+    """Return whether a return to version `number` undoes `last`, or repeats its failed attempt at that."""
+    if last is None:
+        return False
+    if last.is_reported_as_reversal and last.has_failed:
+        return last.new == number
+    return last.cause is None and last.old == number
 
 
 def _abort(desired: DesiredFleet, record: Deployment, now: datetime) -> DesiredFleet:
