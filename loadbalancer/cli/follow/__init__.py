@@ -11,6 +11,8 @@ The modules, in reading order:
 - `certificates`: waits for the certificates of services, and says why one is missing.
 - `proxies`: checks the proxies in front of a Compose project's load balancer.
 - `outcome`: says which version serves, and at which URLs.
+- `rollback_plan`: prints the plan of a rollback.
+- `nothing_to_undo`: what `rollback` says and checks after a failed change.
 - `status`: prints the status, once or live.
 - `status_render`: renders the status for a terminal.
 - `versions`: prints the versions of a service.

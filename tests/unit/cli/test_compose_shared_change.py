@@ -145,7 +145,7 @@ def test_rollback_after_a_failed_up_leaves_a_teammates_deployment_alone(
     with pytest.raises(CommandError), remember_failure(AdminClient(containers[0].url), is_compose=True):
         raise CommandError("the image does not build")
 
-    history = {"versions": [], "last_change": summarize("a", 20, is_deploying=is_deploying)}
+    history = {"last_change": summarize("a", 20, is_deploying=is_deploying)}
     monkeypatch.setattr(AdminClient, "list_versions", lambda _: history)
     monkeypatch.setattr(
         AdminClient,
@@ -155,7 +155,7 @@ def test_rollback_after_a_failed_up_leaves_a_teammates_deployment_alone(
     together = Mock()
     monkeypatch.setattr(rollback, "_roll_back_together", together)
     monkeypatch.setattr(rollback, "get_compose_load_balancers", lambda: containers)
-    monkeypatch.setattr(rollback, "judge_result", Mock())
+    monkeypatch.setattr(rollback, "check_serving", Mock())
     clients = {one.service: AdminClient(one.url).for_service(one.service) for one in containers}
     rollback._roll_back_web_services(clients, rollback._Choices(False, False, False, False))
 

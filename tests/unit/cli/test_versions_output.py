@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
+from loadbalancer.cli.follow.project_changes import list_changes
 from loadbalancer.cli.follow.versions import find_unserved, print_versions, render_versions
 
 COMMIT = "0123456789abcdef" * 2 + "01234567"
@@ -88,3 +89,31 @@ def test_version_that_has_served_is_not_listed_as_failed() -> None:
     ]
     history: Any = {"versions": [make_version(6, good=False), make_version(5)], "deployments": deployments}
     assert list(find_unserved(history)) == [6]
+
+
+def test_project_lists_each_change_once_across_its_services() -> None:
+    def make_history(failure: str, **last_change: Any) -> Any:
+        records = [
+            make_record(2, 1, "done", change_id="a", since="2026-03-02T10:00:00Z"),
+            make_record(
+                3, 2, "rolled-back", failure, change_id="b", since="2026-03-02T11:00:00Z", reason=failure
+            ),
+            make_record(1, 2, "done", "manual", change_id="a", since="2026-03-02T12:00:00Z"),
+        ]
+        versions = [make_version(2, rejected=True), make_version(1, current=True)]
+        return {"versions": versions, "deployments": records[::-1], "last_change": last_change or None}
+
+    scaled = {"id": None, "started_at": 2e9, "has_failed": False, "deployment": None, "keys": ["replicas"]}
+    changes = list_changes(
+        {"api": make_history("other_service_failed"), "web": make_history("start_failed", **scaled)}
+    )
+
+    assert [(change.result, list(change.services)) for change in changes] == [
+        ("applied", ["web"]),
+        ("rollback", ["api", "web"]),
+        ("failed", ["api", "web"]),
+        ("rolled back", ["api", "web"]),
+        ("deployed", ["web"]),
+        ("deployed", ["api"]),
+    ]
+    assert changes[2].reason == "start_failed"

@@ -6,11 +6,13 @@ from unittest import mock
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.image_record import ImageRecord, compute_content_digest
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.page_check import PageResponse
 from loadbalancer.platform.deploy import page_checker
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
-from tests.support.fleet.fakes import advance_time
+from tests.support.fleet.fakes import FakeBackend, advance_time
 
 DATABASE: dict[str, Any] = {"volume": ["data:/data"], "process": {"server": {"command": "serve"}}}
 
@@ -121,17 +123,11 @@ async def test_database_returns_to_another_release_only_after_a_question(world: 
     assert [(note["service"], note["needs_confirmation"]) for note in notes] == [("db", True)]
 
     # The database keeps the version of a change that fails afterwards, so that change cannot be skipped.
-    with mock.patch.dict(DATABASE, env=["TUNING=on"]):
-        await world.admin_request(
-            "PUT",
-            "/lb/projects/shop",
-            {
-                "services": {
-                    "db": {"options": {"image": "db:17", **DATABASE}},
-                    "web": {"options": {"image": "web:3", "host": "web", "replicas": 1, "command": "crash"}},
-                }
-            },
-        )
+    services = {
+        "db": {"options": {"image": "db:17", "env": ["TUNING=on"], **DATABASE}},
+        "web": {"options": {"image": "web:3", "host": "web", "replicas": 1, "command": "crash"}},
+    }
+    await world.admin_request("PUT", "/lb/projects/shop", {"services": services})
     await world.settle()
     await roll_back(world, last_successful=True)
     assert world.last_error_code is ErrorCode.NO_PREVIOUS_VERSION
@@ -158,3 +154,28 @@ async def test_service_that_never_started_goes_with_its_table(world: ControlPlan
     await advance_time(5)
     assert result["dropped"] == ["blog"]
     assert list(world.controllers) == ["web", "blog"]
+
+
+@scenario
+async def test_up_asks_the_registry_about_a_tag_that_is_always_pulled(world: ControlPlaneRig) -> None:
+    images = {"registry": "sha256:1"}
+
+    async def pull(backend: FakeBackend, spec: ServiceSpec, kept: ImageRecord | None = None) -> ImageRecord:
+        images["engine"] = images["registry"]
+        return await find(backend, spec)
+
+    async def find(backend: FakeBackend, spec: ServiceSpec) -> ImageRecord:
+        # The containerd store of some engines says no more than this about a pulled image.
+        return ImageRecord(images["engine"], compute_content_digest({"Id": images["engine"], "RootFS": {}}))
+
+    async def deploy() -> int | None:
+        options = {"image": "web:latest", "pull": "always", "host": "web", "replicas": 1}
+        await world.admin_request("PUT", "/lb/projects/shop", {"services": {"web": {"options": options}}})
+        await world.settle()
+        return world.controllers["web"].service.desired.current
+
+    await world.start("")
+    with mock.patch.multiple(FakeBackend, resolve=pull, find_image=find):
+        assert [await deploy(), await deploy()] == [1, 1]
+        images["registry"] = "sha256:2"
+        assert await deploy() == 2
