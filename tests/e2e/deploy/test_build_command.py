@@ -1,6 +1,8 @@
 """When `up` runs a project's `build-command`."""
 
 import json
+import os
+import signal
 from pathlib import Path
 
 from loadbalancer.api.log_codes import LogCode
@@ -75,3 +77,18 @@ def test_edit_keeps_the_packages_and_only_a_failed_build_is_printed(tmp_path: Pa
 
         assert lb.call("GET", "/TEXT").body == b"good-edit\n"
         assert lb.call("GET", "/node_modules/version").body == b"1\n"
+
+
+def test_up_builds_again_if_the_build_no_longer_starts(tmp_path: Path) -> None:
+    command = json.dumps(f"test -e built && exec {FILE_SERVER}")
+    table = f'folder = "."\ncommand = {command}\nbuild-command = "touch built"\nreplicas = 1\nbake = 0'
+    project = write_files(tmp_path / "shop", {"lb.toml": f"[service.shop]\n{table}", "TEXT": "shop"})
+
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        assert_succeeds(run_in(project, lb, "up"))
+        Path(describe(lb, "versions")["versions"][0]["folder"], "built").unlink()
+        os.kill(int(describe(lb, "replicas")["replicas"][0]["id"]), signal.SIGKILL)
+        lb.wait_for(LogCode.REPLICA_DOWN)
+
+        assert_succeeds(run_in(project, lb, "up"))
+        assert lb.call("GET", "/built").status == 200

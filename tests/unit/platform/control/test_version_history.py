@@ -89,15 +89,16 @@ async def test_deployments_outlive_their_versions(world: ControlPlaneRig) -> Non
     await world.restart("reboot")
 
     history = await get_history(world)
-    reversed_by_user, failed = history["deployments"]
+    rollback, undone, failed = history["deployments"]
     assert 2 not in [row["version"] for row in history["versions"]]
     assert (failed["version"], failed["from_version"], failed["has_failed"]) == (2, 1, True)
     assert (failed["commit"], failed["commit_subject"]) == ("0123abc", "Add a cart")
     assert failed["started_at"] <= failed["ended_at"]
 
-    assert (reversed_by_user["state"], reversed_by_user["has_failed"]) == ("rolled-back", False)
-    assert reversed_by_user["ended_at"] == ended_at
-    assert len(reversed_by_user["changes"]) == MAX_RECORDED_CHANGES + 1
+    assert (rollback["version"], rollback["state"], rollback["has_failed"]) == (1, "done", False)
+    assert (undone["version"], undone["state"], undone["has_failed"]) == (3, "done", False)
+    assert undone["ended_at"] == ended_at
+    assert len(undone["changes"]) == MAX_RECORDED_CHANGES + 1
     assert "secret" not in str(history)
 
 
