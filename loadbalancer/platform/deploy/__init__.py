@@ -17,6 +17,7 @@ The modules, in reading order:
 - `static_files`: stores and publishes the static files of the versions.
 - `version_folder`: takes over the data of process replicas, and repeats a build whose variables change.
 - `new_hosts`: obtains the certificates for a new version's hosts.
+- `own_data`: recognizes a service whose earlier version may be unable to read its data. No I/O.
 - `rollback_note`: names the variables and workers that a rollback changes. No I/O.
 - `history`: lists the versions, and finds their drift from the configuration.
 - `drift_log`: logs that drift at startup and at shutdown.
