@@ -20,7 +20,7 @@ from loadbalancer.cli.errors import (
     OperationInProgressError,
 )
 from tests.support.assertions import assert_mentions
-from tests.support.cli.responses import make_deployment, make_rollback
+from tests.support.cli.responses import make_deployment, make_rollback, make_status
 from tests.support.harness import loadbalancer
 
 URL = "http://127.0.0.1:1"
@@ -71,7 +71,14 @@ SERVICE_COMMANDS: dict[str, tuple[str, Any]] = {
 
 
 @pytest.fixture
-def call() -> Iterator[mock.Mock]:
+def call(monkeypatch: pytest.MonkeyPatch) -> Iterator[mock.Mock]:
+    def get_status(client: AdminClient, **options: object) -> Any:
+        """Report that every service of these tests serves, for the end of a command that changes one."""
+        rows = [make_status(name)["services"][0] for name in ("default", "api", "shop", "goes")]
+        return {"service": client.service or "default", "services": rows, "problems": []}
+
+    monkeypatch.setattr(AdminClient, "get_status", get_status)
+    monkeypatch.setattr(AdminClient, "check_pages", lambda client: {"checks": []})
     with mock.patch.object(AdminClient, "send", autospec=True, return_value=RESPONSE) as called:
         yield called
 
@@ -81,8 +88,8 @@ def last_request(call: mock.Mock, command: str) -> tuple[str, str, Any]:
     call.return_value = make_rollback(RESPONSE) | {"versions": []} if is_rollback else RESPONSE
     done = loadbalancer(*shlex.split(command), "--url", URL, "--token", "sesame")
     assert done.returncode == 0, done.stderr
-    # `rollback` ends by asking for the drift, and `deploy` for the URL.
-    has_follow_up = command.startswith(("rollback", "deploy")) and "--status" not in command
+    # `rollback` ends by asking for the drift, and `apply` for the services that it has not changed.
+    has_follow_up = command.startswith(("rollback", "apply")) and "--check" not in command
     client, method, path, body = call.call_args_list[-2 if has_follow_up else -1].args
     assert client._token == "sesame"
     return client.url, f"{method} {path.removeprefix('/lb')}", body
@@ -148,7 +155,7 @@ def test_apply_prints_added_and_removed_services(
 def test_apply_prints_the_typed_plan(call: mock.Mock, tmp_path: Path) -> None:
     (file := tmp_path / "lb.toml").write_text("port = 1")
     change = {"service": "shop", "action": "update", "keys": ["host"]}
-    call.side_effect = [{**RESPONSE, "plan": {"changes": [change], "notes": []}}]
+    call.side_effect = [{**RESPONSE, "plan": {"changes": [change], "notes": []}}, RESPONSE]
     assert loadbalancer("apply", str(file), "--url", URL).stdout.splitlines()[0] == "shop: host"
 
 
@@ -179,15 +186,13 @@ def test_deploy_waits_only_for_what_can_end(
     call: mock.Mock, monkeypatch: pytest.MonkeyPatch, responses: list[object], status: int
 ) -> None:
     monkeypatch.setattr("time.sleep", lambda seconds: None)
-    if status == 0:
-        responses = [*responses, RESPONSE]  # The command ends by asking for the URL.
     call.side_effect = responses
     assert loadbalancer("deploy", "--wait", "--url", URL).returncode == status
     assert call.call_count == len(responses)
 
 
 def test_retries_share_an_idempotency_key(call: mock.Mock) -> None:
-    call.side_effect = [LOST, REFUSED, RESPONSE, RESPONSE]
+    call.side_effect = [LOST, REFUSED, RESPONSE]
     assert loadbalancer("deploy", "--url", URL).returncode == 0
     (key,) = {one.kwargs["key"] for one in call.call_args_list[:3]}
     assert key
