@@ -5,7 +5,7 @@ Nothing here asks a question. It looks at the engine again only where an earlier
 
 import copy
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, replace
 
@@ -23,7 +23,13 @@ from loadbalancer.cli.compose.reading import definitions
 from loadbalancer.cli.compose.reading import model as queries
 from loadbalancer.cli.compose.reading.choices import Choices, write_choices, write_copy
 from loadbalancer.cli.compose.reading.model import Model
-from loadbalancer.cli.compose.reading.observed import ObservedProject, get_name, is_running, observe_project
+from loadbalancer.cli.compose.reading.observed import (
+    ObservedProject,
+    get_name,
+    get_service,
+    is_running,
+    observe_project,
+)
 from loadbalancer.cli.compose.reading.plan import Plan, WebPlan
 from loadbalancer.cli.compose.reading.project import ComposeProject, Container
 from loadbalancer.cli.compose.steps import (
@@ -38,7 +44,8 @@ from loadbalancer.cli.compose.steps import (
 from loadbalancer.cli.compose.steps.shared_change import SharedChange
 from loadbalancer.cli.compose.steps.shared_ports import PORT_LABEL, SharedPorts
 from loadbalancer.cli.compose.steps.transaction import Transaction, UndoRecord
-from loadbalancer.cli.errors import CommandError, DetachedError
+from loadbalancer.cli.errors import CommandError, DetachedError, raise_together
+from loadbalancer.cli.follow.verdict import Progress, judge_result
 from loadbalancer.cli.output.hints import format_command
 from loadbalancer.cli.output.steps import print_step_output
 from loadbalancer.cli.project.deployment import ProjectDeployment
@@ -95,8 +102,9 @@ class Execution:
         self._shared_change = SharedChange(change.project.name)
         self._own_pending: set[str] = set()
         """The names of the load balancers that this `up` has created, until their transactions end."""
+        self._deployments: list[ProjectDeployment] = []
 
-    def run(self) -> None:
+    def run(self, on_replaced: Callable[[list[str]], None]) -> None:
         """Raise `CommandError` if a step fails. A web service that has served then keeps its version."""
         change, plan = self._change, self._plan
 
@@ -106,7 +114,7 @@ class Execution:
 
         # The old version may need an orphan, so it runs until another service needs its port or volume.
         early = [orphan for orphan in change.removed_orphans if orphan.successors - set(plan.after)]
-        with self._removing_orphans(early):
+        with self._forgetting_failed_takeovers(), self._removing_orphans(early):
             if self._needs_compose(plan.before):
                 dependencies.start_dependencies(self._project, plan)
             self._shared_change.run(map(self._deploying, change.webs))
@@ -122,10 +130,64 @@ class Execution:
                 )
 
         if not change.is_unchanged or restarts.list_triggers(plan):
-            self._finish(observe_project(self._project))
+            after = observe_project(self._project)
+            if replaced := self._list_replaced(after):
+                on_replaced(replaced)
+            self._finish(after)
+
+        # This comes first, because the server would wait for minutes for a proxy that has exited.
+        self._judge_result()
         if plan.proxies:
             for web in plan.webs:
                 self._shared_ports.update(web)
+
+    @contextmanager
+    def _forgetting_failed_takeovers(self) -> Iterator[None]:
+        """Forget each newly named service that is back with Compose because the block has failed.
+
+        A takeover stops the service. If its name was a mistake, every bare `up` would stop it again.
+        """
+        try:
+            yield
+        except CommandError:
+            named = {
+                change.web.web.service
+                for change in self._change.webs
+                if change.container is ContainerChange.TAKE_OVER
+            }
+            named -= self._project.stored.webs.keys()
+            if named:
+                with suppress(CommandError):  # The first error says more.
+                    self._forget(named)
+            raise
+
+    def _forget(self, named: set[str]) -> None:
+        taken_over = {own.web_service for own in connection.list_load_balancers(self._project.name)}
+        choices = self._change.choices
+        webs = {web: workers for web, workers in choices.webs.items() if web not in named - taken_over}
+        write_choices(self._project.name, choices.model_copy(update={"webs": webs}), keeps_options=True)
+
+    def _judge_result(self) -> None:
+        """Judge each web service, now that the proxies and all other services have started."""
+        own = {found.web_service: found for found in connection.list_load_balancers(self._project.name)}
+        changed = {name for deployment in self._deployments for name in deployment.changed}
+
+        errors = []
+        for change in self._change.webs:
+            names = [change.table.name]
+            is_changed = change.table.name in changed or change.container is not ContainerChange.KEEP
+
+            with AdminClient(own[change.web.web.service].url) as client:
+                try:
+                    judge_result(client, names if is_changed else (), () if is_changed else names)
+                except CommandError as error:
+                    errors.append(error)
+
+        raise_together(errors)
+
+    def _list_replaced(self, after: ObservedProject) -> list[str]:
+        known = {container["Id"] for container in self._change.observed.containers}
+        return sorted({get_service(one) for one in after.list_plain() if one["Id"] not in known})
 
     def _needs_compose(self, services: Sequence[str]) -> bool:
         if not self._change.is_unchanged:
@@ -294,7 +356,7 @@ class Execution:
                 for worker in web.workers
                 if any(map(is_running, self._observed.list_replicas(web.fleet, worker.name)))
             ],
-            proxies=list(self._plan.proxies),
+            proxies=list(self._plan.fronts),
             client=transaction.ClientProcess.get_current(),
         )
 
@@ -333,7 +395,11 @@ class Execution:
             if waiting := self._without_dependent_workers(change.web, change.table):
                 self._deploy_alone(waiting, client)
                 self._wait_for_webs([worker.service for worker in change.web.workers])
-            self._deploy_alone(change.table, client)
+
+            # A first version has no predecessor with which the server could compare its pages. If they fail
+            # in a takeover, the container that has served so far must run again.
+            is_takeover = change.container is ContainerChange.TAKE_OVER
+            self._deploy_alone(change.table, client, Progress.PAGES if is_takeover else Progress.REPLICAS)
 
     def _start_load_balancer(self, change: WebChange) -> Container:
         """Start a load balancer that is stopped or missing, and return its container."""
@@ -364,20 +430,21 @@ class Execution:
             print(f"{name}: restarted, because {dependency} has changed", flush=True)
 
     def _restart_proxies(self, *, update: bool) -> None:
-        """Restart the running proxies, because nginx resolves a name only when it starts.
+        """Restart the running services in front, because nginx resolves a name only when it starts.
 
         Args:
             update: Whether Compose updates them first. Compose 2.26 recreates a service when it first starts
                 it without its dependencies, which would otherwise be a second interruption.
         """
-        running = self._project.find_running(self._plan.proxies)
-        if update and running:
+        running = self._project.find_running(self._plan.fronts)
+        proxies = [name for name in dict.fromkeys(running.values()) if name in self._plan.proxies]
+        if update and proxies:
             self._project.run(
-                *("up", "--detach", "--no-deps", "--no-build", *dict.fromkeys(running.values())),
+                *("up", "--detach", "--no-deps", "--no-build", *proxies),
                 failure="Compose cannot update the proxy; see its message above",
                 step=("updating the proxy", "updated the proxy"),
             )
-        if unchanged := running.keys() & self._project.find_running(self._plan.proxies).keys():
+        if unchanged := running.keys() & self._project.find_running(self._plan.fronts).keys():
             run_docker("restart", *unchanged)
 
     def _without_dependent_workers(self, web: WebPlan, table: ServiceTable) -> ServiceTable | None:
@@ -422,15 +489,21 @@ class Execution:
             self._deploy_alone(table, client)
         yield
 
-    def _make_deployment(self, table: ServiceTable, client: AdminClient) -> ProjectDeployment:
+    def _make_deployment(
+        self, table: ServiceTable, client: AdminClient, progress: Progress = Progress.REPLICAS
+    ) -> ProjectDeployment:
         has_others = len(self._plan.webs) > 1
-        return ProjectDeployment(
-            self._project.name[:63], [table], [table.name], client, has_others=has_others
+        deployment = ProjectDeployment(
+            self._project.name[:63], [table], [table.name], client, has_others=has_others, progress=progress
         )
+        self._deployments.append(deployment)
+        return deployment
 
-    def _deploy_alone(self, table: ServiceTable, client: AdminClient) -> None:
+    def _deploy_alone(
+        self, table: ServiceTable, client: AdminClient, progress: Progress = Progress.REPLICAS
+    ) -> None:
         try:
-            self._make_deployment(table, client).run(suggests_down=False)
+            self._make_deployment(table, client, progress).run(suggests_down=False)
         except DetachedError as error:
             raise DetachedError(f"{error}\nTo finish the other steps instead, run `up` again.") from None
 
