@@ -42,12 +42,13 @@ log = structlog.get_logger(__name__)
 class _Source:
     """Data to copy, with the first service that uses it."""
 
+    service: str
     controller: ServiceController
     data: ExternalData
 
     def describe(self, path: str = "") -> str:
         place = f"{path} in " if path else ""
-        return f"{self.controller.active.name}: {place}{self.data.describe()}"
+        return f"{self.service}: {place}{self.data.describe()}"
 
 
 @dataclass(slots=True)
@@ -117,14 +118,14 @@ class DataExporter:
         """Return the data that can be copied, and the projects that have any data."""
         sources: dict[str, _Source] = {}
         projects = set()
-        for controller in list(self._controllers.values()):
+        for name, controller in list(self._controllers.items()):
             if not controller.is_open:
                 continue
             for data in await list_data(controller.backend, controller.service.desired):
                 if data.is_copyable or data.kind == "path":
                     projects.add(controller.project)
                 if data.is_copyable and (await look_up(controller.backend, data)).exists:
-                    sources.setdefault(data.location, _Source(controller, data))
+                    sources.setdefault(data.location, _Source(name, controller, data))
         return list(sources.values()), projects
 
     async def _begin_move(self, projects: set[str]) -> _Move:

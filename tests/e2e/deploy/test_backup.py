@@ -152,7 +152,7 @@ def test_a_failed_deployment_before_the_backup_does_not_fail_the_restore(tmp_pat
 def test_routes_are_guarded_like_a_deployment() -> None:
     token = {"Authorization": f"Bearer {'t' * 32}"}
     with LoadBalancer(replicas=0, env={"LB_ADMIN_TOKEN": "t" * 32}) as lb:
-        for path in ("/lb/backup", "/lb/backup/default/persistent", "/lb/restore"):
+        for path in ("/lb/backup", "/lb/backup/data", "/lb/backup/default/persistent", "/lb/restore"):
             assert lb.call("POST", path).error_code is ErrorCode.TOKEN_REQUIRED
             cross_site = lb.call("POST", path, None, {**token, "Sec-Fetch-Site": "cross-site"})
             assert cross_site.error_code is ErrorCode.CROSS_SITE_REQUEST
