@@ -14,8 +14,15 @@ import pytest
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.net.fd_limit import FdBudget
+from loadbalancer.net.tcp_transport import MAX_READ_BYTES
 from loadbalancer.proxy.transport import spool as spool_module
-from loadbalancer.proxy.transport.spool import BLOCK_BYTES, Spool, SpoolStorage
+from loadbalancer.proxy.transport.spool import (
+    BLOCK_BYTES,
+    MAX_LARGE_SPOOLS,
+    RESPONSE_READ_BYTES,
+    Spool,
+    SpoolStorage,
+)
 
 DATA = random.Random(1).randbytes(4 << 20)
 
@@ -93,6 +100,28 @@ async def test_short_read_is_an_error(tmp_path: Path, monkeypatch: pytest.Monkey
     with pytest.raises(LoadBalancerError) as caught:
         await pass_through(SpoolStorage(tmp_path, 1 << 30, FdBudget.from_rlimit()), 1)
     assert caught.value.code is ErrorCode.STORAGE_ERROR
+
+
+async def test_a_limited_number_of_fast_responses_get_large_reads(tmp_path: Path) -> None:
+    storage = SpoolStorage(tmp_path, 1 << 30, mock.Mock())
+
+    def relay(size: int) -> Spool:
+        """Return a spool whose client has taken the first read at once."""
+        spool = Spool(storage, mock.Mock(), mock.Mock(), is_response=True)
+        spool.append(DATA[:size])
+        assert spool.take() == DATA[:size]
+        return spool
+
+    # A response that trickles in gains nothing from large reads, and leaves them to the others.
+    assert relay(100).max_append_bytes == RESPONSE_READ_BYTES
+
+    first_read = RESPONSE_READ_BYTES - 1000
+    spools = [relay(first_read) for _ in range(MAX_LARGE_SPOOLS)]
+    assert {spool.max_append_bytes for spool in spools} == {MAX_READ_BYTES}
+    assert relay(first_read).max_append_bytes == RESPONSE_READ_BYTES
+
+    spools[0].close()
+    assert relay(first_read).max_append_bytes == MAX_READ_BYTES
 
 
 async def test_responses_leave_half_of_the_space_to_requests(tmp_path: Path) -> None:
