@@ -3,12 +3,14 @@
 from typing import Any
 
 from quart import Quart, request
-from quart_schema import OpenAPIProvider, QuartSchema
+from quart_schema import Info, OpenAPIProvider, QuartSchema
+from quart_schema.openapi import HttpSecurityScheme
 from quart_schema.typing import Model
 from quart_schema.validation import DataSource
 from werkzeug.routing import Rule
 from werkzeug.routing.converters import BaseConverter
 
+from loadbalancer import __version__
 from loadbalancer.admin.auth.token_auth import is_public_path
 from loadbalancer.admin.common.add_remove_requests import HOSTNAME_PATTERN
 from loadbalancer.admin.common.body_limits import UPLOADS_PREFIX
@@ -25,6 +27,25 @@ _AUTH_ERROR_STATUSES = ("401", "403", "429")
 
 _Fragment = tuple[dict[str, Any], dict[str, Any]]
 """A part of the OpenAPI document, and the schemas that it references."""
+
+
+def add_openapi_route(app: Quart, *, needs_token: bool) -> None:
+    """Register `/lb/openapi.json`. It also describes the routes that are added later."""
+    QuartSchema(
+        app,
+        openapi_path="/lb/openapi.json",
+        openapi_provider_class=AdminOpenApiProvider,
+        swagger_ui_path=None,
+        redoc_ui_path=None,
+        scalar_ui_path=None,
+        info=Info(
+            "loadbalancer",
+            __version__,
+            description="Admin API of a load balancer that manages its own replicas.",
+        ),
+        security_schemes={"token": HttpSecurityScheme(scheme="bearer")} if needs_token else None,
+        security=[{"token": []}] if needs_token else None,
+    )
 
 
 class AdminOpenApiProvider(OpenAPIProvider):
@@ -85,31 +106,40 @@ class AdminOpenApiProvider(OpenAPIProvider):
         """Build and cache the OpenAPI operations of one URL rule, including the error responses that each can
         return.
         """
-        if (name := (rule.rule, rule.endpoint)) in self._paths:
+        name = (rule.rule, rule.endpoint)
+        if name in self._paths:
             return self._paths[name]
+
         paths, components = super().build_paths(rule)
         failure, error_components = self.build_response_object(FailureResponse, None)
         needs_token = bool(self._extension.security) and not is_public_path(rule.rule)
         statuses = (*_COMMON_ERROR_STATUSES, *_AUTH_ERROR_STATUSES) if needs_token else _COMMON_ERROR_STATUSES
+
         for operations in paths.values():
             for operation in operations.values():
                 if not needs_token:
                     operation["security"] = []
                 responses = {str(status): response for status, response in operation["responses"].items()}
                 operation["responses"] = {**dict.fromkeys(statuses, failure), **responses}
-                body = operation.get("requestBody")
-                if body is not None and any(
-                    parameter["in"] == "query" for parameter in operation["parameters"]
-                ):
-                    # The fields may be passed either in the body or in the query.
-                    operation["requestBody"] = {**body, "required": False}
-                    operation["parameters"] = [
-                        {**parameter, "required": False} if parameter["in"] == "query" else parameter
-                        for parameter in operation["parameters"]
-                    ]
+
+                _allow_body_or_query(operation)
                 if rule.rule.startswith(UPLOADS_PREFIX):
                     _describe_upload(operation)
+
         return self._paths.setdefault(name, (paths, {**components, **error_components}))
+
+
+def _allow_body_or_query(operation: dict[str, Any]) -> None:
+    """If an operation takes both a body and a query, mark both as optional, because either may suffice."""
+    body = operation.get("requestBody")
+    if body is None or not any(parameter["in"] == "query" for parameter in operation["parameters"]):
+        return
+
+    operation["requestBody"] = {**body, "required": False}
+    operation["parameters"] = [
+        {**parameter, "required": False} if parameter["in"] == "query" else parameter
+        for parameter in operation["parameters"]
+    ]
 
 
 def _describe_upload(operation: dict[str, Any]) -> None:
