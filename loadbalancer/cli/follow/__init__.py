@@ -7,9 +7,14 @@ The modules, in reading order:
 - `job_output`: prints the output of jobs as it arrives.
 - `deploy_progress`: follows a deployment, and describes how it has ended.
 - `deployment_steps`: turns the states of a deployment into steps.
-- `certificates`: waits for the certificates of a service, and says why one is missing.
+- `verdict`: decides whether a command has succeeded, by what a visitor gets.
+- `certificates`: waits for the certificates of services, and says why one is missing.
+- `proxies`: checks the proxies in front of a Compose project's load balancer.
 - `outcome`: says which version serves, and at which URLs.
+- `rollback_plan`: prints the plan of a rollback.
+- `nothing_to_undo`: what `rollback` says and checks after a failed change.
 - `status`: prints the status, once or live.
 - `status_render`: renders the status for a terminal.
 - `versions`: prints the versions of a service.
+- `project_changes`: prints the changes of a project across its services.
 """

@@ -4,46 +4,21 @@ Each field is spelled out, so that mypy reports a field that is renamed on one s
 internal field is not published by accident.
 """
 
-from typing import cast
-
-from loadbalancer.api import deployments, status, uploads
+from loadbalancer.api import status, uploads
 from loadbalancer.api.commands import list_commands
 from loadbalancer.api.jobs import JobState
 from loadbalancer.artifacts.folders.manager import FolderUploadResult
 from loadbalancer.artifacts.image import ImageUploadResult
-from loadbalancer.fleet.api_views import format_timestamp
-from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.platform.certificates.status import CertificateState
 from loadbalancer.platform.jobs.runner import Job
-from loadbalancer.platform.state.deployment import Deployment
 from loadbalancer.platform.status.summary import ServiceSummary, StatusProblem
 from loadbalancer.telemetry.rates import TrafficStats
-
-
-def serialize_deployment(record: Deployment) -> deployments.DeploymentSummary:
-    reason = Reason.from_source(record.reason or "")
-    return {
-        "id": record.id,
-        "version": record.new,
-        "from_version": record.old,
-        "state": cast("deployments.Stage", record.reported_stage.value),
-        "cause": record.cause,
-        "has_failed": record.has_failed,
-        "reason": reason.summary or None,
-        "output": reason.output,
-        "since": format_timestamp(record.since),
-        "started_at": format_timestamp(record.started_at) if record.started_at else None,
-        "ended_at": format_timestamp(record.ended_at) if record.ended_at else None,
-        "commit": record.commit,
-        "commit_subject": record.commit_subject,
-        "changes": list(record.changes),
-    }
 
 
 def serialize_started_job(job: Job) -> JobState:
     state = job.describe()
     if job.request.runs_in is None and job.instance.anonymous_volumes:
-        state["unshared_volumes"] = [*job.instance.anonymous_volumes]
+        state["unshared_volumes"] = list(job.instance.anonymous_volumes)
     return state
 
 
@@ -86,7 +61,7 @@ def serialize_problem(problem: StatusProblem) -> status.StatusProblem:
         "remedy": problem.remedy,
         "commands": list_commands(problem.remedy),
         "output": problem.output,
-        "services": [*problem.services],
+        "services": list(problem.services),
         "logs": problem.logs,
         "replica": problem.replica,
         "deployment": problem.deployment,
@@ -106,7 +81,7 @@ def serialize_service(service: ServiceSummary) -> status.ServiceSummary:
         "traffic": serialize_traffic(service.traffic),
         "certificate": serialize_certificate(service.certificate) if service.certificate else None,
         "front": list(service.front),
-        "drift": [*service.drift],
+        "drift": list(service.drift),
         "has_web": service.has_web,
         "workers": list(service.workers),
         "served_by": service.served_by.value,
@@ -114,7 +89,7 @@ def serialize_service(service: ServiceSummary) -> status.ServiceSummary:
         "cron": list(service.cron),
         "commit": service.commit,
         "project": service.project,
-        "drift_advice": [*service.drift_advice],
+        "drift_advice": list(service.drift_advice),
         "deploying": service.deploying,
-        "urls": [*service.urls],
+        "urls": list(service.urls),
     }

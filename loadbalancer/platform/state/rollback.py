@@ -46,6 +46,7 @@ class LastChange:
         deployment: Its deployment, if it has one.
         keys: With `OPERATION_ONLY`, the edited keys.
         served: When each version that the service can return to first served, if that is known.
+        is_superseded: Whether the service has since kept the version of a failed change, because of its data.
     """
 
     result: ChangeResult
@@ -54,6 +55,7 @@ class LastChange:
     deployment: Deployment | None = None
     keys: tuple[str, ...] = ()
     served: Collection[datetime | None] = ()
+    is_superseded: bool = False
 
     @property
     def is_kept_despite_failure(self) -> bool:
@@ -70,6 +72,8 @@ class RollbackRequest:
         restores_access: Whether the user has agreed to loosen access controls.
         taken_routes: The routes that other services keep.
         group: The ID of the change, if the service rolls back together with others.
+        skips_failed: Whether the changes that have failed do not count as the last one.
+        expects_reversal: Whether the request came through `/lb/deploy`. See `Deployment.reported`.
     """
 
     to: int | None = None
@@ -77,21 +81,36 @@ class RollbackRequest:
     restores_access: bool = False
     taken_routes: Container[RouteKey] = ()
     group: str = ""
+    skips_failed: bool = False
+    expects_reversal: bool = False
 
 
-def find_last_change(desired: DesiredFleet) -> LastChange:
+def find_last_change(desired: DesiredFleet, *, skips_failed: bool = False) -> LastChange:
+    """Return a service's last change. With `skips_failed`, return the last one that has not failed."""
     served = tuple(desired.served.values())
-    if (edit := desired.unversioned_change) is not None and desired.in_progress is None:
+
+    edit = desired.unversioned_change
+    if edit is not None and desired.in_progress is None and not (edit.has_failed and skips_failed):
         result = ChangeResult.FAILED if edit.has_failed else ChangeResult.OPERATION_ONLY
         return LastChange(result, edit.started_at, edit.group, keys=edit.keys, served=served)
 
     record = desired.latest
+    is_superseded = False
+    if skips_failed and desired.in_progress is None:
+        record = desired.find_deployment(lambda other: not _is_part_of_failed_change(desired, other))
+        later = [other for other in desired.deployments if record is None or other.id > record.id]
+        is_superseded = any(other.is_kept_despite_failure for other in later)
     if record is None:
         return LastChange(ChangeResult.NONE, served=served)
 
     result = _classify_deployment(desired, record)
     keys = ("start-timeout",) if result is ChangeResult.OPERATION_ONLY else ()
-    return LastChange(result, record.started_at or record.since, record.group, record, keys, served)
+    started_at = record.started_at or record.since
+    return LastChange(result, started_at, record.group, record, keys, served, is_superseded)
+
+
+def _is_part_of_failed_change(desired: DesiredFleet, record: Deployment) -> bool:
+    return record.is_kept_despite_failure or _classify_deployment(desired, record) is ChangeResult.FAILED
 
 
 def _classify_deployment(desired: DesiredFleet, record: Deployment) -> ChangeResult:
@@ -115,8 +134,10 @@ def _classify_deployment(desired: DesiredFleet, record: Deployment) -> ChangeRes
 def _changes_only_start_timeout(desired: DesiredFleet, record: Deployment) -> bool:
     """`start-timeout` is the one key of operation that is stored in a version, and so creates one."""
     old = desired.find_version(record.old)
-    new = desired.get_version(record.new)
-    if old is None or not new.shares_replicas_with(old) or desired.diff_settings(old.number, new.number):
+    new = desired.find_version(record.new)
+    if old is None or new is None:
+        return False
+    if not new.shares_replicas_with(old) or desired.diff_settings(old.number, new.number):
         return False
     return not config_merge.diff_fields(copy_start_timeouts(old, new.spec).spec, new.spec)
 
@@ -144,7 +165,7 @@ def start_rollback(
             services have all the routes that the version could serve.
     """
     if request.to is None:
-        last = find_last_change(desired)
+        last = find_last_change(desired, skips_failed=request.skips_failed)
         if last.result is ChangeResult.FAILED and desired.latest is not None:
             return desired
         if last.result is ChangeResult.OPERATION_ONLY:
@@ -162,7 +183,7 @@ def start_rollback(
     ):
         return _restore_settings(desired, request.to, request, live)
 
-    changed = begin_rollback(desired, request.to, request.key, now, service, request.group)
+    changed = begin_rollback(desired, request, now, service)
     target = changed.in_progress.target if changed.in_progress else None
     if target is None:
         return changed
@@ -170,55 +191,62 @@ def start_rollback(
 
 
 def begin_rollback(
-    desired: DesiredFleet, to: int | None, key: str, now: datetime, service: str, group: str = ""
+    desired: DesiredFleet, request: RollbackRequest, now: datetime, service: str
 ) -> DesiredFleet:
-    """Return a copy of `desired` in which a rollback has started.
+    """Return a copy of `desired` in which the replicas are on their way back. It restores no settings.
 
-    A deployment in progress is reversed. Otherwise the service returns to version `to`, or to
-    `rollback_target` if `to` is None.
-
-    Args:
-        key: The command's idempotency key, or an empty string.
-        service: The service name, for error messages.
-        group: The ID of the change, if other services roll back too. The earlier version then returns
-            through a deployment of its own, which can wait for them and be reversed if one fails.
-
-    Raises:
-        BadRequestError: There is no such version.
-        ConflictError: A deployment is running, and `to` is not the version that it replaces.
+    A deployment that has not ended is aborted. Otherwise the earlier version returns through an ordinary
+    deployment, so the present one stays if that fails. See `start_rollback` for the errors.
     """
     last = desired.latest
-    manual = {"reason": MANUAL_ROLLBACK_REASON, "cause": RollbackCause.MANUAL}
+    to = request.to
 
-    # The rollback that the user asks for is already in progress, so the command joins it.
-    if last is not None and last.is_rolling_forward and last.is_manual_rollback and to in (None, last.new):
-        return desired.record(last.update(now, keys=(*last.keys, key)))
+    if last is not None and last.stage not in (DeploymentStage.DONE, DeploymentStage.ROLLED_BACK):
+        # The rollback that the user asks for is already in progress, so the command joins it.
+        if last.is_rolling_forward and last.is_manual_rollback and to in (None, last.new):
+            return desired.record(last.update(now, keys=(*last.keys, request.key)))
 
-    if last is not None and last.stage is DeploymentStage.DONE:
-        to = _check_rollback_target(desired, to, service)
-        can_reverse = to == last.old and not last.is_manual_rollback and not group
-    else:
-        can_reverse = last is not None and last.stage is not DeploymentStage.ROLLED_BACK
-    if last is not None and can_reverse and to in (None, last.old):
-        return _reverse(desired, last.update(now, rollback_keys=(*last.rollback_keys, key)), now)
+        # This also retries the return of a deployment that has got stuck between its two versions.
+        if to in (None, last.old):
+            return _abort(desired, last.update(now, rollback_keys=(*last.rollback_keys, request.key)), now)
 
-    if last is not None and last.get_outcome() == "pending":
-        advice = "wait for it to finish" if last.cause else "wait for it to finish, or roll it back first"
-        raise ConflictError(
-            f"the deployment of version {last.new} is running; {advice}",
-            code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
-        )
+        if last.get_outcome() == "pending":
+            advice = "wait for it to finish" if last.cause else "wait for it to finish, or roll it back first"
+            raise ConflictError(
+                f"the deployment of version {last.new} is running; {advice}",
+                code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
+            )
 
-    # Any other version returns through a deployment of its own. It has served, so it needs no bake.
     number = _check_rollback_target(desired, to, service)
+
+    # The version has served before, so it needs no preparation and no bake.
     desired = _keep_start_timeouts(desired, number)
-    target = desired.get_version(number)
-    pace = {"batch": last.batch if last else DEFAULT_BATCH_SIZE, "canary": 100, "bake": 0.0}
-    return desired.begin(target, DeploymentStage.REPLACING, now, keys=(key,), group=group, **manual, **pace)
+    return desired.begin(
+        desired.get_version(number),
+        DeploymentStage.REPLACING,
+        now,
+        keys=(request.key,),
+        group=request.group,
+        reason=MANUAL_ROLLBACK_REASON,
+        cause=RollbackCause.MANUAL,
+        batch=last.batch if last else DEFAULT_BATCH_SIZE,
+        canary=100,
+        bake=0.0,
+        is_reported_as_reversal=request.expects_reversal and _is_undone_by(last, number),
+    )
 
 
-def _reverse(desired: DesiredFleet, record: Deployment, now: datetime) -> DesiredFleet:
-    """Return a copy of `desired` in which a user reverses the latest deployment, `record`."""
+def _is_undone_by(last: Deployment | None, number: int) -> bool:
+    """Return whether a return to version `number` undoes `last`, or repeats its failed attempt at that."""
+    if last is None:
+        return False
+    if last.is_reported_as_reversal and last.has_failed:
+        return last.new == number
+    return last.cause is None and last.old == number
+
+
+def _abort(desired: DesiredFleet, record: Deployment, now: datetime) -> DesiredFleet:
+    """Return a copy of `desired` in which a user aborts the latest deployment, `record`."""
     if record.stage is DeploymentStage.ROLLING_BACK:
         return desired.record(record)
 

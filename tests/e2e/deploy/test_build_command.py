@@ -1,8 +1,11 @@
 """When `up` runs a project's `build-command`."""
 
 import json
+import os
+import signal
 from pathlib import Path
 
+from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import FILE_SERVER, assert_succeeds, url_of
 from tests.support.folders import write_files
 from tests.support.harness import LoadBalancer, loadbalancer
@@ -56,3 +59,36 @@ def test_changed_variable_builds_again(tmp_path: Path) -> None:
         write_files(Path(describe(lb, "versions")["versions"][0]["folder"]), {"orders.db": "rows"})
         assert "orders.db" in deploy_variable("newest")
         assert lb.call("GET", "/orders.db").body == b"rows"
+
+
+def test_edit_keeps_the_packages_and_only_a_failed_build_is_printed(tmp_path: Path) -> None:
+    install = "mkdir node_modules && echo $SERVER_VERSION > node_modules/version"
+    build = f"if [ ! -e node_modules/.reused ]; then {install}; fi && cat TEXT && grep -q good TEXT"
+    table = f'folder = "."\ncommand = {json.dumps(FILE_SERVER)}\nbuild-command = "{build}"'
+    files = {"lb.toml": f"[service.shop]\n{table}\nreplicas = 1\nskew-window = 0", "package.json": "{}"}
+    project = write_files(tmp_path / "shop", files)
+
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        for text, status in (("good-start", 0), ("bad-edit", 1), ("good-edit", 0)):
+            write_files(project, {"TEXT": f"{text}\n"})
+            result = run_in(project, lb, "up")
+            assert (result.returncode, text in result.stderr) == (status, bool(status)), result
+            lb.wait_for(LogCode.REPLICA_OUTPUT, line=text)
+
+        assert lb.call("GET", "/TEXT").body == b"good-edit\n"
+        assert lb.call("GET", "/node_modules/version").body == b"1\n"
+
+
+def test_up_builds_again_if_the_build_no_longer_starts(tmp_path: Path) -> None:
+    command = json.dumps(f"test -e built && exec {FILE_SERVER}")
+    table = f'folder = "."\ncommand = {command}\nbuild-command = "touch built"\nreplicas = 1\nbake = 0'
+    project = write_files(tmp_path / "shop", {"lb.toml": f"[service.shop]\n{table}", "TEXT": "shop"})
+
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        assert_succeeds(run_in(project, lb, "up"))
+        Path(describe(lb, "versions")["versions"][0]["folder"], "built").unlink()
+        os.kill(int(describe(lb, "replicas")["replicas"][0]["id"]), signal.SIGKILL)
+        lb.wait_for(LogCode.REPLICA_DOWN)
+
+        assert_succeeds(run_in(project, lb, "up"))
+        assert lb.call("GET", "/built").status == 200

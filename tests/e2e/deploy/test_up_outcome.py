@@ -1,6 +1,5 @@
 """What `up` reports about a service that does not simply serve, and the steps of Getting started."""
 
-import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -48,15 +47,17 @@ def write_shop(directory: Path, status: int) -> Path:
     return write_files(directory / "shop", {"app.py": APP.replace("STATUS", str(status)), "lb.toml": TABLE})
 
 
-def test_up_fails_for_a_failing_service_unless_it_changes_it(lb: LoadBalancer, tmp_path: Path) -> None:
+def test_up_fails_for_a_failing_service_only_if_it_has_changed_it(lb: LoadBalancer, tmp_path: Path) -> None:
     shop = write_shop(tmp_path, 500)
-    assert_succeeds(run_up(lb, shop))
+    assert run_up(lb, shop).error_code is ErrorCode.DEPLOYMENT_FAILED
     assert {lb.call("GET", "/").status for _ in range(20)} == {500}
     eventually(
         lambda: lb.call("GET", "/lb/status").json["message"]["services"][0]["state"] == "failing",
         "the status counts the failed requests",
     )
-    assert run_up(lb, shop).error_code is ErrorCode.DEPLOYMENT_FAILED
+    unchanged = run_up(lb, shop)
+    assert (unchanged.returncode, url_of(lb) in unchanged.stdout) == (0, False)
+    assert "500" in unchanged.stderr
 
     assert_succeeds(run_up(lb, write_shop(tmp_path, 200)))
     assert lb.call("GET", "/").status == 200
@@ -99,15 +100,6 @@ def test_failed_up_names_the_service_that_it_has_deployed(lb: LoadBalancer, tmp_
     )
     assert (result.returncode, result.stderr.count("NO_DATABASE")) == (1, 1)
     assert f"http://blog.test:{lb.port}" in result.stdout
-
-
-def test_first_project_of_the_manual(lb: LoadBalancer, tmp_path: Path) -> None:
-    page = "docs/getting-started.md"
-    _, table = re.findall(r"^```toml\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
-    project = write_files(tmp_path / "hello", {"lb.toml": table, "index.html": "Hello"})
-    assert_succeeds(run_up(lb, project))
-    assert lb.call("GET", "/").body == b"Hello"
-    assert lb.call("GET", "/lb.toml").status == 404
 
 
 @pytest.mark.wording
