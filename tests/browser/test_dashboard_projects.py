@@ -1,6 +1,7 @@
 """The dashboard's overview of a server with several projects."""
 
 import asyncio
+import json
 from pathlib import Path
 
 import pytest
@@ -9,7 +10,7 @@ from playwright.async_api import Page, expect
 from tests.support.browser.pages import check_layout_and_accessibility
 from tests.support.deployments import assert_succeeds
 from tests.support.folders import write_files
-from tests.support.harness import LoadBalancer
+from tests.support.harness import LoadBalancer, replica_command
 from tests.support.shop_project import run_in
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -40,4 +41,19 @@ async def test_services_are_grouped_by_project(page: Page, tmp_path: Path) -> No
 
         await page.get_by_role("link", name="store", exact=True).click()
         await expect(page.locator("#place b")).to_have_text("store")
+        await page.goto("about:blank")
+
+
+async def test_failed_deployment_leaves_the_banner_green(page: Page, tmp_path: Path) -> None:
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
+        for command, status in ((replica_command("plain"), 0), ("false", 1)):
+            config = f"[service.shop]\nreplicas = 2\ncommand = {json.dumps(command)}\n"
+            project = write_files(tmp_path / "shop", {"lb.toml": config})
+            assert (await asyncio.to_thread(run_in, project, lb, "up")).returncode == status
+
+        await page.goto(f"http://127.0.0.1:{lb.port}/lb/")
+        await expect(page.locator("#problems li")).to_have_attribute("data-level", "warn")
+        await expect(page.locator("#verdict")).to_have_attribute("data-level", "good")
+        await expect(page.locator("#deployments h2")).to_be_in_viewport()
+        await check_layout_and_accessibility(page)
         await page.goto("about:blank")

@@ -42,7 +42,7 @@ function show(status, onService) {
   const hasSeveral = services.length > 1;
   const overview = hasSeveral && !service;
   const current = services.find((entry) => entry.service === status.service);
-  showSummary(status.level, status.verdict, status.problems);
+  showSummary(getBannerLevel(status), status.verdict, status.problems);
   setText(find("#release"), status.release ?? "");
   document.body.classList.remove("loading");
   document.body.classList.toggle("overview", overview || !services.length);
@@ -52,6 +52,16 @@ function show(status, onService) {
   if (overview) showTable(services);
   else if (current) showService(current, hasSeveral);
   if (current && !overview) onService(current);
+}
+
+/**
+ * A deployment that failed while the earlier version went on serving does not affect visitors. Its problem, the only kind
+ * with a link to a log, lasts until the next deployment. It keeps its own colour, but does not give it to the whole banner.
+ */
+function getBannerLevel({ level, services, problems }) {
+  const isHarmless = (entry) => entry.logs && !entry.warning;
+  const isServing = services.every((entry) => entry.level === "good");
+  return isServing && problems.length && problems.every(isHarmless) ? "good" : level;
 }
 
 function showService(current, hasSeveral) {
