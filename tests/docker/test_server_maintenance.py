@@ -106,7 +106,11 @@ def test_sites_return_after_an_upgrade_of_the_system(tmp_path: Path) -> None:
 
         wait_for_site(server, "shop")
         wait_for_database(server)
-        server.client("setup", LOGIN)  # Without --yes, this succeeds only if nothing is left to do.
+
+        # Nothing is left to repair, so `setup` asks nothing. It names the site whose Python is gone.
+        output = server.client("setup", LOGIN, status=1)
+        assert "blog" in output
+        assert "--yes" not in output
 
 
 def test_half_a_gigabyte_is_enough(tmp_path: Path) -> None:
