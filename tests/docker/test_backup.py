@@ -1,6 +1,7 @@
 """`backup`, `restore` and damaged state with containers. A second fleet stands for the second server."""
 
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -11,6 +12,7 @@ import pytest
 
 from analysis.harness.docker_cli import docker, list_state_volumes
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.artifacts.backup.file import BackupReader
 from loadbalancer.backends.docker.client import connect
 from loadbalancer.backends.docker.state.store import VolumeStorage
 from loadbalancer.fleet.model.storage import StateCorruptedError
@@ -20,6 +22,7 @@ from tests.support.docker.engine import list_containers
 from tests.support.docker.systemd_server import ACME_OPTIONS, LOGIN, SITE, run_server
 from tests.support.folders import write_files
 from tests.support.harness import LoadBalancer, eventually, loadbalancer
+from tests.support.notes_project import APP, add_note, count_notes, write_steadily
 from tests.support.shop_project import describe, get, run_in
 
 DOCKERFILE = """
@@ -65,24 +68,117 @@ def test_restores_images_and_volumes(fleet: str, tmp_path: Path) -> None:
         (container,) = list_containers(f"{fleet}-old.{fleet}")
         docker("exec", container, "sh", "-c", "printf kept > /site/anonymous/file")
         images = list_images(old, fleet)
-        saved = loadbalancer("backup", file, "--url", url_of(old))
-        assert_succeeds(saved)
-        assert all(name in saved.stderr for name in (volume, "/site/anonymous", "Compose"))
+        assert_succeeds(loadbalancer("backup", file, "--url", url_of(old)))
+        assert_succeeds(loadbalancer("backup", f"{file}.services", "--no-data", "--url", url_of(old)))
     remove_images(images)
-    docker("volume", "rm", volume)
+    with open(file, "rb") as stream:
+        manifest = BackupReader(stream).manifest
+    docker("volume", "rm", *manifest.data)
+
+    # The two images share all layers but one.
+    assert len(manifest.blobs) == len(next(iter(manifest.images.values())).layers) + 3
+    assert os.path.getsize(file) < sum(blob.size for blob in manifest.blobs) + 1_000_000
 
     with run_fleet(f"{fleet}-new") as new:
-        refused = loadbalancer("restore", file, "--url", url_of(new))
+        refused = loadbalancer("restore", f"{file}.services", "--url", url_of(new))
         assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
         assert volume in refused.stderr
-        docker("volume", "create", volume)
         assert_succeeds(loadbalancer("restore", file, "--url", url_of(new)))
         assert get(new, "/").body.decode() == f"{fleet} 2"
         assert get(new, "/anonymous/file").body == b"kept"
         assert describe(new, "versions", fleet)["current"] == 2
         assert_succeeds(loadbalancer("rollback", "--service", fleet, "--url", url_of(new)))
         assert get(new, "/").body.decode() == f"{fleet} 1"
+    docker("volume", "rm", *manifest.data)
+
+
+NOTES_DOCKERFILE = """
+FROM python:3.13-slim
+RUN install -d -o 1234 -g 1235 -m 750 /data
+COPY app.py /
+USER 1234:1235
+CMD ["python", "/app.py", "/data", "0.0.0.0"]
+"""
+
+
+def test_restores_sqlite_in_a_volume_under_writes(fleet: str, tmp_path: Path) -> None:
+    file = str(tmp_path / "backup.tar")
+    volume = f"{fleet}-data"
+    table = f'[service.{fleet}]\nhost = "notes.test"\nbuild = "."\nreplicas = 1\nvolume = "{volume}:/data"'
+    project = write_files(
+        tmp_path / "notes", {"app.py": APP, "Dockerfile": NOTES_DOCKERFILE, "lb.toml": table}
+    )
+    with run_fleet(f"{fleet}-old") as old:
+        assert_succeeds(run_in(project, old, "up"))
+        with write_steadily(old) as writes:
+            acknowledged = writes.acknowledged
+            assert_succeeds(loadbalancer("backup", file, "--url", url_of(old)))
+        assert writes.statuses == {200}
     docker("volume", "rm", volume)
+
+    with run_fleet(f"{fleet}-new") as new:
+        assert_succeeds(loadbalancer("restore", file, "--url", url_of(new)))
+        count = count_notes(new)
+        assert count >= acknowledged
+        assert add_note(new) == count + 1
+
+        restored = loadbalancer("restore", file, "--project", "notes", "--yes", "--url", url_of(new))
+        assert_succeeds(restored)
+        assert count_notes(new) == count
+
+    (aside,) = re.findall(r"replaced-data-[\w-]+", restored.stderr)
+    paths = ("/data", "/data/db.sqlite3", f"/aside/{volume}/media/{count + 1}")
+    mounts = (f"--volume={volume}:/data", f"--volume={aside}:/aside")
+    owners = docker("run", "--rm", *mounts, "python:3.13-slim", "stat", "--format=%u:%g:%a", *paths)
+    docker("volume", "rm", volume, aside)
+    assert owners.split() == ["1234:1235:750", "1234:1235:644", "1234:1235:644"]
+
+
+DATABASE = """
+[service.NAME]
+image = "postgres:17"
+env = { POSTGRES_HOST_AUTH_METHOD = "trust", PGUSER = "postgres" }
+volume = "NAME-data:/var/lib/postgresql/data"
+
+[service.NAME.process.server]
+command = "postgres"
+health-command = "pg_isready --host 127.0.0.1"
+start-timeout = 120
+"""
+
+
+@pytest.mark.long
+def test_moves_postgresql_under_writes(fleet: str, tmp_path: Path) -> None:
+    def build_psql(server: str) -> list[str]:
+        (container,) = list_containers(f"{fleet}-{server}.{fleet}")
+        return ["exec", "--interactive", container, "psql", "-qAt", "-v", "ON_ERROR_STOP=1"]
+
+    file = str(tmp_path / "backup.tar")
+    project = write_files(tmp_path / "shop", {"lb.toml": DATABASE.replace("NAME", fleet)})
+    inserts = "INSERT INTO notes DEFAULT VALUES RETURNING number \\watch 0.01\n"
+    with run_fleet(f"{fleet}-old") as old, (tmp_path / "numbers").open("w+") as numbers:
+        assert_succeeds(run_in(project, old, "up"))
+        docker(*build_psql("old"), "-c", "CREATE TABLE notes (number serial)")
+        with subprocess.Popen(
+            ["docker", *build_psql("old")], stdin=subprocess.PIPE, stdout=numbers
+        ) as writer:
+            assert writer.stdin is not None
+            writer.stdin.write(inserts.encode())
+            writer.stdin.close()
+            eventually(lambda: os.path.getsize(numbers.name) > 100, "some rows are acknowledged")
+
+            live = loadbalancer("backup", file, "--url", url_of(old))
+            assert_succeeds(loadbalancer("backup", file, "--move", "--force", "--url", url_of(old)))
+        assert_succeeds(live)
+        assert "pg_dump" in live.stderr
+        assert not list_containers(f"{fleet}-old.{fleet}")
+    docker("volume", "rm", f"{fleet}-data")
+
+    with run_fleet(f"{fleet}-new") as new:
+        assert_succeeds(loadbalancer("restore", file, "--url", url_of(new)))
+        rows = docker(*build_psql("new"), "-c", "SELECT number FROM notes").split()
+    docker("volume", "rm", f"{fleet}-data")
+    assert set(rows) >= set((tmp_path / "numbers").read_text().split())
 
 
 async def test_state_volume_without_labels_is_damaged(fleet: str) -> None:
