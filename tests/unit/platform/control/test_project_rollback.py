@@ -20,9 +20,9 @@ MERGED_SHOP = service_table("shop", host=["shop", "blog"], image="shop:2")
 
 MOMENTS = {
     "stored": lambda controller: controller.rollback,
-    "started": lambda controller: controller.fleet.desired.running,
+    "started": lambda controller: controller.service.desired.running,
     "ended": lambda controller: (
-        controller.fleet.desired.deployments[-1].id == 2 and not controller.fleet.is_deploying
+        controller.service.desired.deployments[-1].id == 2 and not controller.service.deployer.is_running
     ),
 }
 """The moments of a rollback, each as a test that one of the services passes first."""
