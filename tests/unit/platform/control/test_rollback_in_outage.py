@@ -11,6 +11,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.page_check import PageResponse
 from loadbalancer.platform.deploy import page_checker
+from loadbalancer.platform.state.deployment import DeploymentStage
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.fleet.fakes import FakeBackend, advance_time
 
@@ -179,3 +180,21 @@ async def test_up_asks_the_registry_about_a_tag_that_is_always_pulled(world: Con
         assert [await deploy(), await deploy()] == [1, 1]
         images["registry"] = "sha256:2"
         assert await deploy() == 2
+
+
+@scenario
+async def test_reversal_that_an_earlier_release_has_begun_is_finished(world: ControlPlaneRig) -> None:
+    await world.start(service_table("web"))
+    await world.call("POST", "/web/deploy", {"image": "web:2", "bake": 0})
+    await world.settle()
+
+    # Releases up to 1.3.0 reopened the record of a finished deployment.
+    service = world.controllers["web"].service
+    (done,) = service.desired.deployments
+    reopened = done.update(done.since, stage=DeploymentStage.ROLLING_BACK, reason="a user", cause="manual")
+    await service.backend.storage.write_state(service.desired.record(reopened).serialize())
+    await world.restart("kill")
+    await world.settle()
+
+    desired = world.controllers["web"].service.desired
+    assert (desired.current, desired.rejected, world.running_images()) == (1, (2,), {"web": ["web:1"]})
