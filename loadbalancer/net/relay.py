@@ -2,6 +2,10 @@
 
 In a Compose project, the load balancer has the web service's address, so it must pass that service's other
 ports on to a replica.
+
+A deployment does not wait for a relayed connection. Such connections often last for days, and would prolong
+each `stop-first` gap by the drain timeout. The replica gets its stop signal and its grace period, as under
+Compose.
 """
 
 import asyncio

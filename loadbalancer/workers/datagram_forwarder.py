@@ -9,6 +9,9 @@ Unix socket. The owning process replies through its own UDP socket.
 Forwarding needs no list of proxy processes, so it also reaches the processes of a previous control plane. If
 the owning process has exited, the kernel refuses the forwarded datagram, so the client's connection can be
 reset immediately.
+
+A BPF program could make the kernel choose the right socket. But it would select that socket by an index,
+which changes when another process exits.
 """
 
 import asyncio

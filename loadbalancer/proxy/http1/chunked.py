@@ -2,6 +2,9 @@
 
 The proxy never forwards the chunk framing that it receives: it decodes each body and encodes it again. The
 recipient therefore cannot disagree with the proxy about where a body ends.
+
+The decoder uses regular expressions instead of llhttp, which does not report where a message ends within a
+packet. llhttp also rejects chunk lines that end in LF instead of CRLF, which some server scripts send.
 """
 
 import re

@@ -1,4 +1,8 @@
-"""Tracks the open and recently closed streams of a connection, and their receive windows."""
+"""Tracks the open and recently closed streams of a connection, and their receive windows.
+
+The connection's window is large enough for all its streams, so that a stalled stream cannot block the others.
+To limit memory, each stream's window shrinks as streams are added.
+"""
 
 from enum import Enum, auto
 from typing import Final

@@ -3,6 +3,9 @@
 Once a password has been verified, a keyed digest of it is cached. Credentials that are not in the cache need
 a slow bcrypt check, which `password_checks` schedules. Checking an unknown user takes as long as checking a
 known one.
+
+All clients share the cache. If each client address needed its own bcrypt check, 20 new visitors per second
+would saturate a core. Sharing is safe, because only someone who knows the password gets a cache hit.
 """
 
 import binascii

@@ -1,7 +1,8 @@
 """Keeps the `ServerKind` of a replica true to what its HTTP/1.1 connections do. No I/O.
 
-The control plane probes a replica before it enters the rotation. But the heartbeat path may behave unlike the
-other paths, and the program behind the address of an external server can change.
+The control plane probes a replica before it enters the rotation, so that even its first upload is buffered if
+it needs that. But the heartbeat path may behave unlike the other paths, and the program behind the address of
+an external server can change.
 """
 
 from typing import Final
