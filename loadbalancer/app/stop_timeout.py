@@ -1,4 +1,7 @@
-"""Keeps systemd from killing a load balancer whose services are still within their stop timeouts."""
+"""Keeps systemd from killing a load balancer whose services are still within their stop timeouts.
+
+Projects arrive after the unit has been written, so no fixed timeout in the unit would fit them.
+"""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext

@@ -100,7 +100,11 @@ def configure(log_format: Literal["auto", "text", "json"], level: str, *, runs_s
 
 
 def is_text_for_samples() -> bool:
-    """Return whether the log is text only because of the samples."""
+    """Return whether the log is text only because of the samples.
+
+    In a container, the log is text only while the project's own Compose file runs nothing but samples,
+    because a log collector may read that of any other application.
+    """
     return _renderer.is_text_for_samples
 
 

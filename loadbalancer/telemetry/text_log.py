@@ -3,6 +3,8 @@
 A record becomes a headline that says what happened. Whatever else an operator needs follows on indented
 lines. The events of a normal run have their own sentences, which leave out identifiers such as process IDs.
 Every other record shows its message and all its fields.
+
+The text is derived from the JSON record alone, so the two formats cannot disagree.
 """
 
 import re
