@@ -2,6 +2,11 @@
 
 The pages must also read well in the repository, so they contain no Sphinx directives. The site's navigation
 comes from the headings and links of `docs/README.md`.
+
+The site shows a linked source file as a page of its own, so that its links need no repository host.
+
+MyST parses the pages, because it reads CommonMark and gives headings the same anchors as GitHub. The
+generators that use Python-Markdown would need other indentation in lists.
 """
 
 import html

@@ -46,6 +46,8 @@ offers = Table(
     Column("capacity", Integer, nullable=False),
     Column("price", BigInteger, nullable=False),
     # Seats of held and confirmed bookings. A constraint of the database keeps them within the capacity.
+    # Summing the bookings instead would get slower with each booking, and would give concurrent transactions
+    # no single row to lock.
     Column("taken", Integer, nullable=False, server_default=text("0")),
     CheckConstraint("taken >= 0 AND taken <= capacity", name="capacity"),
 )
