@@ -5,6 +5,9 @@ The program is called as `COMMAND present NAME VALUE` and `COMMAND cleanup NAME 
 
 A record's value is stored before `present` runs, and is forgotten after `cleanup` has run. Whichever load
 balancer holds the order lock next can therefore remove a record that a killed one left behind.
+
+The program waits for the record to propagate, and the load balancer does not, because only the program knows
+the DNS provider. Our resolver may also see other records than the CA does, as with split-horizon DNS.
 """
 
 import asyncio

@@ -2,6 +2,9 @@
 that trust its root certificate accept them.
 
 The root certificate is persisted, so a browser has to trust it only once, even if hosts are added later.
+
+The load balancer does not add that certificate to the system's trust store, because doing so needs root
+privileges and changes what the whole machine trusts.
 """
 
 from dataclasses import dataclass

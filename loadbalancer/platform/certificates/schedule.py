@@ -98,6 +98,9 @@ def get_next_order_time(
     """
     # An order that failed stays due, whatever made it due originally.
     due = now if validity is None or attempts.lost or attempts.reason else validity.renew_at
+
+    # The CA can make a renewal earlier but never later, so that a wrong response cannot let the certificate
+    # expire.
     if suggested_renewal is not None:
         due = min(due, suggested_renewal)
     if attempts.last > now:  # The clock has been set back since the last order.
