@@ -41,7 +41,9 @@ class LocalVolumes:
     async def check_names(self, mounts: LocalMounts) -> None:
         """Raise `BackendError` if a new, empty volume would take the place of one from before the Swarm.
 
-        Under Compose, the load balancer prefixes a volume's name with the project. In a Swarm, it does not.
+        Under Compose, the load balancer prefixes a volume's name with the project. In a Swarm, it does not: a
+        prefix could replace an existing volume with an empty one, and a manager cannot see the volumes of
+        other nodes to rule that out.
         """
         claims = volume_claims.list_claims(self._poller.latest.nodes.values())
         claimed = {source for claim in claims for source in claim.mounts}

@@ -26,7 +26,11 @@ class OwnTask:
 
     @property
     def stack_label(self) -> dict[str, str]:
-        """The label that makes `docker stack rm` remove an object. It is empty outside a stack."""
+        """The label that makes `docker stack rm` remove an object. It is empty outside a stack.
+
+        Without it, that command would leave the replicas running, and could not remove the network that they
+        use.
+        """
         return {LABEL_STACK: self._labels[LABEL_STACK]} if LABEL_STACK in self._labels else {}
 
     async def is_stopping(self) -> bool:

@@ -2,6 +2,9 @@
 
 The Swarm API can neither load an image on a node, nor attach to a container there, nor read its statistics.
 `platform.standby.engine_tunnel` provides the connections.
+
+With them, the leader reuses the code of the Docker backend on every node that has a standby. It gains no
+privilege, because it runs on a manager, which can already start any container on any node.
 """
 
 import asyncio

@@ -3,6 +3,9 @@
 Swarm never rebalances tasks, so a node that returns to service would otherwise stay empty. A replica is moved
 by restarting it: the new instance starts serving before the old one stops. A replica with data on its node
 never moves.
+
+A restart loses the replica's state in memory, so replicas are spread only when the nodes or the leader
+change. `/rm` and scaling move none, even if they leave the nodes unevenly loaded.
 """
 
 import asyncio

@@ -1,7 +1,8 @@
 """Manages the Swarm services of a fleet, one for each instance.
 
 Swarm does not restart these tasks and cannot rename a service. Each instance therefore gets its own service,
-and a sequence number identifies which of a replica's services is serving.
+and a sequence number identifies which of a replica's services is serving. Updating a service in place would
+stop the old task before the new one's first heartbeat.
 """
 
 from typing import Any

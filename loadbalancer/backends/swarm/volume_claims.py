@@ -3,6 +3,9 @@
 A volume or a bind mount is local to its node, and Swarm creates an empty volume wherever one is missing. A
 node label lasts as long as the data: it survives a failover, `scale 0` and `docker stack rm`. The operator
 can also remove it, or set it on another node after copying the data.
+
+If the node is down, the replica waits for it. An outage gets noticed, whereas an empty database on another
+node would look healthy.
 """
 
 import json

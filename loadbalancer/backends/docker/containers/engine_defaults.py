@@ -1,6 +1,9 @@
 """Detects the log configuration and the limit of open files that the engine gives to a container.
 
 The API reports neither, so they are read from temporary containers. Nothing in the image is executed.
+
+Only the `docker` backend raises the limit of open files by default. A container does not start if its limit
+exceeds what the engine permits, and a Swarm manager cannot test that on the other nodes.
 """
 
 import asyncio
