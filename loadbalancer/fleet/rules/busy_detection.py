@@ -4,6 +4,9 @@ A server that handles one request at a time, such as gunicorn with one worker or
 cannot respond to heartbeats while it works and looks hung. Timeouts therefore prove nothing while a request
 is in flight or a stream is open. Such a replica gets no new requests, and is kept until it responds or other
 evidence shows that it is dead.
+
+Telling busy from hung can take a minute, and the capacity is needed sooner, so the replica gets a replacement
+meanwhile. That replacement is temporary, because one slow request should not discard a warmed-up process.
 """
 
 from dataclasses import dataclass
