@@ -40,8 +40,9 @@ def order_versions(
     `current` is the version whose files are served, and `other` is the second version of a running rollout,
     or None. `retained` lists the remaining versions that can be rolled back to, newest first.
 
-    A new version's files take over when its deployment is done, because it may still fail until then. A
-    rollback switches them as soon as it starts.
+    A new version's files take over when its deployment is done. Until then, it may still fail, and its pages
+    would call an API that only the canaries have. Files that the old version lacks are served from the start,
+    because the canaries' pages refer to them. A rollback switches the files as soon as it starts.
 
     Args:
         live: The version whose request settings are in effect.
@@ -146,6 +147,8 @@ class StaticFilePublisher:
     async def deploy_edits(self, desired: DesiredFleet, deploy: Callable[[], Awaitable[object]]) -> None:
         """At startup, make a new version if the current one's files came from the working directory and have
         been edited since. Its replicas run whatever is there now, and the files have to match them.
+
+        Copying the edited files into the current version instead would overwrite those that a rollback needs.
 
         Args:
             deploy: Starts the deployment of a version that differs only in its static files.

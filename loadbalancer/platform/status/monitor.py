@@ -97,7 +97,11 @@ class StatusMonitor:
             self._resolved_failure = self._counters.recent_failures[-1]
 
     def get_diagnosis(self) -> Diagnosis:
-        """Diagnose the service from in-memory state, without reading the logs of any replica."""
+        """Diagnose the service from in-memory state, without reading the logs of any replica.
+
+        `/lb/health` uses this diagnosis. It needs no authentication, so it must not cause calls to the Docker
+        Engine.
+        """
         return diagnose(self._collect_inputs())
 
     async def diagnose_with_output(self) -> Diagnosis:
