@@ -63,7 +63,11 @@ class WithheldFiles:
         }
 
     def check_build_context(self, dockerfile: Path) -> None:
-        """Raise `ValueError` if a build of the directory could copy a secret file into the image."""
+        """Raise `ValueError` if a build of the directory could copy a secret file into the image.
+
+        This applies even if the Dockerfile does not copy the file. Knowing that would take a Dockerfile
+        parser, whereas the user needs only one line in `.dockerignore`.
+        """
         for directory, subdirectories, _ in os.walk(self._top):
             self._inspect_directory(Path(directory))
             relative = Path(directory).relative_to(self._top)
