@@ -55,7 +55,10 @@ RUN python -c 'import loadbalancer.net._speedups, loadbalancer.proxy.server'
 
 
 def choose_image(prebuilt: str | None) -> str:
-    """Return `prebuilt`, or else a name whose tag changes with the content of the installed package."""
+    """Return `prebuilt`, or else a name whose tag changes with the content of the installed package.
+
+    All clients of one release thus refer to the same image.
+    """
     if prebuilt:
         return prebuilt
 
@@ -149,7 +152,10 @@ def make_build_context(*, with_modules: bool = False) -> bytes:
 
 
 def _find_compiled_modules() -> list[str]:
-    """Return the installation's compiled modules if they are for Linux and for the image's Python."""
+    """Return the installation's compiled modules if they are for Linux and for the image's Python.
+
+    Reusing them saves a compilation, which takes minutes.
+    """
     suffix = re.compile(r"\.cpython-{}{}-\w+-linux-gnu\.so$".format(*map(int, _get_image_python())))
     installed = distributions(name="loadbalancer", path=[str(_SITE_PACKAGES)])
     return [str(file) for package in installed for file in package.files or () if suffix.search(file.name)]

@@ -2,6 +2,9 @@
 
 With the containerd image store, even a cached build gives a new ID. That ID would count as a new version of
 the web service, and would make some releases of Compose recreate a database.
+
+Switching attestations off would also give stable IDs. But they would differ from those of the user's own
+builds, and Compose would then recreate the containers.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -3,6 +3,9 @@
 The project's load balancer publishes a port on loopback. The server's load balancer terminates TLS, and has a
 service with that port as its `upstream`. Deployments and middleware stay with the project.
 If the project has its own proxy, which may serve files or check passwords, that proxy is the upstream.
+
+The port is fixed. A container's address and a port that Docker chooses would both change at a restart, when
+no `up` runs to register them again.
 """
 
 import os

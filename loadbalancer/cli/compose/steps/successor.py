@@ -2,6 +2,9 @@
 
 Compose cannot do that: it removes the old container before it starts the new one. So Compose creates the load
 balancer as another service, and this module clones that container with the identity of the web service.
+
+Scaling the service to two containers would also keep the old one, but would change the container's name each
+time.
 """
 
 import json
