@@ -5,7 +5,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -159,9 +159,9 @@ def test_moves_postgresql_under_writes(fleet: str, tmp_path: Path) -> None:
     with run_fleet(f"{fleet}-old") as old, (tmp_path / "numbers").open("w+") as numbers:
         assert_succeeds(run_in(project, old, "up"))
         docker(*build_psql("old"), "-c", "CREATE TABLE notes (number serial)")
-        with subprocess.Popen(
-            ["docker", *build_psql("old")], stdin=subprocess.PIPE, stdout=numbers
-        ) as writer:
+        command = ["docker", *build_psql("old")]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=numbers) as writer, ExitStack() as stack:
+            stack.callback(writer.kill)
             assert writer.stdin is not None
             writer.stdin.write(inserts.encode())
             writer.stdin.close()
@@ -169,6 +169,7 @@ def test_moves_postgresql_under_writes(fleet: str, tmp_path: Path) -> None:
 
             live = loadbalancer("backup", file, "--url", url_of(old))
             assert_succeeds(loadbalancer("backup", file, "--move", "--force", "--url", url_of(old)))
+            writer.wait()
         assert_succeeds(live)
         assert "pg_dump" in live.stderr
         assert not list_containers(f"{fleet}-old.{fleet}")

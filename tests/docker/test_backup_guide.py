@@ -95,7 +95,7 @@ def test_moves_and_backs_up_every_night(servers: tuple[SystemdServer, SystemdSer
     assert request(new, "GET", "/check") == '[[1, 2, 3], true, "ok"]'
 
     recipe, restore = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(), re.DOTALL)
-    new.shell("bash -e", re.sub(r"sftp:\S+", "/srv/restic", recipe).replace(" restic\n", " restic <&-\n", 1))
+    new.shell("cat > /tmp/recipe; bash -e /tmp/recipe", re.sub(r"sftp:\S+", "/srv/restic", recipe))
     assert "backup.service" in new.shell("systemctl list-timers backup.timer")
 
     # The server now has no services, so the next backup fails. Its snapshot must not be the one to restore.

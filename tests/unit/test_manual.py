@@ -94,7 +94,7 @@ def test_documented_options_exist() -> None:
         text = re.sub(r"\\\n\s*", " ", page.read_text())
         for name, rest in re.findall(r"\bloadbalancer ([a-z]+)( [^`\n]*)", text):
             shown = re.findall(
-                r"(?<=\s)--?[a-z][a-z0-9-]*", re.sub(r"'[^']*'|\"[^\"]*\"|\s(#|--\s).*", "", rest)
+                r"(?<=\s)--?[a-z][a-z0-9-]*", re.sub(r"'[^']*'|\"[^\"]*\"|\s(#|--\s|\|\s).*", "", rest)
             )
             wrong += [(page.name, name, option) for option in shown if option not in options.get(name, ())]
     assert not wrong

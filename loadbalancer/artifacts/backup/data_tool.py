@@ -519,13 +519,16 @@ def unpack(request: Message, roots: list[Root], input: IO[bytes], output: Output
         _wait_for_line(input)
         for one in staged.values():
             one.copy_aside(request["reserve"], stack)
-        os.sync()
+        # The services are stopped now, and a flush also waits for other programs. Hard links need none.
+        if any(root.aside and root.is_mount for root in roots):
+            os.sync()
         output.send({})
 
         _wait_for_line(input)
         for one in staged.values():
             one.commit()
-        os.sync()
+        for one in staged.values():
+            _flush_directory(one.directory)
     return {}
 
 
@@ -546,6 +549,13 @@ def _extract(reader: LimitedReader, staged: dict[str, StagedRoot]) -> None:
         raise MalformedArchiveError("a header is invalid")
     for root in staged.values():
         root.finish()
+
+
+def _flush_directory(path: str) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    with suppress(OSError):  # Some network file systems cannot flush a directory.
+        os.fsync(descriptor)
+    os.close(descriptor)
 
 
 def _wait_for_line(input: IO[bytes]) -> None:

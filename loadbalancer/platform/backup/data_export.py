@@ -7,8 +7,8 @@ whole file, and start again if it fails, disconnects or stalls.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Mapping, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field
 
 import structlog
@@ -65,6 +65,14 @@ class _Move:
         if not self.lease.is_held or FleetPhase.CLOSING in phases:
             raise _make_resumed_error()
 
+    @contextmanager
+    def wait_for_client(self) -> Iterator[None]:
+        """Limit the time that the client may take. The server's own work has no limit."""
+        self.check_stopped()
+        self.lease.renew()
+        yield
+        self.lease.stop_timer()
+
 
 class DataExporter:
     """Copies the data of the services in `controllers`, which changes as services come and go."""
@@ -98,14 +106,13 @@ class DataExporter:
                 if tool is not None:
                     await _request_packing(tool, sources, is_live=not is_move)
                     while not (frame := await tool.read_frame()).is_message:
-                        if move is not None:
-                            move.check_stopped()
-                            move.lease.renew()
-                        yield frame.encode()
+                        with move.wait_for_client() if move else nullcontext():
+                            yield frame.encode()
                     findings = tool.parse_message(frame)["findings"]
 
             if move is not None:
                 move.check_stopped()
+                move.lease.renew()
         except BaseException:
             if move is not None:
                 await move.lease.release()
@@ -142,7 +149,6 @@ class DataExporter:
         if not move.lease.is_held:
             await move.lease.resources.aclose()
             raise _make_resumed_error()
-        move.lease.renew()
         return move
 
     async def confirm_move(self, id: str) -> MoveResult:

@@ -1,10 +1,11 @@
-"""What a backup of a Swarm service tells its user to copy."""
+"""Which volumes of a Swarm service a backup lists, and can reach."""
 
 import json
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
+from loadbalancer.artifacts.backup.format import ExternalData
 from loadbalancer.backends.swarm.backup_driver import SwarmBackupDriver
 from loadbalancer.backends.swarm.local_volumes import LocalVolumes
 from loadbalancer.backends.swarm.service_spec import name_anonymous_volumes
@@ -30,3 +31,16 @@ async def test_a_backup_lists_the_anonymous_volumes_of_its_own_replicas() -> Non
 
     assert named == "rows"
     assert [name.rpartition("web-")[2] for name in anonymous] == ["1.shop", "2.shop"]
+
+
+async def test_a_volume_that_another_node_has_is_out_of_reach() -> None:
+    label = f"node.labels.{format_label('shop', ReplicaIdentity('web-1', 1, 'web'))}"
+    node = replace(make_node("a"), attributes={label: json.dumps({"rows": "/data"})})
+    poller = Mock(fetch_snapshot=AsyncMock(return_value=SimpleNamespace(nodes={"a": node})))
+    volume = ExternalData(kind="volume", name="rows", location="rows")
+
+    for own_node, exists in ((node.id, True), ("another", None)):
+        docker = AsyncMock()
+        docker.system.info.return_value = {"Swarm": {"NodeID": own_node}}
+        driver = SwarmBackupDriver(docker, Mock(), LocalVolumes(docker, "shop", poller))
+        assert (await driver.look_up(volume)).exists is exists
