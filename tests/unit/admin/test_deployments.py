@@ -131,6 +131,7 @@ async def test_openapi_uses_wire_field_names() -> None:
     assert set(fields) == {
         "outcome",
         "waiting",
+        "waits_for_others",
         "saving",
         "save_error",
         "baked",

@@ -109,7 +109,7 @@ async def test_traffic_stream_starts_with_history() -> None:
         rig.recorder.sample()
         name, traffic = await client.next()
         assert (name, traffic["count"]) == ("traffic", 3)
-        assert traffic["replicas"]["a"] == [0, 1.0, 1.0, 3.75, 4.98]
+        assert traffic["replicas"]["a"] == [0, 1.0, 0.5, 3.75, 4.98], "one error in two seconds"
         assert traffic["pause_left"] == 0
     assert rig.recorder.listener_count == 0
     rig.recorder.sample()
