@@ -175,7 +175,7 @@ class Execution:
         errors = []
         for change in self._change.webs:
             names = [change.table.name]
-            is_changed = change.table.name in changed or change.container is not ContainerChange.KEEP
+            is_changed = change.table.name in changed
 
             with AdminClient(own[change.web.web.service].url) as client:
                 try:
@@ -385,7 +385,7 @@ class Execution:
                     self._shared_ports.remove([web.fleet])
             if previous is None:
                 raise
-            message = f"{error}\nthe version above keeps serving, at the previous address"
+            message = f"{error}\nthe new version keeps serving, at the previous address"
             raise CommandError(message, code=error.code) from None
 
     def _send_first_version(self, change: WebChange, container: str) -> None:
@@ -493,8 +493,15 @@ class Execution:
         self, table: ServiceTable, client: AdminClient, progress: Progress = Progress.REPLICAS
     ) -> ProjectDeployment:
         has_others = len(self._plan.webs) > 1
+        change = next(change for change in self._change.webs if change.table.name == table.name)
         deployment = ProjectDeployment(
-            self._project.name[:63], [table], [table.name], client, has_others=has_others, progress=progress
+            self._project.name[:63],
+            [table],
+            [table.name],
+            client,
+            has_others=has_others,
+            progress=progress,
+            is_new_server=change.container is not ContainerChange.KEEP,
         )
         self._deployments.append(deployment)
         return deployment
