@@ -78,8 +78,8 @@ def test_a_running_project_gets_deployments_and_rollback(project: UserProject) -
         assert "migrate has exited" in project.loadbalancer("up", status=1)
         assert project.get_release() == "two"
 
-        # The failed `up` has left nothing to undo, so only a version's number leads further back.
-        assert "rollback N" in project.loadbalancer(*rollback)
+        # The failed `up` has left nothing to undo, so only a flag or a version's number leads back.
+        assert "rollback --last-successful" in project.loadbalancer(*rollback)
         assert project.get_release() == "two"
         project.loadbalancer(*rollback, "1")
         assert project.get_release() == "one"

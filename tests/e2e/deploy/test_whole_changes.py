@@ -46,7 +46,7 @@ def test_rollback_undoes_nothing_after_an_up_that_never_reached_the_server(site:
     site.up(make_version("private", PRIVATE))
 
     site.up(make_version("public", {**PUBLIC, "env-file": "missing.env"}), status=1)
-    assert "rollback N" in site.run("rollback")
+    assert "rollback --last-successful" in site.run("rollback")
     assert site.get(PAGE, ANN_CREDENTIALS).body == b"private"
 
     site.up(make_version("private", PRIVATE))
