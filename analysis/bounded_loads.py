@@ -1,9 +1,11 @@
 """The section of the report on why bounded loads are the default. It collects other experiments' results."""
 
 from collections.abc import Mapping, Sequence
+from statistics import median
 from typing import Any, NamedTuple
 
 from analysis import repeats
+from analysis.repeats import Case, Difference
 from loadbalancer.config.settings import Settings
 from loadbalancer.routing.policies import MIN_CLIENT_KEY_BOUND
 
@@ -29,7 +31,7 @@ class Comparison(NamedTuple):
     scale: float = 1
 
 
-_RANDOM_KEYS = ("a1", {"label": "ring default"}, {"label": "ring default, bounded"})
+_RANDOM_KEYS = ("a2", {"label": "ring default, N = 3"}, {"label": "bounded, N = 3"})
 _POPULAR_KEYS = ("bounded", {"factor": 0}, {"factor": DEFAULT_FACTOR})
 _SLOW_REPLICA = ("policies", {"policy": "hash, unbounded"}, {"policy": "hash, bounded"})
 _CACHES = (
@@ -38,7 +40,7 @@ _CACHES = (
     {"policy": "hash on path", "nodes": 5},
 )
 
-EVEN_LOAD = Comparison("random keys, equal replicas: peak to mean", *_RANDOM_KEYS, "peak_to_mean", ".3f")
+EVEN_LOAD = Comparison("random keys, 3 equal replicas: peak to mean", *_RANDOM_KEYS, "peak_to_mean", ".3f")
 SKEWED_LOAD = Comparison("popular keys: peak to mean", *_POPULAR_KEYS, "peak_to_mean", ".3f")
 SPILLOVER = Comparison("popular keys: requests that spill over", *_POPULAR_KEYS, "away", ".1%")
 SLOW_SHARE = Comparison("one slow replica: its share of the requests", *_SLOW_REPLICA, "slow_share", ".1%")
@@ -47,7 +49,6 @@ COMPARISONS = (
     EVEN_LOAD,
     SKEWED_LOAD,
     SPILLOVER,
-    Comparison("popular keys: peak in flight on one replica", *_POPULAR_KEYS, "peak_in_flight", "d"),
     SLOW_SHARE,
     Comparison("one slow replica: p90, ms", *_SLOW_REPLICA, "p90", ".0f", scale=1000),
     Comparison("one slow replica: p99, ms", *_SLOW_REPLICA, "p99", ".0f", scale=1000),
@@ -60,10 +61,11 @@ INTRODUCTION = (
     f"{MIN_CLIENT_KEY_BOUND}. The bound evens out the requests in flight, not the totals that A-1 and "
     "A-2 count. A replica that happens to be slower for a while gets fewer requests, so the totals can be "
     "less even than those of the hash function alone. The table collects the results above that show what "
-    "the bound costs and what it gains."
+    "the bound costs and what it gains, as medians with their range."
 )
 
 LIMITS = (
+    f"The results compare a bound with none, and do not show that {DEFAULT_FACTOR:g} is the best factor. "
     "The bound does not keep all requests away from a slow replica, because it counts requests and ignores "
     "their latency. The experiment with a slow replica sends no keys. With keys from the client, a slow "
     f"replica keeps its full share until it has {MIN_CLIENT_KEY_BOUND} requests in flight. If each key must "
@@ -71,56 +73,86 @@ LIMITS = (
 )
 
 
+class Figures(NamedTuple):
+    """The values of one comparison in each run."""
+
+    unbounded: list[float]
+    bounded: list[float]
+
+    @property
+    def difference(self) -> Difference:
+        return repeats.compare(self.bounded, self.unbounded)
+
+
 def format_section(saved: Sequence[dict[str, Any]]) -> list[str]:
     """Return the lines of the section, or none if `saved` lacks a result that it needs."""
-    by_name = {entry["experiment"]: entry for entry in saved}
-    figures: dict[str, tuple[float, float]] = {}
+    results = {entry["experiment"]: entry["result"] for entry in saved}
+    figures: dict[str, Figures] = {}
     rows = []
     for comparison in COMPARISONS:
-        entry = by_name.get(comparison.experiment, {})
-        unbounded = _find_figure(entry, comparison, comparison.unbounded)
-        bounded = _find_figure(entry, comparison, comparison.bounded)
-        if unbounded is None or bounded is None:
-            return []
-        figures[comparison.label] = (unbounded, bounded)
-        rows.append(
-            f"| {comparison.label} | {unbounded:{comparison.form}} | {bounded:{comparison.form}} "
-            f"| {comparison.experiment} |"
+        cases = _list_cases(results.get(comparison.experiment, {}))
+        found = Figures(
+            _find_values(cases, comparison, comparison.unbounded),
+            _find_values(cases, comparison, comparison.bounded),
         )
+        if not all(found):
+            return []
+
+        figures[comparison.label] = found
+        cells = " | ".join(repeats.format_range(values, comparison.form) for values in found)
+        rows.append(f"| {comparison.label} | {cells} | {found.difference.value} | {comparison.experiment} |")
+
     conclusion = _format_conclusion(
         *(figures[row.label] for row in (EVEN_LOAD, SKEWED_LOAD, SPILLOVER, SLOW_SHARE))
     )
-    header = ["| | no bound | bounded | experiment |", "|---" * 4 + "|"]
+    header = ["| | no bound | bounded | difference | experiment |", "|---" * 5 + "|"]
     title = "## Why bounded loads are the default"
     return [title, "", INTRODUCTION, "", *header, *rows, "", f"**Conclusion.** {conclusion}", "", LIMITS, ""]
 
 
-def _find_figure(entry: dict[str, Any], comparison: Comparison, fields: Mapping[str, object]) -> float | None:
-    for case in entry["result"]["cases"] if entry else ():
+def _list_cases(result: Mapping[str, Any]) -> list[Case]:
+    """Return all cases of a result. A-2 stores them in two lists, and the other experiments in one."""
+    return [case for name in ("cases", "hashed", "bounded") for case in result.get(name, ())]
+
+
+def _find_values(cases: Sequence[Case], comparison: Comparison, fields: Mapping[str, object]) -> list[float]:
+    for case in cases:
         if fields.items() <= case.items():
-            return repeats.compute_median(case, comparison.key) * comparison.scale
-    return None
+            return [value * comparison.scale for value in repeats.list_values(case, comparison.key)]
+    return []
 
 
-def _format_conclusion(
-    even: tuple[float, float],
-    skewed: tuple[float, float],
-    spilled: tuple[float, float],
-    slow: tuple[float, float],
-) -> str:
-    """Weigh the cost against the gains. Each argument holds a figure without and with the bound."""
-    cost = even[1] - even[0]
-    gain = skewed[0] - skewed[1]
-    verdict = (
-        "These gains outweigh the cost if any replica can serve any key, so that a spilled request costs at "
-        "most a cache miss. The default assumes that."
-        if gain > max(cost, 0) and slow[1] < slow[0]
-        else "These results do **not** support the default."
-    )
+def _format_conclusion(even: Figures, skewed: Figures, spilled: Figures, slow: Figures) -> str:
+    sentences = [
+        f"With random keys and equal replicas, the busiest replica exceeds the mean by "
+        f"{median(even.bounded) - 1:.1%} with the bound and by {median(even.unbounded) - 1:.1%} without.",
+        repeats.describe_difference(even.difference),
+        f"With popular keys, it exceeds the mean by {median(skewed.bounded) - 1:.0%} instead of "
+        f"{median(skewed.unbounded) - 1:.0%}, while {median(spilled.bounded):.0%} of the requests miss the "
+        "replica that owns their key.",
+        repeats.describe_difference(skewed.difference),
+        f"A slow replica gets {median(slow.bounded):.1%} of the requests instead of "
+        f"{median(slow.unbounded):.1%}.",
+        repeats.describe_difference(slow.difference),
+        _format_verdict(even, skewed, slow),
+    ]
+    return " ".join(sentences)
+
+
+def _format_verdict(even: Figures, skewed: Figures, slow: Figures) -> str:
+    """Weigh the cost against the gains. Only a gain that exceeds the noise counts."""
+    effects = {"popular keys": skewed.difference, "a slow replica": slow.difference}
+    gains = [name for name, difference in effects.items() if difference is Difference.LOWER]
+    if not gains and Difference.UNKNOWN in effects.values():
+        return "Single runs cannot show whether the default is right."
+
+    cost = median(even.bounded) - median(even.unbounded)
+    gain = median(skewed.unbounded) - median(skewed.bounded)
+    is_too_costly = even.difference is Difference.HIGHER and cost >= gain
+    if not gains or is_too_costly or Difference.HIGHER in effects.values():
+        return "These results do **not** support the default."
+
     return (
-        f"With random keys and equal replicas, the busiest replica exceeds the mean by {even[1] - 1:.1%} "
-        f"with the bound and by {even[0] - 1:.1%} without. With popular keys, it exceeds the mean by "
-        f"{skewed[1] - 1:.0%} instead of {skewed[0] - 1:.0%}, but {spilled[1]:.0%} of the requests "
-        f"miss the replica that owns their key. A slow replica gets {slow[1]:.1%} of the "
-        f"requests instead of {slow[0]:.1%}. {verdict}"
+        f"The default therefore rests on the gain with {' and with '.join(gains)}. It assumes that any "
+        "replica can serve any key, so that a spilled request costs at most a cache miss."
     )

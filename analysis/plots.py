@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from pathlib import Path
+from statistics import median
 
 import matplotlib as mpl
 from matplotlib import style
@@ -42,6 +43,24 @@ def draw_horizontal_bars(axes: Axes, labels: Sequence[str], values: Sequence[flo
     axes.bar_label(axes.barh(labels, values, height=0.7), fmt=form, fontsize=8, padding=2)
     axes.invert_yaxis()
     axes.margins(x=0.25)
+    axes.grid(axis="y", visible=False)
+
+
+def draw_medians(axes: Axes, labels: Sequence[str], runs: Sequence[Sequence[float]], *, form: str) -> None:
+    """Draw a bar for the median of each label's runs, from top to bottom, with a whisker for their range."""
+    for row, values in enumerate(runs):
+        middle, highest = median(values), max(values)
+        axes.barh(row, middle, height=0.7, color=COLOURS[row % len(COLOURS)])
+        if len(values) > 1:
+            whisker = [[middle - min(values)], [highest - middle]]
+            axes.errorbar(middle, row, xerr=whisker, color="black", linewidth=1, capsize=3)
+        axes.annotate(
+            form.format(middle), (highest, row), (5, 0), textcoords="offset points", va="center", fontsize=8
+        )
+
+    axes.set_yticks(range(len(labels)), labels)
+    axes.invert_yaxis()
+    axes.margins(x=0.2)
     axes.grid(axis="y", visible=False)
 
 

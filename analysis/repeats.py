@@ -5,7 +5,8 @@ other runs under `repeats`. An experiment measures all its cases once before it 
 the machine then affects one run of many cases, which the median hides, instead of all runs of one case.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from enum import Enum
 from statistics import median
 from typing import Any
 
@@ -16,9 +17,31 @@ RUNS = 3
 Case = Mapping[str, Any]
 
 
+class Difference(Enum):
+    """How the runs of one case compare with those of another. The value is the wording for a table."""
+
+    UNKNOWN = "unknown: a single run"
+    NOISE = "within the noise"
+    LOWER = "lower"
+    HIGHER = "higher"
+
+
 def list_seeds(context: ExperimentContext) -> range:
     """Return a seed for each run. A quick experiment runs once."""
     return range(context.seed, context.seed + (1 if context.quick else RUNS))
+
+
+async def measure_in_alternating_order(
+    measurements: Sequence[Callable[[], Awaitable[dict[str, Any]]]], run_number: int
+) -> list[dict[str, Any]]:
+    """Take the measurements of one run, and return their results in the given order.
+
+    Every second run goes backward. Otherwise the last case would always get the warmest processes, and that
+    advantage would look like an effect of the case.
+    """
+    step = -1 if run_number % 2 else 1
+    results = [await measure() for measure in measurements[::step]]
+    return results[::step]
 
 
 def merge_runs(runs: Sequence[Sequence[Case]]) -> list[dict[str, Any]]:
@@ -39,10 +62,28 @@ def compute_median(case: Case, name: str) -> float:
     return median(list_values(case, name))
 
 
-def ranges_overlap(one: Case, other: Case, name: str) -> bool:
-    """Return whether the runs of two cases overlap in a figure, so that they show no difference."""
-    first, second = list_values(one, name), list_values(other, name)
-    return min(first) <= max(second) and min(second) <= max(first)
+def compare(values: Sequence[float], baseline: Sequence[float]) -> Difference:
+    """Compare a figure in the runs of two cases. They differ only if their ranges do not overlap."""
+    if min(len(values), len(baseline)) < 2:
+        return Difference.UNKNOWN
+    if max(values) < min(baseline):
+        return Difference.LOWER
+    if min(values) > max(baseline):
+        return Difference.HIGHER
+    return Difference.NOISE
+
+
+def compare_cases(case: Case, baseline: Case, name: str) -> Difference:
+    return compare(list_values(case, name), list_values(baseline, name))
+
+
+def describe_difference(difference: Difference) -> str:
+    """Return a sentence that says whether the two figures before it really differ."""
+    if difference is Difference.UNKNOWN:
+        return "A single run cannot tell this difference from noise."
+    if difference is Difference.NOISE:
+        return "The difference is within the noise."
+    return "The difference exceeds the noise."
 
 
 def format_range(values: Sequence[float], form: str) -> str:
