@@ -107,6 +107,9 @@ def write_report(
         "functions, and the ring `default` is the one for real use.",
         "",
         *_format_summary(saved),
+        "A difference is *within the noise* if the ranges of the repeated runs overlap. This is a rough test: with three runs "
+        "each, two equal cases still appear to differ one time in ten.",
+        "",
         "The load generator, the load balancer and the replicas share the cores, so absolute figures hold only for the "
         "[measured setup](#setup). The comparison with nginx and HAProxy is in "
         f"[Performance benchmarks]({link('docs/reference/performance.md')}).",

@@ -111,7 +111,15 @@ def format_result(result: dict[str, Any]) -> str:
         lines.append(
             f"| {case['label']} | {counts} | {case['peak_to_mean']:.3f} | {case['chi_square']:,.1f} |"
         )
-    return "\n".join([*lines, "", _explain_classic_ring(), "", _explain_default_ring()])
+    paragraphs = [_name_uneven_cases(result["cases"]), _explain_classic_ring(), _explain_default_ring()]
+    return "\n\n".join(["\n".join(lines), *paragraphs])
+
+
+def _name_uneven_cases(cases: list[dict[str, Any]]) -> str:
+    uneven = [f"*{case['label']}*" for case in cases if case["chi_square"] > case["chi_square_bound"]]
+    if not uneven:
+        return "Chance explains the counts of every row."
+    return f"Only these rows are more uneven than chance explains: {', '.join(uneven)}."
 
 
 def _explain_classic_ring() -> str:
@@ -137,8 +145,7 @@ def _explain_classic_ring() -> str:
 def _explain_default_ring() -> str:
     return (
         f"The ring `default` gives each replica {PRESETS['default'].virtual_servers:,} virtual servers, spread over the whole ring, "
-        "so the shares are nearly equal. The other policies ignore the id. They spread the requests evenly, or by weight, but "
-        "do not send a key to the same replica again."
+        "so the shares are nearly equal. The other policies ignore the id, so they do not keep a key on one replica."
     )
 
 

@@ -9,6 +9,7 @@ from matplotlib.figure import Figure
 
 from analysis import plots, repeats, request_distribution
 from analysis.context import ExperimentContext
+from analysis.repeats import Difference
 from analysis.request_distribution import DistributionCase
 
 TITLE = "A-2: load by number of replicas"
@@ -102,5 +103,24 @@ def format_conclusion(result: dict[str, Any]) -> str:
     return (
         f"From {first['replicas']} to {last['replicas']} replicas, the mean load goes from {first['mean']:,.0f} to "
         f"{last['mean']:,.0f} requests. In these runs, the busiest replica exceeded it by at most {unbounded:.1%}, or by "
-        f"{bounded:.1%} with bounded loads."
+        f"{bounded:.1%} with bounded loads. {_compare_bounds(result)}"
     )
+
+
+def _compare_bounds(result: dict[str, Any]) -> str:
+    """Return a sentence that says at which N bounded loads change the busiest replica's load."""
+    differences = {
+        bounded["replicas"]: repeats.compare_cases(bounded, unbounded, "peak_to_mean")
+        for unbounded, bounded in zip(result["hashed"], result["bounded"], strict=True)
+    }
+    if Difference.UNKNOWN in differences.values():
+        return repeats.describe_difference(Difference.UNKNOWN)
+
+    effects = [
+        f"{difference.value} at N = {size}"
+        for size, difference in differences.items()
+        if difference is not Difference.NOISE
+    ]
+    if not effects:
+        return "At every N, the difference is within the noise."
+    return f"Beyond the noise, the bounded peak is only {' and '.join(effects)}."

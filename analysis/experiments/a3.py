@@ -22,7 +22,7 @@ EXPLANATION = (
     "The load balancer does not have to wait for missed heartbeats, because the backend reports the exit. It takes "
     "the replica off the ring, and retries the GET requests that were in flight on the other replicas. The rest of "
     "the recovery is the start of a new replica, up to its first heartbeat. The replacement has the same hostname "
-    "and position on the ring, so it gets the same keys."
+    "and position on the ring, so it gets the same keys. With containers, the times include the command `docker kill`."
 )
 
 REPLICAS = 3

@@ -99,7 +99,14 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
         below.plot(sizes, [case["deviation"] for case in cases], marker="s", label="standard deviation")
         below.set_xticks(sizes)
         below.set_xlabel("N")
-        below.set_ylim(bottom=0)
+
+    # One scale for all panels shows how much more even a variant is than `classic`.
+    top = max(axis.get_ylim()[1] for axis in axes)
+    for axis in axes:
+        axis.set_ylim(0, top)
+
+    axes[0].set_ylabel("requests")
+    axes[len(names)].set_ylabel("requests per replica")
     axes[0].legend(fontsize=8)
     axes[len(names)].legend(fontsize=8)
     return {"a4": figure}

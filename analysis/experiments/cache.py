@@ -17,6 +17,7 @@ from matplotlib.figure import Figure
 from analysis import plots, repeats
 from analysis.context import ExperimentContext
 from analysis.experiment_system import ExperimentError, ExperimentSystem, run_system
+from analysis.repeats import Difference
 from loadbalancer.routing.policies import MIN_CLIENT_KEY_BOUND
 
 TITLE = "Caches: hits by policy and number of nodes"
@@ -191,7 +192,7 @@ def format_conclusion(result: dict[str, Any]) -> str:
     ]
     error = max(abs(repeats.compute_median(case, "ratio") - case["predicted"]) for case in result["cases"])
     conclusion = (
-        f"With {nodes} nodes, the hit ratio is {' against '.join(ratios)}. Every figure is within "
+        f"With {nodes} nodes, the hit ratio is {' against '.join(ratios)}. Every median is within "
         f"{error * 100:.1f} percentage points of its prediction."
     )
     return " ".join([conclusion, *_compare_bounds(result["cases"], nodes)])
@@ -204,13 +205,13 @@ def _compare_bounds(cases: list[dict[str, Any]], nodes: int) -> list[str]:
         return []
 
     bounded, unbounded = by_policy[HASHED], by_policy[UNBOUNDED]
-    if len(repeats.list_runs(bounded)) == 1:
+    difference = repeats.compare_cases(bounded, unbounded, "ratio")
+    if difference is Difference.UNKNOWN:
         return ["A single run does not show whether bounded loads cost hits."]
-    if repeats.ranges_overlap(bounded, unbounded, "ratio"):
+    if difference is Difference.NOISE:
         return [f"With {nodes} nodes, the runs with and without bounded loads overlap."]
 
-    difference = repeats.compute_median(bounded, "ratio") - repeats.compute_median(unbounded, "ratio")
-    direction = "higher" if difference > 0 else "lower"
+    points = abs(repeats.compute_median(bounded, "ratio") - repeats.compute_median(unbounded, "ratio")) * 100
     return [
-        f"With {nodes} nodes, the ratio is {abs(difference) * 100:.1f} points {direction} with bounded loads than without."
+        f"With {nodes} nodes, the ratio is {points:.1f} points {difference.value} with bounded loads than without."
     ]

@@ -54,6 +54,7 @@ def _measure_moved_keys(name: str, size: int, keys: list[str], rng: random.Rando
 def plot(result: dict[str, Any]) -> dict[str, Figure]:
     """Plot the measured and the ideal fraction of moved keys against the number of replicas."""
     figure, axes = plots.create_panels(1, 2, "Keys that move when one replica joins or leaves")
+    axes[1].sharey(axes[0])
     for axis, kind, title in zip(
         axes, ("joined", "left"), ("One replica joins N others", "One of N replicas leaves"), strict=True
     ):

@@ -134,8 +134,9 @@ def format_conclusion(result: dict[str, Any]) -> str:
     best = [policy for policy, p99 in p99s.items() if p99 <= SIMILAR_LATENCY * min(p99s.values())]
 
     names = " or ".join(f"`{policy}`" for policy in best)
-    p99, slow_share = (max(figures[policy] for policy in best) for figures in (p99s, shares))
+    best_runs = [run for case in result["cases"] if case["policy"] in best for run in repeats.list_runs(case)]
+    p99, slow_share = (max(run[name] for run in best_runs) for name in ("p99", "slow_share"))
     return (
-        f"With {names}, the p99 is at most {p99 * 1000:.0f} ms, and the slow replica gets at most {slow_share:.1%} of the requests. "
-        f"With `round-robin`, the figures are {p99s['round-robin'] * 1000:.0f} ms and {shares['round-robin']:.1%}."
+        f"With {names}, the p99 is at most {p99 * 1000:.0f} ms in every run, and the slow replica gets at most {slow_share:.1%} of the requests. "
+        f"With `round-robin`, the medians are {p99s['round-robin'] * 1000:.0f} ms and {shares['round-robin']:.1%}."
     )

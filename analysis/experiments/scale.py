@@ -171,6 +171,7 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
         axis.legend(fontsize=8, loc="upper left")
 
     hashing, others = axes[2:]
+    others.sharex(hashing)
     others.sharey(hashing)
     for name in dict.fromkeys(row["name"] for row in result["picks"]):
         rows = [row for row in result["picks"] if row["name"] == name]
@@ -206,7 +207,8 @@ def format_conclusion(result: dict[str, Any]) -> str:
         f"{repeats.format_range([value * 1e6 for value in repeats.list_values(row, 'pick')], '.2f')} µs among {row['size']:,}"
         for row in (default[0], default[-1])
     ]
-    return f"`/add` takes {' and '.join(durations)}. The default policy picks a replica in {', and in '.join(picks)}."
+    noise = repeats.describe_difference(repeats.compare_cases(default[-1], default[0], "pick"))
+    return f"`/add` takes {' and '.join(durations)}. The default policy picks a replica in {', and in '.join(picks)}. {noise}"
 
 
 def _format_changes(result: dict[str, Any]) -> list[str]:
@@ -215,8 +217,8 @@ def _format_changes(result: dict[str, Any]) -> list[str]:
     for row in result["changes"]:
         by_size.setdefault(row["n"], {})[row["backend"]] = row
     lines = [
-        "Seconds that `/add` and `/rm` take for n replicas. The cores of the machine limit `/add`, because each replica "
-        f"is a new interpreter. {repeats.describe_runs(result['changes'][0])}"
+        "Seconds that `/add` and `/rm` take for n replicas. Each new replica starts an interpreter, and all of them "
+        f"share the cores. {repeats.describe_runs(result['changes'][0])}"
         + (
             ""
             if result["docker"]
@@ -240,8 +242,8 @@ def _format_changes(result: dict[str, Any]) -> list[str]:
 
 def _format_picks(result: dict[str, Any]) -> list[str]:
     lines = [
-        "µs that one pick takes on one core with N replicas. No policy scans the replicas, so a row should be about "
-        "flat. A dash means that the ring cannot hold that many.",
+        "µs that one pick takes on one core with N replicas. A dash means that the ring cannot hold that many. "
+        + _describe_growth(result["picks"]),
         "",
         *_format_table_header(_sizes(result["picks"])),
     ]
@@ -252,6 +254,23 @@ def _format_picks(result: dict[str, Any]) -> list[str]:
         cells = [f"{picks[size] * 1e6:,.2f}" if size in picks else "—" for size in _sizes(result["picks"])]
         lines.append(f"| {name} | {' | '.join(cells)} |")
     return lines
+
+
+def _describe_growth(picks: list[dict[str, Any]]) -> str:
+    """Return a sentence on the row whose time grows most from its smallest to its largest N."""
+    smallest = {row["name"]: row for row in reversed(picks)}
+    largest = {row["name"]: row for row in picks}
+    growth = {
+        name: repeats.compute_median(row, "pick") / repeats.compute_median(smallest[name], "pick")
+        for name, row in largest.items()
+    }
+
+    name = max(growth, key=growth.__getitem__)
+    first, last = smallest[name], largest[name]
+    return (
+        f"The row that grows most is *{name}*: {last['size'] / first['size']:,.0f} times as many replicas take "
+        f"{growth[name]:.1f} times as long. {repeats.describe_difference(repeats.compare_cases(last, first, 'pick'))}"
+    )
 
 
 def _format_rings(result: dict[str, Any]) -> list[str]:

@@ -199,6 +199,7 @@ def format_conclusion(result: dict[str, Any]) -> str:
     best, *_, worst = sorted(medians, key=medians.__getitem__)
     return (
         f"On {size} real replicas, the median latency ranges from {medians[best]:,.0f} ms with `{best}` to {medians[worst]:,.0f} ms with `{worst}`. "
-        f"The simulation predicts the median latency within {median:.1%}, the p99 within {tail:.1%}, and each replica's "
+        "That is a single run with one sequence of requests, so it does not rank the policies. "
+        f"In these runs, the simulation predicts the median latency within {median:.1%}, the p99 within {tail:.1%}, and each replica's "
         f"share of the requests within {share * 100:.1f} percentage points."
     )

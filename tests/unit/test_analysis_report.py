@@ -3,6 +3,7 @@
 import copy
 import json
 import re
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ from analysis import CHECKOUT, bounded_loads, repeats, report
 from analysis.__main__ import COMMAND_PATHS, EXPERIMENTS, commands
 from analysis.commands import choose_report_backend, whole_report
 from analysis.context import ExperimentContext
-from analysis.experiments import a1, a2, a3, a4, cache, load, policies, scale
+from analysis.experiments import a1, a2, a3, a4, bounded, cache, load, policies, scale
 
 STORED = {saved["experiment"]: saved for saved in report.load_results(CHECKOUT / "analysis/results/report")}
 
@@ -60,6 +61,7 @@ def test_stored_report_matches_its_results(tmp_path: Path, monkeypatch: pytest.M
     outdated = [line for line in written.splitlines() if line not in stored and "performance.md" not in line]
     assert not outdated, "run python -m analysis report --redraw"
     assert re.findall(r"^## ([\w-]+)", written, re.MULTILINE)[:5] == ["Summary", "A-1", "A-2", "A-3", "A-4"]
+    assert "## Why bounded loads are the default" in written
 
 
 def test_a1_derives_the_share_that_a4_computes() -> None:
@@ -128,16 +130,87 @@ def test_repeating_one_experiment_keeps_the_others(tmp_path: Path, monkeypatch: 
     assert re.findall(r"Commit: (\w+)", page) == ["11111111", "22222222"]
 
 
-def test_the_case_for_bounded_loads_follows_the_data() -> None:
+def with_runs(case: dict[str, Any], name: str, values: tuple[float, ...]) -> dict[str, Any]:
+    """Return a copy of a stored case that has one run for each of these values of a figure."""
+    (merged,) = repeats.merge_runs([[{**case, "repeats": [], name: value}] for value in values])
+    return merged
+
+
+@pytest.mark.parametrize(
+    ("rates", "verdict"),
+    [
+        ((2_000,), "unknown: a single run"),
+        ((1_050, 2_000, 2_100), "within the noise"),
+        ((1_900, 2_000, 2_100), "2.00 times as high"),
+        ((400, 500, 600), "0.50 times as high"),
+    ],
+)
+def test_load_derives_the_effect_of_more_clients(rates: tuple[float, ...], verdict: str) -> None:
+    _, few, many, *_ = STORED["load"]["result"]["runs"]
+    runs = [with_runs(few, "rate", (900, 1_000, 1_100)), with_runs(many, "rate", rates)]
+
+    assert f"| closed loop, 1,000 clients | {verdict} |" in load.format_result({"url": "/", "runs": runs})
+
+
+async def test_every_second_run_goes_backward() -> None:
+    order = []
+
+    async def measure(name: str) -> dict[str, Any]:
+        order.append(name)
+        return {"name": name}
+
+    for run_number in range(3):
+        results = await repeats.measure_in_alternating_order([partial(measure, n) for n in "ab"], run_number)
+        assert results == [{"name": "a"}, {"name": "b"}]
+
+    assert "".join(order) == "abbaab"
+
+
+async def test_bounded_reports_the_range_of_its_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    in_flight = iter(range(15))
+
+    async def measure(_: ExperimentContext, factor: float, *__: object) -> dict[str, Any]:
+        figures = {"peak_in_flight": next(in_flight), "peak_to_mean": max(factor or 3, 1.25), "away": 0}
+        return {"factor": factor, "bound": bounded.in_flight_limit(factor), "failed": 0, **figures}
+
+    monkeypatch.setattr(bounded, "_measure", measure)
+    result = await bounded.run(ExperimentContext(tmp_path, requests=20))
+
+    assert "| — | 9 (0 to 10) |" in bounded.format_result(result)
+    assert bounded.format_conclusion(result).endswith("The runs show no gain from 1.25 to 1.1.")
+
+
+@pytest.mark.parametrize(
+    ("peaks", "slow_shares", "verdict"),
+    [
+        ((1.3, 1.4), (0.05, 0.06), "rests on the gain with popular keys and with a slow replica."),
+        ((1.3,), (0.05, 0.06), "rests on the gain with a slow replica."),
+        ((1.3,), (0.05,), "Single runs cannot show"),
+        ((1.3, 1.9), (0.05, 0.2), "**not**"),
+        ((2.1, 2.2), (0.05, 0.06), "**not**"),
+    ],
+)
+def test_the_case_for_bounded_loads_follows_the_data(
+    peaks: tuple[float, ...], slow_shares: tuple[float, ...], verdict: str
+) -> None:
     saved = copy.deepcopy(STORED)
-    section = "\n".join(bounded_loads.format_section([*saved.values()]))
-    assert section in (CHECKOUT / "analysis/results/report/README.md").read_text()
-    assert "outweigh" in section
-    for case in saved["bounded"]["result"]["cases"]:
-        case["peak_to_mean"] = 1.5
-    assert "**not**" in "\n".join(bounded_loads.format_section([*saved.values()]))
+    popular, slow = saved["bounded"]["result"], saved["policies"]["result"]
+    popular["cases"] = [
+        with_runs(case, "peak_to_mean", peaks if case["factor"] else (1.8, 2.0)) for case in popular["cases"]
+    ]
+    slow["cases"] = [
+        with_runs(case, "slow_share", slow_shares if case["policy"] == "hash, bounded" else (0.19, 0.21))
+        for case in slow["cases"]
+    ]
+    assert verdict in "\n".join(bounded_loads.format_section([*saved.values()]))
+
     del saved["policies"]
     assert bounded_loads.format_section([*saved.values()]) == []
+
+
+def test_a4_draws_all_panels_on_one_scale() -> None:
+    figure = a4.plot(STORED["a4"]["result"])["a4"]
+    assert len({axes.get_ylim() for axes in figure.axes}) == 1
 
 
 @pytest.mark.parametrize(("arguments", "status"), [(["--redraw"], 1), (["--redraw", "a1"], 2), (["a9"], 2)])
