@@ -46,7 +46,15 @@ _SLOW_INSTALLERS = {
     NODE_MODULES: re.compile(r"\b(npm ci|npm install|yarn install)\b"),
 }
 
-_INCLUDED_REQUIREMENTS = re.compile(r"""(?<![\w-])(?:-[rc] ?|--requirement[ =]|--constraint[ =])([\w./-]+)""")
+_INCLUDED_REQUIREMENTS = re.compile(
+    r"""(?<![\w-])(?:-[Uqv]*[rc]\s*|--(?:requirement|constraint)s?[\s=]+)"""
+    r"""(?=((?:"[^"]*"|'[^']*'|[^\s"')])*))"""
+)
+"""An option that names a requirements file. The match ends before its argument, which may have such an option
+itself, as in `sh -c "pip install -r FILE"`.
+"""
+
+_PYTHON_INSTALLER = re.compile(r"\b(pip[\d.]*|install|uv (add|sync))\b")
 
 _PROJECT_CODE = re.compile(rb'"(workspaces|(pre|post)?install|prepare)"\s*:|:\s*"(file:|link:|\.\.?/)')
 """The entries of a `package.json` with which an installation reads or runs the project's own files."""
@@ -95,10 +103,10 @@ class DependencyReuse:
             if (target / REUSED_MARKER).exists() and not target.is_symlink():
                 shutil.rmtree(target)
 
-            self._fingerprints[name] = self._compute_fingerprint(name)
-            if recorded.get(name) != self._fingerprints[name] or os.path.lexists(target):
+            fingerprint = self._fingerprints[name] = self._compute_fingerprint(name)
+            if not fingerprint or recorded.get(name) != fingerprint or os.path.lexists(target):
                 continue
-            if _is_reusable(self._previous, name) and self._has_new_files():
+            if _is_reusable(self._previous, name) and self._upload_has_changed():
                 self._take_over(name)
 
     def finish(self) -> list[str]:
@@ -126,7 +134,7 @@ class DependencyReuse:
                 return dict(json.loads(self._store.get_dependencies_path(self._build.previous).read_bytes()))
         return {}
 
-    def _has_new_files(self) -> bool:
+    def _upload_has_changed(self) -> bool:
         # A user who uploads the same files again wants to mend the installation, and not to keep it.
         old, new = (
             {(entry.path, entry.digest) for entry in self._store.read_entries(folder)}
@@ -135,12 +143,16 @@ class DependencyReuse:
         return old != new
 
     def _compute_fingerprint(self, name: str) -> str:
+        """Return a digest of what decides the contents of a directory, or "" if some of that is unknown."""
         # The scripts of a state directory that has moved contain a path that `_relocate_venv` does not know.
         inputs: list[object] = [str(self._store.root), self._build.command, sorted(self._build.env.items())]
 
         files = [self._folder / file for file in _INPUT_FILES[name]]
         if name == VENV:
-            files += _list_included_requirements(self._folder, self._build.command)
+            included = _list_included_requirements(self._folder, self._build.command)
+            if included is None:
+                return ""
+            files += included
         elif node := shutil.which("node", path=self._build.env.get("PATH")):
             # A native module fits only the release of Node for which it was installed.
             status = os.stat(node)
@@ -174,19 +186,38 @@ class DependencyReuse:
             shutil.rmtree(partial, ignore_errors=True)
 
 
-def _list_included_requirements(folder: Path, command: str) -> list[Path]:
-    """Return the files that a command passes to pip, and those that they include in turn."""
+def _list_included_requirements(folder: Path, command: str) -> list[Path] | None:
+    """Return the files that a command passes to pip, and those that they include in turn.
+
+    Return None if an argument is no file of the folder, such as a URL or a path with a variable. Nothing then
+    shows whether the requirements have changed.
+    """
+    pending = []
+    for step in re.split(r"[;&|\n]", command.replace("\\\n", "")):
+        # Other programs have the same options, as in `sh -c` and `rm -r`. Their argument need not be a file.
+        pending += [file for file in _list_option_paths(folder, step) if os.path.isfile(file)]
+        if installer := _PYTHON_INSTALLER.search(step):
+            pending += _list_option_paths(folder, step[installer.end() :])
+
     files: list[Path] = []
-    pending = [folder / name for name in _INCLUDED_REQUIREMENTS.findall(command)]
     while pending:
         file = Path(os.path.realpath(pending.pop()))
-        if file not in files and file.is_file():
+        if not os.path.isfile(file):
+            return None
+
+        if file not in files:
             files.append(file)
 
             # PowerShell writes such files in UTF-16, which pip accepts.
             text = file.read_bytes().replace(b"\0", b"").decode(errors="ignore")
-            pending += [file.parent / name for name in _INCLUDED_REQUIREMENTS.findall(text)]
+            text = re.sub(r"(?m)(^|\s)#.*", "", text).replace("\\\n", "")
+            pending += _list_option_paths(file.parent, text)
     return files
+
+
+def _list_option_paths(directory: Path, text: str) -> list[Path]:
+    """Return the arguments of `-r` and `-c` without their quotes, as paths that start at `directory`."""
+    return [directory / re.sub("[\"']", "", word) for word in _INCLUDED_REQUIREMENTS.findall(text)]
 
 
 def _is_reusable(folder: Path, name: str) -> bool:

@@ -11,6 +11,7 @@ import pytest
 
 from loadbalancer.artifacts.folders.dependencies import Build
 from loadbalancer.artifacts.folders.manager import FolderManager
+from loadbalancer.cli.project.python_rules import list_python_steps
 from tests.support.folders import write_files
 
 COMMAND = "test -e .venv/.reused || pip install -r requirements.txt; test -e node_modules/.reused || npm ci"
@@ -88,6 +89,40 @@ async def test_changed_input_installs_again(
     await service.build({})
     await build(service)
     assert service.reused == reused
+
+
+@pytest.mark.parametrize(
+    ("install", "is_reused"),
+    [
+        ('pip install -r "deps/base.txt"', True),
+        ("sh -c 'pip install -Ur deps/base.txt' && python -c 'import a' && rm -r build", True),
+        ("pip install -r deps/$STAGE.txt", False),
+        ("pip install -r requirements.txt \\\n -c https://example.com/pins.txt", False),
+        ("pip install -r remote.txt", False),
+    ],
+)
+async def test_packages_are_reused_only_if_all_requirements_are_known(
+    install: str, is_reused: bool, tmp_path: Path
+) -> None:
+    service = Service(tmp_path)
+    command = f"test -e .venv/.reused || {install}"
+    await service.build({"remote.txt": "-r https://example.com/base.txt"}, command)
+
+    await service.build({"app.py": "edit"}, command)
+    assert service.reused == ([".venv"] if is_reused else [])
+
+    await service.build({"deps/base.txt": "flask"}, command)
+    assert service.reused == []
+
+
+@pytest.mark.parametrize("file", ["requirements.txt", "uv.lock", "poetry.lock", "Pipfile"])
+async def test_command_of_init_reuses_packages(file: str, tmp_path: Path) -> None:
+    (command,) = list_python_steps(write_files(tmp_path / "other", {file: ""}), "gunicorn")
+    service = Service(tmp_path)
+    await service.build({"deps/base.txt": "django  # pip install -r dev.txt"}, command)
+
+    await service.build({"app.py": "edit"}, command)
+    assert service.reused == [".venv"]
 
 
 async def test_packages_that_depend_on_the_code_are_installed_again(tmp_path: Path) -> None:
