@@ -11,6 +11,7 @@ The modules, in reading order:
 - `python_rules`: the rules for Python projects.
 - `django_rules`: the rules for the settings of Django.
 - `node_rules`: the rules for a `package.json`.
+- `static_rules`: the rule for a directory with an `index.html`.
 - `dockerfile`: reads what those rules need from a Dockerfile.
 - `data_rules`: the rules for `persist` and `volume`.
 - `ignore_file`: the `.dockerignore` that `init` writes.

@@ -7,30 +7,20 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-from loadbalancer.cli.project import data_rules, django_rules, node_rules, python_rules
+from loadbalancer.cli.project import data_rules, django_rules, node_rules, python_rules, static_rules
 from loadbalancer.cli.project.dockerfile import find_exposed_port, read_image
-from loadbalancer.cli.project.guess import (
-    BROWSER_SUFFIXES,
-    Guess,
-    list_files,
-    list_program_files,
-    read_source,
-    skip_if_reused,
-)
+from loadbalancer.cli.project.guess import Guess, list_files, read_source, skip_if_reused
 from loadbalancer.config.values.text_file import read_text
 
 _GO_BUILD = "go build -o bin/"
 
 _MIGRATION = re.compile(r"(?m)^(?!\s*#|RUN\b).*\b(migrate|(alembic|db)\W+upgrade)\b")
 
-_SERVER_FILES = ("config.ru", "composer.json", "server.js", "server.mjs", "server.ts")
-"""A project with one of these has a server, for which its `public` directory is only the static part."""
-
 
 def guess_service(
     directory: Path, backend: str | None = None, host: str | None = None, service: str = "web"
 ) -> Guess | None:
-    """Apply the rules. Raise `ValueError` if a file is unreadable, or if a program looks like a static site.
+    """Apply the rules. Raise `ValueError` if a file is unreadable, or if a static site has private files.
 
     Args:
         backend: The server's backend, or None if it is unknown.
@@ -208,27 +198,6 @@ def _find_go_programs(directory: Path) -> dict[str, str]:
     return programs
 
 
-def _guess_static(directory: Path) -> Guess | None:
-    for name in ("dist", "build", "_site", "public", "."):
-        page = Path(name, "index.html").as_posix()
-        if not (directory / page).is_file():
-            continue
-
-        # A static site sends each file as it is, so visitors could read a program and the passwords in it.
-        programs = [
-            file for file in list_program_files(directory / name) if file.suffix not in BROWSER_SUFFIXES
-        ]
-        programs += list_files(directory, _SERVER_FILES)
-        if programs:
-            raise ValueError(
-                f"{page} looks like a static site, but {programs[0].relative_to(directory).as_posix()} is a "
-                "program; to run it, add a Dockerfile, or a Procfile with the line `web: COMMAND`; to "
-                "publish only the pages, run `init` in a directory that has nothing else"
-            )
-        return Guess(page, {"static": name})
-    return None
-
-
 _RULES: tuple[Callable[[Path], Guess | None], ...] = (
     _guess_procfile,
     python_rules.guess_django,
@@ -239,5 +208,5 @@ _RULES: tuple[Callable[[Path], Guess | None], ...] = (
     node_rules.guess_node,
     _guess_mkdocs,
     python_rules.guess_python,
-    _guess_static,
+    static_rules.guess_static,
 )

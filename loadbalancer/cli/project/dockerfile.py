@@ -1,11 +1,12 @@
 """Reads from a Dockerfile what `init` needs to know about its image. What a base image sets stays unknown."""
 
+import glob
 import re
 from dataclasses import dataclass, field
 from pathlib import Path, PurePosixPath
 from posixpath import normpath
 
-from loadbalancer.cli.project.guess import list_program_files, read_source
+from loadbalancer.cli.project.guess import read_source
 
 
 @dataclass
@@ -14,14 +15,14 @@ class Image:
 
     Args:
         user: The user that runs the program, or an empty string for root.
-        code: The paths to which the Dockerfile copies programs.
+        copies: The source on this machine and the destination of everything that the Dockerfile copies.
     """
 
     workdir: PurePosixPath = field(default_factory=lambda: PurePosixPath("/"))
     user: str = ""
     has_entrypoint: bool = False
     volumes: list[str] = field(default_factory=list)
-    code: list[PurePosixPath] = field(default_factory=list)
+    copies: list[tuple[Path, PurePosixPath]] = field(default_factory=list)
 
     def resolve(self, path: str) -> PurePosixPath:
         return PurePosixPath(normpath(self.workdir / path))
@@ -47,8 +48,9 @@ def read_image(dockerfile: Path) -> Image:
             image.has_entrypoint = True
         elif instruction == "VOLUME":
             image.volumes += words
-        elif instruction in ("COPY", "ADD") and _copies_code(dockerfile.parent, words[:-1]):
-            image.code.append(image.resolve(words[-1]))
+        elif instruction in ("COPY", "ADD"):
+            destination = image.resolve(words[-1])
+            image.copies += [(source, destination) for source in _list_sources(dockerfile.parent, words[:-1])]
     return image
 
 
@@ -81,10 +83,11 @@ def _list_instructions(dockerfile: Path) -> list[tuple[str, list[str]]]:
     return instructions
 
 
-def _copies_code(context: Path, arguments: list[str]) -> bool:
-    """Return whether a COPY may bring programs, and not only the first data of a volume."""
+def _list_sources(context: Path, arguments: list[str]) -> list[Path]:
+    """Return the files and directories that a COPY reads."""
+    # What another stage has built is unknown, so the whole project stands in for it.
     if any(argument.startswith("--from") for argument in arguments):
-        return True
+        return [context]
 
-    sources = [context / argument.lstrip("/") for argument in arguments if not argument.startswith("--")]
-    return any(source == context or list_program_files(source) for source in sources)
+    patterns = [argument.lstrip("/") or "." for argument in arguments if not argument.startswith("--")]
+    return [context / name for pattern in patterns for name in sorted(glob.glob(pattern, root_dir=context))]

@@ -174,6 +174,10 @@ def test_poetry_installs_only_the_dependencies(files: dict[str, str]) -> None:
         ("", "open('a.db')", ["shop-data:/data"], "/data/a.db"),
         ("", "open('lib/a.db')", ["shop-data:/data"], "/data/a.db"),
         ("WORKDIR /data\nCOPY . .", "open('a.db')", ["shop-storage:/storage"], "/storage/a.db"),
+        ("", "open('db/a.db')", ["shop-data:/data"], "/data/a.db"),
+        ("WORKDIR /srv\nCOPY db/m* store/m", "open('store/a.db')", ["shop-data:/data"], "/data/a.db"),
+        ("VOLUME /app/db", "", ["shop-db:/app/db"], "move db/migrations/001.sql"),
+        ("", "UPLOAD_FOLDER = 'db'", ["shop-uploads:/app/db/uploads"], "db/uploads/"),
         ("VOLUME /app", "", None, "remove VOLUME /app"),
     ],
 )
@@ -181,7 +185,8 @@ def test_volumes_hold_the_data_and_never_the_code(
     instructions: str, program: str, volumes: list[str] | None, step: str
 ) -> None:
     dockerfile = f"FROM a AS base\nWORKDIR /app\nCOPY . .\n{instructions}\nEXPOSE 80"
-    result = init({"Dockerfile": dockerfile, "app.py": program, "lib/code.py": "", "data/a.json": ""})
+    others = ("lib/code.py", "db/migrations/001.sql", "data/a.db", "data/a.db-wal", "data/.gitkeep")
+    result = init({"Dockerfile": dockerfile, "app.py": program, **dict.fromkeys(others, "")})
 
     assert read_valid_table().get("volume") == volumes
     steps = result.stdout.partition("Before you deploy")[2]
@@ -199,6 +204,66 @@ def test_program_is_no_static_site(page: str, program: str) -> None:
     assert result.returncode == 1
     assert_mentions(result.stderr, program, "Procfile")
     assert not Path("lb.toml").exists()
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("main.ts", "Deno.serve(handle)"),
+        ("app.js", "require('http').createServer(handle)"),
+        ("api/index.mjs", "import express from 'express'"),
+        ("deploy.sh", ""),
+        ("users.db", ""),
+        ("server.tar", ""),
+        ("old/settings.unknown", ""),
+    ],
+)
+def test_static_site_publishes_no_source_or_data(name: str, text: str) -> None:
+    write_files(Path.cwd(), {"index.html": f"<p>We use {name} here.</p>", name: text})
+    with pytest.raises(ValueError, match=name):
+        guess_service(Path.cwd())
+
+
+def test_output_directory_may_have_unknown_files_but_no_database() -> None:
+    write_files(Path.cwd(), dict.fromkeys(("dist/index.html", "dist/search.index", "deploy.sh"), ""))
+    assert guess_service(Path.cwd()) is not None
+
+    write_files(Path.cwd(), {"dist/users.db": ""})
+    with pytest.raises(ValueError, match=r"dist/users\.db"):
+        guess_service(Path.cwd())
+
+
+def test_static_site_may_have_scripts_downloads_and_ignored_files() -> None:
+    files = {
+        "index.html": '<a href="/files/tool%201.zip?v=2">Tool</a>',
+        "app.js": "history.listen(render)",
+        ".gitignore": "users.db",
+    }
+    others = ("files/tool 1.zip", "downloads/tool.tar.gz", "cv.pdf", "LICENSE", "users.db")
+    assert init({**files, **dict.fromkeys(others, "")}).returncode == 0
+    assert read_valid_table()["static"] == "."
+
+
+@pytest.mark.parametrize(
+    ("file", "path"),
+    [("site.css", "static/uploads/"), ("cat.jpg", "static/"), (".gitkeep", "static/"), ("a.tmp", "static/")],
+)
+def test_upload_directory_is_persistent_only_without_code(file: str, path: str) -> None:
+    files = {"config.py": "UPLOAD_FOLDER = 'static'", f"static/{file}": "", ".gitignore": "*.tmp"}
+    git(write_files(Path.cwd(), {**FLASK, **files}), "init")
+
+    guess = guess_service(Path.cwd())
+    assert guess is not None
+    assert guess.options["persist"] == [path]
+    assert [path in step for step in guess.steps] == ([] if path == "static/" else [True])
+
+
+@pytest.mark.parametrize(("other", "path"), [("data/.keep", "data/"), ("data/menu.json", "storage/")])
+def test_json_database_is_kept_apart_from_content(other: str, path: str) -> None:
+    files = {**package({"start": "json-server data/db.json"}), "data/db.json": "", other: ""}
+    guess = guess_service(write_files(Path.cwd(), files))
+    assert guess is not None
+    assert guess.options["persist"] == [path]
 
 
 def test_committed_database_is_not_persistent() -> None:
