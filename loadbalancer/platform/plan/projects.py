@@ -11,7 +11,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.options.uploaded import UploadedCode
 from loadbalancer.config.service_spec import HEARTBEAT_FIELDS, ServiceSpec, ServiceVersion, get_spec
-from loadbalancer.config.services import DEFAULT_SERVICE, format_route
+from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey, format_route
 from loadbalancer.config.values.data_paths import FormerName
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.platform.plan import renaming
@@ -184,14 +184,21 @@ def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image: ImageRecord
 
 def describe_reserved_routes(entry: ServiceEntry) -> str:
     """Say that a new service reserves its routes although it has failed to start, and how to free them."""
-    routes = ", ".join(map(format_route, entry.routes))
+    routes = ", ".join(map(_describe_route, entry.routes))
     return Message(
-        f"has failed to start, but still holds {routes}; fix the error and run `",
+        f"has failed to start, but remains the service for {routes}; fix the error and run `",
         Command("up"),
         "` again, or remove the service with `",
         Command("down", [entry.name]),
         "`",
     )
+
+
+def _describe_route(route: RouteKey) -> str:
+    host, path = route
+    if host:
+        return format_route(route)
+    return f"{path} on any host" if path else "any host"
 
 
 def list_kept_variables(desired: DesiredFleet, configured: Collection[str]) -> list[str]:
