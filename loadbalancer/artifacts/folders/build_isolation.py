@@ -2,14 +2,17 @@
 
 Builds clean up: they run `rm -rf var/*` or `git clean`, or empty an output directory. Through a link to a
 directory, that would delete the live data. So a build gets an ordinary directory, and the link follows
-afterwards.
+afterwards. Builds also read: a site generator turns the stored posts into pages. The directory therefore has
+a copy of the data, unless that is too large to make for every build.
 
 Deleting a link to a file harms nothing. A persistent file is therefore linked during the build, and so is
 each database in a persistent directory, because some builds migrate it. A link that the build has deleted or
 replaced is restored.
 """
 
+import filecmp
 import os
+import shutil
 import stat
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -25,6 +28,10 @@ from loadbalancer.config.values.data_paths import PersistentPath
 MAX_DATABASE_DEPTH = 2
 """The levels of a persistent directory that are searched for databases. Uploads may fill many more."""
 
+MAX_COPIED_BYTES = 256 * 1024 * 1024
+MAX_COPIED_FILES = 10_000
+"""The size of the largest persistent directory of which a build gets a copy."""
+
 
 @dataclass(frozen=True, slots=True)
 class BuildReport:
@@ -33,10 +40,12 @@ class BuildReport:
     Args:
         hidden: The files that it has written, and that the data now hides.
         databases: The persistent databases that it has opened or created.
+        uncopied: The persistent directories that it has listed, although they were too large for a copy.
     """
 
     hidden: Sequence[PurePath] = ()
     databases: Sequence[PurePath] = ()
+    uncopied: Sequence[PurePath] = ()
 
 
 class BuildIsolation:
@@ -59,6 +68,9 @@ class BuildIsolation:
         self._missing: list[PurePath] = []
         """The persistent files that do not exist before the build."""
         self._opened: set[PurePath] = set()
+        self._copies: dict[Path, tuple[int, int]] = {}
+        """The size and the modification time of each copy of a file of the data."""
+        self._uncopied: list[PurePath] = []
 
     def begin(self) -> None:
         """Prepare the folder for the build."""
@@ -83,7 +95,7 @@ class BuildIsolation:
     @contextmanager
     def ignore_access(self) -> Iterator[None]:
         """Let the load balancer read the folder meanwhile, without that being taken for the build."""
-        self._opened.update(filter(self._was_opened, self._files))
+        self._opened.update(filter(self._was_opened, (*self._files, *self._uncopied)))
         try:
             yield
         finally:
@@ -92,6 +104,8 @@ class BuildIsolation:
     def finish(self) -> BuildReport:
         """Link all persistent paths after a build that has succeeded."""
         opened = [path for path in self._files if path in self._opened or self._was_opened(path)]
+        uncopied = [path for path in self._uncopied if path in self._opened or self._was_opened(path)]
+        self.remove_copies()
 
         for directory in self._directories:
             for path in self._files:
@@ -102,7 +116,15 @@ class BuildIsolation:
         hidden = list(self._find_hidden_files())
         self._persistent.link(self._name, self._entries, may_replace=True, is_built=True)
         databases = [path for path in opened if is_database(self._persistent.directory / path)]
-        return BuildReport(hidden, databases)
+        return BuildReport(hidden, databases, uncopied)
+
+    def remove_copies(self) -> None:
+        """Remove the copies that the build has not changed, which could later be taken for written files."""
+        while self._copies:
+            copy, state = self._copies.popitem()
+            with suppress(FileNotFoundError, NotADirectoryError):
+                if _describe_file(copy) == state and copy.resolve() == copy:
+                    copy.unlink()
 
     def _isolate_directory(self, directory: PurePath) -> None:
         self._directories.append(directory)
@@ -115,6 +137,45 @@ class BuildIsolation:
                 self._persistent.replace_with_link(self._name, path)
             self._files.append(path)
 
+        files = self._list_data_files(directory)
+        if files is None:
+            self._uncopied.append(directory)
+            return
+        for path in files:
+            with suppress(FileNotFoundError):  # A replica may have deleted the file since.
+                self._copy_file(path)
+
+    def _list_data_files(self, directory: PurePath) -> list[PurePath] | None:
+        """Return the files of a persistent directory that have no link, or None if they are too many."""
+        files: list[PurePath] = []
+        size = 0
+        for parent, _, names in os.walk(self._persistent.directory / directory):
+            for name in names:
+                file = Path(parent, name)
+                if strip_journal_suffix(file).relative_to(self._persistent.directory) in self._files:
+                    continue
+                with suppress(FileNotFoundError):
+                    if stat.S_ISREG((status := file.stat()).st_mode):
+                        files.append(file.relative_to(self._persistent.directory))
+                        size += status.st_size
+
+            if len(files) > MAX_COPIED_FILES or size > MAX_COPIED_BYTES:
+                return None
+        return files
+
+    def _copy_file(self, path: PurePath) -> None:
+        data, copy = self._persistent.directory / path, self._folder / path
+        self._persistent.check_inside(self._name, path)
+        if copy.is_file() and filecmp.cmp(copy, data, shallow=False):
+            return
+
+        # The data wins over an uploaded file, as it does once the directory is linked.
+        self._persistent.move_aside(self._name, path)
+        with suppress(FileExistsError, NotADirectoryError):  # The upload has a file in place of a directory.
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy2(data, copy)
+            self._copies[copy.resolve()] = _describe_file(copy)
+
     def _reset_access_times(self) -> None:
         # The kernel updates the access time of a link when a program follows it. The modification time of
         # the database would not tell the build from the replicas that are serving.
@@ -123,13 +184,18 @@ class BuildIsolation:
                 if (self._folder / path).is_symlink():
                     os.utime(self._folder / path, ns=(0, 0), follow_symlinks=False)
 
+        # It does the same for a directory when a program lists it.
+        for path in self._uncopied:
+            with suppress(FileNotFoundError):
+                os.utime(self._folder / path, ns=(0, 0), follow_symlinks=False)
+
     def _was_opened(self, path: PurePath) -> bool:
         if path in self._missing:
             return (self._persistent.directory / path).exists()
 
         with suppress(FileNotFoundError, NotADirectoryError):
             status = (self._folder / path).lstat()
-            return stat.S_ISLNK(status.st_mode) and status.st_atime_ns > 0
+            return (stat.S_ISLNK(status.st_mode) or path in self._uncopied) and status.st_atime_ns > 0
         return False
 
     def _keep_new_databases(self, directory: PurePath) -> list[PurePath]:
@@ -160,6 +226,11 @@ class BuildIsolation:
                 is_journal = strip_journal_suffix(self._folder / file) != self._folder / file
                 if not (is_journal or written.is_uploaded(file)):
                     yield file
+
+
+def _describe_file(file: Path) -> tuple[int, int]:
+    status = file.lstat()
+    return status.st_size, status.st_mtime_ns
 
 
 def _find_databases(root: Path, directory: PurePath, depth: int = 1) -> Iterator[PurePath]:

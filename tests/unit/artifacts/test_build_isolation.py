@@ -6,6 +6,7 @@ from pathlib import Path, PurePath
 
 import pytest
 
+from loadbalancer.artifacts.folders import build_isolation
 from loadbalancer.artifacts.folders.build_isolation import BuildReport
 from tests.support.version_folders import VersionFolders, read_files
 
@@ -42,7 +43,7 @@ def read_data(folder: Path) -> dict[str, str]:
         ("rm -rf var/* conf/*", []),
         ("rm -rf var/ conf app.db", []),
         ("find . -mindepth 1 -delete", []),
-        ("mkdir var/a; echo built > var/a/photo.jpg", ["var/a/photo.jpg"]),
+        ("echo built > var/a/photo.jpg", ["var/a/photo.jpg"]),
         ("echo built > new; mv new app.db", ["app.db"]),
         ("rm -r var; mkdir var; echo built > var/orders.db", ["var/orders.db"]),
     ],
@@ -54,7 +55,7 @@ async def test_data_is_whole_and_linked_after_a_build(tmp_path: Path, script: st
     # A build is repeated in the same folder if a later command has failed.
     for _ in range(2):
         report = await build(folders, name, script)
-        assert report == BuildReport([PurePath(path) for path in hidden], [])
+        assert report == BuildReport([PurePath(path) for path in hidden], [], [])
         assert read_data(folders.root / name) == DATA
 
 
@@ -67,6 +68,24 @@ async def test_failed_build_adds_nothing_to_the_data(tmp_path: Path) -> None:
 
     await folders.persist(ENTRIES)
     assert read_data(await folders.start(await folders.upload())) == DATA
+
+
+async def test_build_reads_the_data_in_place_of_the_uploaded_files(tmp_path: Path) -> None:
+    folders = await serve_data(tmp_path)
+    name = await folders.upload({"var/a/photo.jpg": "sample"})
+
+    assert await build(folders, name, "cat var/a/* > page.html") == BuildReport([], [], [])
+    assert (folders.root / name / "page.html").read_text() == "photo"
+
+
+@pytest.mark.parametrize(("script", "uncopied"), [("ls var > page.html", [PurePath("var")]), ("true", [])])
+async def test_build_that_lists_a_directory_too_large_to_copy_is_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, uncopied: list[PurePath]
+) -> None:
+    monkeypatch.setattr(build_isolation, "MAX_COPIED_FILES", 0)
+    folders = await serve_data(tmp_path)
+
+    assert (await build(folders, await folders.upload(), script)).uncopied == uncopied
 
 
 async def test_build_can_still_migrate_the_databases(tmp_path: Path) -> None:
@@ -87,7 +106,7 @@ async def test_plan_during_a_build_does_not_count_as_a_migration(tmp_path: Path)
     name = await folders.upload()
     await run_build(folders, name, "true")
     await folders.compare("", ENTRIES, name)
-    assert await folders.manager.finish_build(name) == BuildReport([], [])
+    assert await folders.manager.finish_build(name) == BuildReport([], [], [])
 
 
 async def test_first_build_provides_the_first_data(tmp_path: Path) -> None:
@@ -95,7 +114,7 @@ async def test_first_build_provides_the_first_data(tmp_path: Path) -> None:
     await folders.persist(ENTRIES)
     name = await folders.upload({"conf/key.txt": "uploaded"})
     report = await build(folders, name, "printf rows > app.db; printf logo > var/logo.png")
-    assert report == BuildReport([], [PurePath("app.db")])
+    assert report == BuildReport([], [PurePath("app.db")], [])
 
     # The data does not depend on that folder, so the folder can be removed.
     await folders.manager.close()
