@@ -19,7 +19,7 @@ from tests.support.version_folders import VersionFolders, read_files
         *(("persist", [path]) for path in ("/srv/db", "../db", ".", "*.db", "a\0", "file:", "file:/db")),
         ("persist", ["data", "data/db"]),
         ("persist", ["data/", "file:data/key"]),
-        ("disposable", ["/tmp"]),
+        ("disposable", ["/"]),
         ("disposable", ["../*"]),
         ("renamed_from", "../shop"),
         ("renamed_from", "a/b/c"),
@@ -75,6 +75,19 @@ async def test_restart_keeps_a_file_with_which_a_replica_has_replaced_its_link(t
     await folders.stop(running)
     assert (await folders.start(running) / "state.json").read_text() == "new"
     assert (await folders.compare(running, ["state.json"])).diverged == ["state.json"]
+
+
+@pytest.mark.parametrize(("contents", "shadowed"), [("committed", []), ("edited", ["app.db"])])
+async def test_committed_file_counts_as_hidden_only_if_it_was_edited(
+    tmp_path: Path, contents: str, shadowed: list[str]
+) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["app.db"])
+    current = await folders.upload({"app.db": "committed"})
+    (await folders.start(current) / "app.db").write_text("live")
+
+    new = await folders.upload({"app.db": contents})
+    assert (await folders.compare(current, ["app.db"], new)).shadowed == shadowed
 
 
 async def test_comparison_finds_hidden_and_unlinked_paths(tmp_path: Path) -> None:

@@ -19,6 +19,7 @@ The modules, in reading order:
 - `output_tail`: reads the last output of a running instance.
 - `replica_load`: the load that a replica reports.
 - `shared_secret`: the secret shared by the replicas and the load balancer.
+- `container_data`: the files that a container has written outside its named volumes.
 - `backup_driver`: how a backup reaches the images and volumes of a backend.
 - `deprecated`: members that `Backend` and `Instance` had in earlier releases.
 """

@@ -1,13 +1,14 @@
 """Looks at the folders of services to find what a change does to their data. `data_notes` says it."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from loadbalancer.api.plan import PlanNote
 from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.artifacts.folders.manager import FolderManager
 from loadbalancer.config.options.global_options import GlobalOptions
-from loadbalancer.config.service_spec import ServiceSpec, get_spec
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.fleet.model.backend import Backend
@@ -108,9 +109,16 @@ async def _compare(
     return await service.get_manager().compare_data(service.spec.files, folder, rules)
 
 
-async def check_switch(service: Service, running: ServiceSpec, new: ServiceSpec) -> list[PlanNote]:
-    """Return the notes for a `deploy` or a `rollback`."""
+async def check_switch(service: Service, running: ServiceSpec, version: ServiceVersion) -> list[PlanNote]:
+    """Return the notes for a `deploy` or a `rollback` about data that stays on the server."""
+    new = version.spec
     notes = list(data_notes.check_detached_volumes("", running, new, running))
+    if notes and (seeder := service.backend.volume_seeder()) is not None:
+        with suppress(LoadBalancerError):
+            volumes = (*new.volumes, *await seeder.list_seeded_volumes(version))
+            mounted = new.model_copy(update={"volumes": volumes})
+            notes = list(data_notes.check_detached_volumes("", running, mounted, running))
+
     if running.files and running.files != new.files:
         options = service.options
         rules = make_data_rules(options.settings.persist, options.settings.disposable, running)

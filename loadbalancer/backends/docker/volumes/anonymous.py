@@ -18,6 +18,7 @@ from aiodocker import Docker
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.docker.client import ignore_not_found
+from loadbalancer.backends.docker.containers.config import get_labels
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
@@ -34,6 +35,11 @@ LABEL_IMAGE_CONTENT = "loadbalancer.volume.image-content"
 """The label with the content digest of that image. Releases up to 1.2.0 did not set it."""
 LABEL_MOUNTS = "loadbalancer.volume.mounts"
 """The label with a JSON object that maps mount points to volume names."""
+
+LABEL_SEEDED_MOUNTS = "loadbalancer.seeded.mounts"
+"""The label of a container with a JSON list of the named volumes that it mounts although its spec lacks them.
+See `seeding`.
+"""
 
 ANONYMOUS_NAME_PATTERN = re.compile(r"[0-9a-f]{64}")
 
@@ -72,15 +78,16 @@ def list_anonymous_targets(spec: ServiceSpec, declared: Collection[str]) -> list
     if spec.container_template is not None:  # It lists those of its image too.
         return sorted(_normalize(volume) for volume in spec.all_volumes if ":" not in volume)
     targets = {*declared, *(volume for volume in spec.volumes if ":" not in volume)}
-    return sorted(set(map(_normalize, targets)) - _collect_configured_targets(spec))
+    return sorted(set(map(_normalize, targets)) - collect_configured_targets(spec))
 
 
 def find_anonymous_mounts(spec: ServiceSpec, details: dict[str, Any]) -> dict[str, str]:
     """Return the names of a container's anonymous volumes by mount point, given its inspect data."""
+    seeded = json.loads(get_labels(details).get(LABEL_SEEDED_MOUNTS, "[]"))
     mounts = {
         _normalize(mount["Destination"]): mount["Name"]
         for mount in details.get("Mounts") or ()
-        if mount["Type"] == "volume"
+        if mount["Type"] == "volume" and mount["Name"] not in seeded
     }
     return {target: mounts[target] for target in list_anonymous_targets(spec, mounts) if target in mounts}
 
@@ -143,7 +150,7 @@ def _build_marker(
     return {"Name": f"loadbalancer-mounts-{order}-{_format_replica(replica)}.{fleet}", "Labels": labels}
 
 
-def _collect_configured_targets(spec: ServiceSpec) -> set[str]:
+def collect_configured_targets(spec: ServiceSpec) -> set[str]:
     """Return the mount points of the named volumes, the bind mounts and the tmpfs mounts."""
     targets = [volume.split(":")[1] for volume in spec.volumes if ":" in volume]
     targets += [mount.partition(":")[0] for mount in spec.tmpfs]

@@ -1,0 +1,145 @@
+"""Commands ask before they remove a container with data, and the advised volume starts with that data."""
+
+import json
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from analysis.harness.docker_cli import docker, remove_fleet_state
+from tests.support.deployments import assert_succeeds, url_of
+from tests.support.docker.balancer import DockerBalancer
+from tests.support.docker.user_project import BASE_IMAGE
+from tests.support.harness import CommandResult, loadbalancer
+from tests.support.shop_project import get, run_in
+
+APP = """\
+import json, os, sqlite3
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        rows = []
+        if self.path.startswith("/rows"):
+            with sqlite3.connect("/data/rows.db") as db:
+                db.execute("create table if not exists rows (text)")
+                db.executemany("insert into rows values (?)", [[row] for row in self.path.split("/")[2:]])
+                rows = [text for text, in db.execute("select text from rows")]
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(json.dumps(rows).encode())
+
+HTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
+"""
+
+
+class Notes:
+    """A project whose program runs as an ordinary user, and keeps its rows in /data."""
+
+    def __init__(self, lb: DockerBalancer, name: str, directory: Path) -> None:
+        self.lb = lb
+        self.name = name
+        self._directory = directory
+
+    def build(self, instruction: str = "") -> None:
+        (self._directory / "app.py").write_text(APP)
+        (self._directory / "Dockerfile").write_text(
+            f"FROM {BASE_IMAGE}\nRUN install -d -o 1234 /data\n{instruction}\nCOPY app.py /\nUSER 1234\n"
+            'STOPSIGNAL SIGKILL\nCMD ["python", "/app.py"]\n'
+        )
+        docker("build", "--tag", self.name, str(self._directory))
+
+    def up(self, *keys: str) -> CommandResult:
+        table = [f"[service.{self.name}]", 'host = "shop.test"', f'image = "{self.name}"', "bake = 0", *keys]
+        (self._directory / "lb.toml").write_text("\n".join([*table, "skew-window = 0"]))
+        return run_in(self._directory, self.lb, "up")
+
+    def down(self) -> CommandResult:
+        return run_in(self._directory, self.lb, "down")
+
+    def run(self, *arguments: str) -> CommandResult:
+        return loadbalancer(*arguments, "--service", self.name, "--url", url_of(self.lb))
+
+    def add(self, *rows: str) -> list[str]:
+        """Store the rows, and return all that the responding replica has."""
+        return list(json.loads(get(self.lb, "/".join(["/rows", *rows])).body))
+
+
+@pytest.fixture
+def notes(fleet: str, tmp_path: Path, images: None) -> Iterator[Notes]:
+    with DockerBalancer(fleet, replicas=1) as lb:
+        yield Notes(lb, fleet, tmp_path)
+
+    markers = docker(
+        "volume", "ls", "--quiet", "--filter", f"label=loadbalancer.volume.fleet={fleet}.{fleet}"
+    )
+    for marker in markers.split():
+        mounts = docker("volume", "inspect", "-f", '{{index .Labels "loadbalancer.volume.mounts"}}', marker)
+        docker("volume", "rm", "--force", marker, *json.loads(mounts).values())
+    for volume in docker("volume", "ls", "--quiet", "--filter", f"name=^{fleet}-data").split():
+        docker("volume", "rm", volume)
+    remove_fleet_state(f"{fleet}.{fleet}")
+    docker("rmi", "--force", fleet)
+
+
+def read_advice(result: CommandResult) -> str:
+    """Return the key with which a refused command says to keep the data."""
+    assert result.returncode == 1, result.stderr
+    assert "/data/rows.db" in result.stderr
+    (advice,) = re.findall(r"volume = \[.*?\]", result.stderr)
+    return str(advice)
+
+
+def test_advised_volume_keeps_the_rows_through_a_failure_and_a_rollback(notes: Notes) -> None:
+    notes.build()
+    assert_succeeds(notes.up("replicas = 1"))
+    notes.add("1")
+    volume = read_advice(notes.up("replicas = 1", 'env = ["A=1"]'))
+    assert read_advice(notes.run("deploy", "--env", "A=1")) == volume
+
+    assert notes.up("replicas = 1", volume, 'release-command = "false"').returncode == 1
+    assert notes.add("2") == ["1", "2"]
+
+    assert_succeeds(notes.up("replicas = 1", volume))
+    assert notes.add("3") == ["1", "2", "3"]
+
+    result = notes.run("rollback")
+    assert_succeeds(result)
+    assert "warning" not in result.stderr
+    assert notes.add("4") == ["1", "2", "3", "4"]
+
+
+@pytest.mark.long
+def test_every_command_that_removes_the_container_asks(notes: Notes) -> None:
+    notes.build()
+    assert_succeeds(notes.up("replicas = 1"))
+    assert_succeeds(notes.up("replicas = 1", 'env = ["A=1"]'))
+    notes.add("1")
+
+    for result in (notes.run("rollback"), notes.run("restart"), notes.run("scale", "0"), notes.down()):
+        read_advice(result)
+    assert_succeeds(notes.up("replicas = 1", 'env = ["A=1"]', "start-timeout = 99"))
+    assert notes.add() == ["1"]
+
+    assert_succeeds(notes.up("replicas = 1", 'env = ["A=2"]', 'disposable = "/data"'))
+    assert notes.add() == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("instruction", ["", "VOLUME /data"])
+def test_the_databases_of_all_replicas_are_kept(notes: Notes, instruction: str) -> None:
+    notes.build(instruction)
+    assert_succeeds(notes.up("replicas = 2", 'policy = "round-robin"'))
+    for row in "1234":
+        notes.add(row)
+
+    volume = read_advice(notes.up("replicas = 2", 'env = ["A=1"]'))
+    result = notes.up("replicas = 1", volume)
+    assert_succeeds(result)
+
+    (kept,) = set(re.findall(rf"{notes.name}-data-[\w-]+", result.stderr))
+    query = "sqlite3.connect('/data/rows.db').execute('select * from rows')"
+    script = f"import sqlite3; print(*(row for row, in {query}))"
+    others = docker("run", "--rm", "--volume", f"{kept}:/data", BASE_IMAGE, "python", "-c", script).split()
+    assert sorted([*notes.add(), *others]) == list("1234")
