@@ -164,10 +164,11 @@ def compare(plain: ProbeProject, ours: ProbeProject, steps: Sequence[str]) -> No
                 reference.result()
         if has_load_balancer(ours) != had_load_balancer:
             assert step in ("run --rm -T cli", "up -d web") or "up" in step.split(", ")
-        announced = re.findall(r"(web|jobs): .* discarded: /files/container/", "".join(output))
+        announced = re.findall(r"(web|jobs): .* left behind: /files/container/", "".join(output))
         for service in () if had_load_balancer else announced:
-            # A worker stays, unless a prune has deleted the record of its version.
-            assert service == "web" or any("prune" in earlier for earlier in steps[:number])
+            # A worker stays, unless it is edited, or a prune has deleted the record of its version.
+            is_replaced = service == "web" or "edit" in step.split(", ")
+            assert is_replaced or any("prune" in earlier for earlier in steps[:number])
             excused |= {file for file in expected if file.startswith(f"{service}/container/")}
         for project in (plain, ours):
             project.wait_for_addresses(project.release)
@@ -239,10 +240,10 @@ def test_a_change_of_a_worker_loses_no_data_unannounced(ours: ProbeProject) -> N
     ours.write("compose.override.yaml", "x-loadbalancer: {start-timeout: 99}")
     ours.loadbalancer("up")
     ours.write("compose.override.yaml", "x-loadbalancer: {heartbeat-path: /health}")
-    assert "discarded: /files/container/rows.db" in ours.loadbalancer("up", status=1)
+    assert "left behind: /files/container/rows.db" in ours.loadbalancer("up", status=1)
     (ours.directory / "compose.override.yaml").unlink()
     ours.write("secrets.env", "SECRET=other\n")
-    assert "discarded: /files/container/rows.db" in ours.loadbalancer("up", status=1)
+    assert "left behind: /files/container/rows.db" in ours.loadbalancer("up", status=1)
 
     remedy = "up --detach --no-deps --force-recreate jobs"
     assert remedy in ours.loadbalancer("up", "--worker", "", status=1)
@@ -265,7 +266,7 @@ def test_up_leads_back_to_the_data_of_a_stopped_replica(ours: ProbeProject) -> N
     remedy = f"rm --force {ours.name}-web-1"
     assert remedy in ours.loadbalancer("up", status=1)
     docker(*remedy.split())
-    assert "discarded: /files/container/first" in ours.loadbalancer("up")
+    assert "left behind: /files/container/first" in ours.loadbalancer("up")
     assert "web/anonymous/first" in ours.add_files("last")
 
 

@@ -13,7 +13,7 @@ services:
     ports: ["127.0.0.1:${PORT}:8000"]
 """
 
-LOSS = "discarded: /data/rows.db"
+LOSS = "left behind: /data/rows.db"
 
 
 @pytest.mark.long

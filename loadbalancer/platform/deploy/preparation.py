@@ -10,6 +10,7 @@ load balancer keeps the existing replicas.
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
+from contextlib import nullcontext
 
 import structlog
 
@@ -22,10 +23,16 @@ from loadbalancer.config.procfile import describe_postdeploy
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backend import Backend, resolve_version
+from loadbalancer.fleet.model.container_data import RestartGuard
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
 from loadbalancer.platform.deploy.new_hosts import NewHostCheck
+from loadbalancer.platform.deploy.new_volumes import seed_volumes
 from loadbalancer.platform.deploy.static_files import StaticFilePublisher
-from loadbalancer.platform.deploy.version_folder import describe_build, renew_folder, take_over_data
+from loadbalancer.platform.deploy.version_folder import (
+    describe_build,
+    renew_folder,
+    take_over_data,
+)
 from loadbalancer.platform.jobs.runner import Job, JobKind, JobRequest, JobRunner, JobStatus
 from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.desired import DesiredFleet
@@ -88,7 +95,9 @@ class VersionPreparation:
         check_hostnames: Callable[[ServiceSpec], None],
         list_dependencies: ListDependencies = list,
         new_hosts: NewHostCheck | None = None,
+        restart_guard: RestartGuard = nullcontext,
     ) -> None:
+        self._restart_guard = restart_guard
         self._new_hosts = new_hosts or NewHostCheck()
         self._list_dependencies = list_dependencies
         self._backend = backend
@@ -175,6 +184,8 @@ class VersionPreparation:
         if rebuild_note:
             log.warning("command skipped", code=LogCode.CONFIG_WARNING, reason=rebuild_note)
             self._add_note(rebuild_note)
+        if seeding_note := await seed_volumes(self._backend, options, new.spec, self._restart_guard):
+            self._add_note(seeding_note)
         prepared = {desired.current, base and base.number, *desired.served}
         built = {version.spec.files for version in desired.versions if version.number in prepared}
         if requests := plan_commands(options, new, before, built, timeout):

@@ -7,6 +7,7 @@ The modules, in reading order:
 - `projects`: decides which services are wanted when a project changes its own.
 - `renaming`: decides about `renamed-from`, and recognizes a renamed service.
 - `data_notes`: finds the steps of a plan that would detach or share data.
+- `container_notes`: says which files would be left behind with their containers.
 - `transitions`: the updates that commands make to the desired state.
 - `routes`: decides which service has each route.
 - `change_groups`: makes a change to several services succeed or fail as one.

@@ -72,12 +72,14 @@ class ChangePlan:
     Args:
         wanted: All services afterwards, including those of other owners.
         uploads: The services whose code must be uploaded before the plan can be carried out.
+        replaced: The planned spec of each service whose replicas are replaced, by name.
     """
 
     wanted: Sequence[ServiceEntry]
     changes: list[ServiceChange]
     notes: list[PlanNote]
     uploads: list[str]
+    replaced: Mapping[str, ServiceSpec]
 
     @property
     def changed_services(self) -> list[str]:
@@ -101,6 +103,7 @@ def plan_change(
     after = index_by_name(wanted)
     changes = []
     notes: list[PlanNote] = []
+    replaced = {}
     writers = data_notes.index_writers(wanted)
     owners = state.find_volume_owners()
     names = {*request.specs, *request.names}
@@ -147,6 +150,8 @@ def plan_change(
                 notes += data_notes.check_detached_volumes(
                     name, running.spec, planned.version.spec, configured
                 )
+                if _has_new_code(running.spec, planned):
+                    replaced[name] = planned.version.spec
             if planned is not None and _needs_switch(service.desired, planned):
                 notes.append(
                     PlanNote(service=name, code="switches_replicas", message=_describe_switch(planned))
@@ -158,7 +163,7 @@ def plan_change(
                 notes += [PlanNote(service=name, code=code, message=message) for code, message in found]
         yield
     uploads = [name for name, spec in request.specs.items() if spec.awaits_upload]
-    return ChangePlan(wanted, changes, notes, uploads)
+    return ChangePlan(wanted, changes, notes, uploads, replaced)
 
 
 def list_edits(before: Sequence[ServiceEntry], after: Sequence[ServiceEntry]) -> list[ServiceChange]:
@@ -226,10 +231,11 @@ def _needs_switch(desired: DesiredFleet, plan: VersionPlan) -> bool:
     base = desired.expected_version
     if base is None or not desired.members or plan.version.spec.upstream:
         return False
-    has_new_code = (
-        "code" in plan.fields or "image" in plan.fields or restarts_replicas(base.spec, plan.version.spec)
-    )
-    return has_new_code and bool(desired.get_settings(base.number).diff(plan.settings))
+    return _has_new_code(base.spec, plan) and bool(desired.get_settings(base.number).diff(plan.settings))
+
+
+def _has_new_code(base: ServiceSpec, plan: VersionPlan) -> bool:
+    return "code" in plan.fields or "image" in plan.fields or restarts_replicas(base, plan.version.spec)
 
 
 def _describe_switch(plan: VersionPlan) -> str:

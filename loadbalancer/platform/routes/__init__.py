@@ -11,6 +11,7 @@ The modules, in reading order:
 - `rollback`: undoes the last change in all its services.
 - `uploads`: receives images and folders.
 - `processes`: `/lb/processes`, which lists and scales process types.
+- `discarded_files`: `/lb/discarded-files`, the data that would be lost with the containers.
 - `jobs`: `/lb/run` and `/lb/jobs`.
 - `run_session`: relays a command's output to its client.
 - `cron`: `/lb/cron`.

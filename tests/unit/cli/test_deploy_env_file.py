@@ -20,6 +20,7 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
         raise CommandError("rejected")
 
     monkeypatch.setattr(AdminClient, "deploy", reject)
+    monkeypatch.setattr(AdminClient, "list_discarded_files", lambda *_: {"notes": []})
     return bodies
 
 

@@ -78,6 +78,7 @@ def call(monkeypatch: pytest.MonkeyPatch) -> Iterator[mock.Mock]:
         return {"service": client.service or "default", "services": rows, "problems": []}
 
     monkeypatch.setattr(AdminClient, "get_status", get_status)
+    monkeypatch.setattr(AdminClient, "list_discarded_files", lambda *_: {"notes": []})
     monkeypatch.setattr(AdminClient, "check_pages", lambda client: {"checks": []})
     with mock.patch.object(AdminClient, "send", autospec=True, return_value=RESPONSE) as called:
         yield called

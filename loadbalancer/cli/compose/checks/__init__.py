@@ -5,7 +5,7 @@ The modules, in reading order:
 - `networks`: refuses an edit of a network that is in use.
 - `identity`: compares the project's name and options with those that it runs with.
 - `comparison`: compares mounts, networks and replica counts.
-- `discarded_files`: the files that are lost with a container, also in `deploy` and `rollback`.
+- `discarded_files`: the files that are lost with a container.
 - `mounts`: describes the mounts of services and containers in the same terms.
 - `orphans`: the containers of services that the files no longer have.
 - `host_ports`: refuses a port that is taken.

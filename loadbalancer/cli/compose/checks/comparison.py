@@ -4,7 +4,6 @@ Compose resolves variables and relative paths before `up` sees a mount. A new so
 of the checkout or of the shell, so it always needs a confirmation.
 """
 
-import os
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import PurePosixPath
@@ -21,11 +20,6 @@ from loadbalancer.config.values.mounts import Mount, list_data_mounts
 from loadbalancer.platform.state.config_merge import add_deployed_variables
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.shared_replicas import restarts_replicas
-
-MAX_LISTED_FILES = 5
-
-_DATABASE_SUFFIXES = (".db", ".sqlite", ".sqlite3")
-_TEMPORARY_DIRECTORIES = frozenset({"tmp", "run", "cache", ".cache", "__pycache__"})
 
 
 def apply_scaling(plan: Plan, observed: ObservedProject) -> Plan:
@@ -210,20 +204,10 @@ def _compare_replicas(process: ProcessPlan, containers: list[Container]) -> Iter
         yield make_data_note(process.service, "shares_data", message, is_edited=True)
 
 
-def list_unchanged_processes_to_replace(
-    web: WebPlan, observed: ObservedProject, spec: ServiceSpec
-) -> list[ProcessPlan]:
-    """Return the processes that get new containers only because `spec` changes another one, or an option."""
+def replaces_replicas(web: WebPlan, observed: ObservedProject, spec: ServiceSpec) -> bool:
+    """Return whether a web service has a version, whose replicas would be replaced if it got `spec`."""
     saved = observed.saved.get(web.fleet)
-    if saved is None or saved.current_version is None:
-        return []
-    current = saved.current_version.spec
-    unchanged = []
-    for process in web.processes:
-        kind = web.get_process_type(process)
-        if _is_same_container(current.for_process(kind), spec.for_process(kind)):
-            unchanged.append(process)
-    return unchanged if _needs_new_replicas(saved, spec) else []
+    return saved is not None and saved.current_version is not None and _needs_new_replicas(saved, spec)
 
 
 def keeps_replicas(web: WebPlan, observed: ObservedProject, spec: ServiceSpec) -> bool:
@@ -241,37 +225,3 @@ def _needs_new_replicas(saved: DesiredFleet, spec: ServiceSpec) -> bool:
 
     planned = add_deployed_variables(spec, current, saved.applied)  # `up` keeps them.
     return restarts_replicas(current.spec, planned)
-
-
-def _is_same_container(current: ServiceSpec, planned: ServiceSpec) -> bool:
-    template = planned.container_template
-
-    # Release 1.1.0 did not record a worker's Compose service. Adding it is no change of the user's.
-    if template is not None and current.compose_service is None:
-        template = template.model_copy(update={"compose_service": None})
-    return current.container_template == template
-
-
-def list_discarded_files(service: str, container: Container, diff: Sequence[str]) -> Iterator[PlanNote]:
-    """Yield a note about the files outside the volumes of a container that is about to be removed.
-
-    Args:
-        diff: The lines of `docker diff`.
-    """
-    changed = {line[2:] for line in diff}
-    # The list also has the parents of each change, and the mount points that the engine has created.
-    ignored = {*map(os.path.dirname, changed), *(mount["Destination"] for mount in container["Mounts"])}
-    ignored |= {line[2:] for line in diff if line.startswith("D")}
-    files = [
-        path
-        for path in sorted(changed - ignored)
-        if _TEMPORARY_DIRECTORIES.isdisjoint(path.split("/")) and not path.endswith("/docker-init")
-    ]
-    databases = [path for path in files if path.endswith(_DATABASE_SUFFIXES)]
-    if listed := (databases or files)[:MAX_LISTED_FILES]:
-        rest = f" and {len(files) - len(listed)} more" if len(files) > len(listed) else ""
-        message = (
-            f"the container {get_name(container)} has files outside its volumes, which are discarded: "
-            f"{', '.join(listed)}{rest}; to keep them, copy them out with `docker cp`, and mount them"
-        )
-        yield make_data_note(service, "leaves_files", message, is_edited=not databases)

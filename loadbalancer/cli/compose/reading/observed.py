@@ -132,19 +132,19 @@ def observe_project(project: ComposeProject) -> ObservedProject:
     return _observe(project, fleets)
 
 
-def observe_fleet(load_balancer: str, timeout: float) -> tuple[list[Container], DesiredFleet | None]:
-    """Return the replicas and the saved state of the load balancer in a container, without reading the
-    Compose files. The result is empty unless `up` has created that container.
+def observe_replicas(load_balancer: str, timeout: float) -> list[Container]:
+    """Return the replicas of the load balancer in a container, without reading the Compose files. The result
+    is empty unless `up` has created that container.
     """
     (own,) = json.loads(run_docker("container", "inspect", "--", load_balancer, timeout=timeout))
     fleet = get_container_env(own).get("LB_FLEET")
     if not is_load_balancer(own) or fleet is None:
-        return [], None
+        return []
     rows = _list_objects(("ps", "--all"), "ID", (LABEL_FLEET, LABEL_NUMBER), timeout)
     # Jobs have the number 0.
     ids = [id for id, owner, number in rows if _strip_service(owner) == fleet and number != "0"]
     replicas = json.loads(run_docker("container", "inspect", *ids, timeout=timeout)) if ids else []
-    return sorted(replicas, key=get_name), _read_saved_states([fleet], timeout).get(fleet)
+    return sorted(replicas, key=get_name)
 
 
 class _Row(NamedTuple):
@@ -188,12 +188,12 @@ def _observe(project: ComposeProject, fleets: Collection[str]) -> ObservedProjec
     )
 
 
-def _read_saved_states(fleets: Collection[str], timeout: float | None = None) -> dict[str, DesiredFleet]:
+def _read_saved_states(fleets: Collection[str]) -> dict[str, DesiredFleet]:
     """Read the states from the engine, because the load balancer may be stopped or gone."""
     command = ("volume", "ls", f"--filter=label={state_store.LABEL_DOCUMENT}")
     labels = (state_store.LABEL_DOCUMENT, state_store.LABEL_ORDER, state_store.LABEL_TEXT)
     objects: dict[str, list[state_store.EngineStateObject]] = {}
-    for name, owner, order, payload in _list_objects(command, "Name", labels, timeout):
+    for name, owner, order, payload in _list_objects(command, "Name", labels):
         fleet, _, service = owner.partition(".")
         if fleet in fleets and service:
             sequence = state_store.parse_sequence({state_store.LABEL_ORDER: order})

@@ -90,10 +90,12 @@ def identify_image(
 def list_discarded_files(
     plan: Plan, web: WebPlan, table: ServiceTable, observed: ObservedProject
 ) -> Iterator[PlanNote]:
-    """Yield the files of the containers that plain Compose would keep, but that a new version replaces."""
+    """Yield the notes about the files of the containers that a new version replaces."""
+    if not comparison.replaces_replicas(web, observed, tables.load_spec(plan, web, table)):
+        return
+
     stale = replicas.list_stale_replicas(web, observed) or ()  # These have a note of their own.
-    spec = tables.load_spec(plan, web, table)
-    for process in comparison.list_unchanged_processes_to_replace(web, observed, spec):
+    for process in web.processes:
         existing = observed.list_replicas(web.fleet, web.get_process_type(process))
         current = (replica for replica in existing if replica not in stale)
-        yield from discarded_files.list_notes(process.service, current)
+        yield from discarded_files.list_notes(process.service, current, web.settings.disposable)

@@ -10,7 +10,7 @@ from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan.data_notes import ServiceData, check_service_data
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry
+from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, check_routes
 
 RUNNING = ServiceSpec(code="a", files="folder")
 EDITED = ServiceSpec(code="b")
@@ -138,3 +138,15 @@ def test_takeover_refuses_a_running_service_and_an_unnamed_project(
     with pytest.raises(ConflictError) as raised:
         list_marks(state, entry, EDITED, ServiceData(others={"old": FolderData()}))
     assert raised.value.code is ErrorCode.SERVICE_IN_USE
+
+
+@pytest.mark.parametrize("persist", [["media/"], []])
+def test_route_of_a_renamed_service_with_data_names_the_key(persist: list[str]) -> None:
+    with pytest.raises(ConflictError) as raised:
+        check_routes(
+            [make_entry("new").with_routes([("shop.test", "")])],
+            [make_entry("old", persist=persist).with_routes([("shop.test", "")])],
+        )
+
+    assert raised.value.code is ErrorCode.ROUTE_IN_USE
+    assert ('renamed-from = "old"' in str(raised.value)) is bool(persist)
