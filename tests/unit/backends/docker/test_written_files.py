@@ -89,6 +89,11 @@ async def test_data_asks_and_names_the_volume_that_keeps_it(path: str, volume: s
     assert f'["logs:/logs", "{volume}"]' in note["message"]
 
 
+async def test_advised_volume_has_a_name_of_its_own() -> None:
+    note = get_note(await inspect("/app/data/rows.db"), "shop-data:/data")
+    assert '["shop-data:/data", "shop-app-data:/app/data"]' in note["message"]
+
+
 @pytest.mark.parametrize(("contents", "asks"), [(SQLITE_HEADER + bytes(20_000), True), (b"text", False)])
 async def test_file_without_a_telling_name_is_judged_by_its_header(contents: bytes, asks: bool) -> None:
     note = get_note(await inspect("/app/store", contents=contents))
