@@ -92,6 +92,8 @@ REMOVED = {
     "loadbalancer.cli.output.outcome.print_deployed",
     "loadbalancer.cli.output.outcome.print_serving",
     "loadbalancer.cli.project.python_rules.add_python_data",
+    "loadbalancer.cli.compose.comparison.list_discarded_files",
+    "loadbalancer.cli.compose.discarded_files.check_switch",
     "server.ratings.table.number",
 }
 """Internal classes and functions of a release that no longer exist under any name."""
