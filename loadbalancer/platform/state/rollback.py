@@ -86,7 +86,10 @@ class RollbackRequest:
 
 
 def find_last_change(desired: DesiredFleet, *, skips_failed: bool = False) -> LastChange:
-    """Return a service's last change. With `skips_failed`, return the last one that has not failed."""
+    """Return a service's last change. With `skips_failed`, return the last one that has not failed.
+
+    A rollback that has failed is no change. It has left the one before it in effect, in all its services.
+    """
     served = tuple(desired.served.values())
 
     edit = desired.unversioned_change
@@ -94,7 +97,9 @@ def find_last_change(desired: DesiredFleet, *, skips_failed: bool = False) -> La
         result = ChangeResult.FAILED if edit.has_failed else ChangeResult.OPERATION_ONLY
         return LastChange(result, edit.started_at, edit.group, keys=edit.keys, served=served)
 
-    record = desired.latest
+    record = desired.in_progress or desired.find_deployment(
+        lambda other: not _is_failed_rollback(desired, other)
+    )
     is_superseded = False
     if skips_failed and desired.in_progress is None:
         record = desired.find_deployment(lambda other: not _is_part_of_failed_change(desired, other))
@@ -109,6 +114,12 @@ def find_last_change(desired: DesiredFleet, *, skips_failed: bool = False) -> La
     return LastChange(result, started_at, record.group, record, keys, served, is_superseded)
 
 
+def _is_failed_rollback(desired: DesiredFleet, record: Deployment) -> bool:
+    """Return whether `record` was to restore an earlier version, and has left the present one instead."""
+    has_returned = record.stage is DeploymentStage.ROLLED_BACK and record.has_failed
+    return has_returned and record.new in desired.served and not record.is_config
+
+
 def _is_part_of_failed_change(desired: DesiredFleet, record: Deployment) -> bool:
     return record.is_kept_despite_failure or _classify_deployment(desired, record) is ChangeResult.FAILED
 
@@ -119,12 +130,11 @@ def _classify_deployment(desired: DesiredFleet, record: Deployment) -> ChangeRes
     if record.is_manual_rollback:
         return ChangeResult.ROLLED_BACK
 
-    # The old version, or the one that a user chose, could not start. The user may try that again.
+    # The replicas have got stuck between the two versions. The user may try their return again.
     if record.stage is DeploymentStage.FAILED:
         return ChangeResult.DEPLOYED
     if record.has_failed:
-        is_failed_rollback = record.new in desired.served and not record.is_config
-        return ChangeResult.DEPLOYED if is_failed_rollback else ChangeResult.FAILED
+        return ChangeResult.FAILED
 
     if _changes_only_start_timeout(desired, record):
         return ChangeResult.OPERATION_ONLY

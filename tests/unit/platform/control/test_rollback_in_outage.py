@@ -100,6 +100,23 @@ async def test_last_successful_change_is_undone_after_failed_hotfixes(world: Con
 
 
 @scenario
+async def test_failed_rollback_is_not_the_last_change(world: ControlPlaneRig) -> None:
+    world.is_bad_image_fixed = True
+    await world.start("")
+    await up(world, web="bad:1", api="api:1")
+    await up(world, web="web:2", api="api:2")
+    await up(world, web="web:3", api="api:3")
+
+    world.is_bad_image_fixed = False
+    await roll_back(world, version=1, scope="service")
+    assert world.running_images() == {"web": ["web:3"], "api": ["api:3"]}
+
+    result = await roll_back(world)
+    assert [planned["undone"]["version"] for planned in result["services"]] == [3, 3]
+    assert world.running_images() == {"web": ["web:2"], "api": ["api:2"]}
+
+
+@scenario
 async def test_failed_apply_is_neither_retried_nor_completed(world: ControlPlaneRig) -> None:
     blog = service_table("blog")
     await world.start(service_table("web") + service_table("api") + blog)
