@@ -43,7 +43,8 @@ def test_every_command_that_chooses_a_version_is_in_the_table() -> None:
     [
         ("failing", "passed", "changed", "serves"),
         ("failing", "passed", "unchanged", "serves"),
-        ("failing", "passed", "must serve", "fails"),
+        ("failing", "passed", "must serve", "serves"),
+        ("failing", None, "must serve", "fails"),
         ("serving", "failed", "changed", "fails"),
         ("serving", "failed", "unchanged", "warns"),
         ("serving", "failed", "must serve", "fails"),
@@ -53,14 +54,14 @@ def test_every_command_that_chooses_a_version_is_in_the_table() -> None:
 )
 def test_only_present_trouble_of_a_changed_service_fails(
     state: str,
-    page: str,
+    page: str | None,
     role: str,
     result: str,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     status = make_status("shop", state=state, up=int(state != "down"))
-    checks = [{"outcome": page, "status": 500 if page == "failed" else 200, "message": "GET /"}]
+    checks = [{"outcome": page, "status": 500 if page == "failed" else 200, "message": "GET /"}] if page else []
     monkeypatch.setattr(AdminClient, "get_status", lambda client, **options: status)
     monkeypatch.setattr(AdminClient, "check_pages", lambda client: {"checks": checks})
     changed, unchanged = (["shop"], []) if role == "changed" else ([], ["shop"])
