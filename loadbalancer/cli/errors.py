@@ -63,7 +63,7 @@ class DetachedError(CommandError):
     code = ErrorCode.DEPLOYMENT_IN_PROGRESS
 
 
-class UnchangedOutageError(CommandError):
+class PreexistingOutageError(CommandError):
     """The command had nothing to change, and has failed only because a service does not serve."""
 
 

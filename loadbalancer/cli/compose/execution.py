@@ -45,7 +45,7 @@ from loadbalancer.cli.compose.steps.shared_change import SharedChange
 from loadbalancer.cli.compose.steps.shared_ports import PORT_LABEL, SharedPorts
 from loadbalancer.cli.compose.steps.transaction import Transaction, UndoRecord
 from loadbalancer.cli.errors import CommandError, DetachedError, raise_together
-from loadbalancer.cli.follow.verdict import Progress, judge_result
+from loadbalancer.cli.follow.verdict import RequiredChecks, judge_result
 from loadbalancer.cli.output.hints import format_command
 from loadbalancer.cli.output.steps import print_step_output
 from loadbalancer.cli.project.deployment import ProjectDeployment
@@ -399,7 +399,9 @@ class Execution:
             # A first version has no predecessor with which the server could compare its pages. If they fail
             # in a takeover, the container that has served so far must run again.
             is_takeover = change.container is ContainerChange.TAKE_OVER
-            self._deploy_alone(change.table, client, Progress.PAGES if is_takeover else Progress.REPLICAS)
+            self._deploy_alone(
+                change.table, client, RequiredChecks.PAGES if is_takeover else RequiredChecks.REPLICAS
+            )
 
     def _start_load_balancer(self, change: WebChange) -> Container:
         """Start a load balancer that is stopped or missing, and return its container."""
@@ -490,7 +492,7 @@ class Execution:
         yield
 
     def _make_deployment(
-        self, table: ServiceTable, client: AdminClient, progress: Progress = Progress.REPLICAS
+        self, table: ServiceTable, client: AdminClient, required: RequiredChecks = RequiredChecks.REPLICAS
     ) -> ProjectDeployment:
         has_others = len(self._plan.webs) > 1
         change = next(change for change in self._change.webs if change.table.name == table.name)
@@ -500,17 +502,17 @@ class Execution:
             [table.name],
             client,
             has_others=has_others,
-            progress=progress,
+            required=required,
             is_new_server=change.container is not ContainerChange.KEEP,
         )
         self._deployments.append(deployment)
         return deployment
 
     def _deploy_alone(
-        self, table: ServiceTable, client: AdminClient, progress: Progress = Progress.REPLICAS
+        self, table: ServiceTable, client: AdminClient, required: RequiredChecks = RequiredChecks.REPLICAS
     ) -> None:
         try:
-            self._make_deployment(table, client, progress).run(suggests_down=False)
+            self._make_deployment(table, client, required).run(suggests_down=False)
         except DetachedError as error:
             raise DetachedError(f"{error}\nTo finish the other steps instead, run `up` again.") from None
 

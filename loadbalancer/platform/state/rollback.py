@@ -7,7 +7,7 @@ from enum import Enum, auto
 
 from loadbalancer.api.advice import format_keys
 from loadbalancer.api.commands import Command, Message
-from loadbalancer.api.defaults import DEFAULT_BATCH_SIZE
+from loadbalancer.api.defaults import DEFAULT_BATCH_SIZE, DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.services import RouteKey, format_route
 from loadbalancer.errors import BadRequestError, ConflictError
@@ -46,7 +46,8 @@ class LastChange:
         deployment: Its deployment, if it has one.
         keys: With `OPERATION_ONLY`, the edited keys.
         served: When each version that the service can return to first served, if that is known.
-        is_superseded: Whether the service has since kept the version of a failed change, because of its data.
+        keeps_failed_version: Whether the service runs the version of a later, failed change, because of its
+            data.
     """
 
     result: ChangeResult
@@ -55,7 +56,7 @@ class LastChange:
     deployment: Deployment | None = None
     keys: tuple[str, ...] = ()
     served: Collection[datetime | None] = ()
-    is_superseded: bool = False
+    keeps_failed_version: bool = False
 
     @property
     def is_kept_despite_failure(self) -> bool:
@@ -100,18 +101,18 @@ def find_last_change(desired: DesiredFleet, *, skips_failed: bool = False) -> La
     record = desired.in_progress or desired.find_deployment(
         lambda other: not _is_failed_rollback(desired, other)
     )
-    is_superseded = False
+    keeps_failed_version = False
     if skips_failed and desired.in_progress is None:
         record = desired.find_deployment(lambda other: not _is_part_of_failed_change(desired, other))
         later = [other for other in desired.deployments if record is None or other.id > record.id]
-        is_superseded = any(other.is_kept_despite_failure for other in later)
+        keeps_failed_version = any(other.is_kept_despite_failure for other in later)
     if record is None:
         return LastChange(ChangeResult.NONE, served=served)
 
     result = _classify_deployment(desired, record)
     keys = ("start-timeout",) if result is ChangeResult.OPERATION_ONLY else ()
     started_at = record.started_at or record.since
-    return LastChange(result, started_at, record.group, record, keys, served, is_superseded)
+    return LastChange(result, started_at, record.group, record, keys, served, keeps_failed_version)
 
 
 def _is_failed_rollback(desired: DesiredFleet, record: Deployment) -> bool:
@@ -296,7 +297,8 @@ def _check_rollback_target(desired: DesiredFleet, to: int | None, service: str) 
     if desired.current is None and desired.deployments:
         detail = "the service has no version yet"
     elif desired.is_rolled_back:
-        detail = f"a user already rolled back to version {desired.current}"
+        named = "" if service in ("", DEFAULT_SERVICE) else f" {service}"
+        detail = f"a user already rolled{named} back to version {desired.current}"
 
     message = f"nothing to roll back: {detail}"
     if desired.is_rolled_back and desired.list_kept_controls():

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.failed_commands import list_compose_changes_since, remember_compose_change
 from loadbalancer.cli.commands.root import commands
-from loadbalancer.cli.errors import CommandError, ConnectionLostError, UnchangedOutageError
+from loadbalancer.cli.errors import CommandError, ConnectionLostError, PreexistingOutageError
 from tests.support.cli.responses import make_rollback, make_status
 
 URL = ("--url", "http://127.0.0.1:1")
@@ -23,7 +23,7 @@ URL = ("--url", "http://127.0.0.1:1")
         pytest.param("before", True, CommandError, False, id="a teammate's change"),
         pytest.param("meanwhile", True, CommandError, False, id="a change that has superseded ours"),
         pytest.param("meanwhile", True, ConnectionLostError, True, id="our change, which continues"),
-        pytest.param("before", False, UnchangedOutageError, True, id="the cause of an older outage"),
+        pytest.param("before", False, PreexistingOutageError, True, id="the cause of an older outage"),
         pytest.param("afterwards", True, CommandError, True, id="a later change"),
     ],
 )

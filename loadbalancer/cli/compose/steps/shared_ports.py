@@ -173,7 +173,7 @@ class SharedPorts:
             name = _get_service_name(web.fleet)
             order_again(client, applied, [name])
             urls = ", ".join(_wait_for_upstream(client, name))
-            judge_result(client, [name], sentences={name: f"{web.web.service}: is public at {urls}"})
+            judge_result(client, [name], success_messages={name: f"{web.web.service}: is public at {urls}"})
 
     def remove(self, fleets: Collection[str]) -> None:
         """Remove the services of these fleets from the server.
