@@ -63,7 +63,21 @@ class DetachedError(CommandError):
     code = ErrorCode.DEPLOYMENT_IN_PROGRESS
 
 
-class PreexistingOutageError(CommandError):
+class OutageError(CommandError):
+    """Every step of the command has succeeded, but a service does not serve.
+
+    Args:
+        services: The names of the services that do not serve.
+    """
+
+    code = ErrorCode.DEPLOYMENT_FAILED
+
+    def __init__(self, message: str, services: Sequence[str]) -> None:
+        super().__init__(message)
+        self.services = services
+
+
+class PreexistingOutageError(OutageError):
     """The command had nothing to change, and has failed only because a service does not serve."""
 
 
@@ -71,5 +85,14 @@ def raise_together(errors: Sequence[CommandError]) -> None:
     """Raise one error with the messages of all `errors` and the code of the first, unless there are none."""
     if len(errors) == 1:
         raise errors[0]
-    if errors:
-        raise CommandError("\n".join(map(str, errors)), code=errors[0].code)
+    if not errors:
+        return
+
+    message = "\n".join(map(str, errors))
+    outages = [error for error in errors if isinstance(error, OutageError)]
+    if len(outages) < len(errors):
+        raise CommandError(message, code=errors[0].code)
+
+    is_preexisting = all(isinstance(error, PreexistingOutageError) for error in outages)
+    error_type = PreexistingOutageError if is_preexisting else OutageError
+    raise error_type(message, [name for error in outages for name in error.services])

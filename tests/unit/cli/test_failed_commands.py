@@ -8,9 +8,14 @@ import pytest
 from click.testing import CliRunner
 
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.commands.failed_commands import list_compose_changes_since, remember_compose_change
+from loadbalancer.cli.commands.failed_commands import (
+    has_failed_since,
+    list_compose_changes_since,
+    remember_compose_change,
+    remember_failure,
+)
 from loadbalancer.cli.commands.root import commands
-from loadbalancer.cli.errors import CommandError, ConnectionLostError, PreexistingOutageError
+from loadbalancer.cli.errors import CommandError, ConnectionLostError, OutageError, PreexistingOutageError
 from tests.support.cli.responses import make_rollback, make_status
 
 URL = ("--url", "http://127.0.0.1:1")
@@ -23,7 +28,6 @@ URL = ("--url", "http://127.0.0.1:1")
         pytest.param("before", True, CommandError, False, id="a teammate's change"),
         pytest.param("meanwhile", True, CommandError, False, id="a change that has superseded ours"),
         pytest.param("meanwhile", True, ConnectionLostError, True, id="our change, which continues"),
-        pytest.param("before", False, PreexistingOutageError, True, id="the cause of an older outage"),
         pytest.param("afterwards", True, CommandError, True, id="a later change"),
     ],
 )
@@ -58,6 +62,77 @@ def test_rollback_after_a_failed_apply(
     assert CliRunner().invoke(commands, ["apply", "server.toml", *URL]).exit_code == 1
     assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == 0
     assert any(not request.get("check") for request in requests) is is_undone
+
+
+@pytest.fixture
+def rollbacks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
+    """The rollbacks that a server has started. Its last change concerns only the default service."""
+    started = []
+    changed_at = time.time() - 1
+
+    def undo_change(client: AdminClient, request: Any) -> Any:
+        if not request.get("check"):
+            started.append(request)
+        return make_rollback() | {"changed_at": changed_at}
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setattr(AdminClient, "undo_change", undo_change)
+    monkeypatch.setattr(AdminClient, "list_services", lambda client: {"services": [{"service": "default"}]})
+    monkeypatch.setattr(
+        AdminClient, "get_status", lambda client, **options: make_status("default", up=0, N=0)
+    )
+    return started
+
+
+@pytest.mark.parametrize(
+    ("command", "is_undone"),
+    [
+        ("up", False),
+        ("up --yse", False),
+        ("deploy --image a --image b", False),
+        ("apply missing.toml", False),
+        ("up --dry-run", True),
+        ("up --help", True),
+        ("up --destination staging", True),
+    ],
+)
+def test_rollback_after_a_typo(rollbacks: list[Any], command: str, is_undone: bool) -> None:
+    Path("lb.toml").write_text("x = =")
+
+    CliRunner().invoke(commands, [*command.split(), *URL])
+    assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == 0
+    assert bool(rollbacks) is is_undone
+
+
+@pytest.mark.parametrize(("not_serving", "is_undone"), [("default", True), ("api", False)])
+def test_rollback_after_an_outage_undoes_only_a_change_of_that_service(
+    rollbacks: list[Any], not_serving: str, is_undone: bool
+) -> None:
+    with pytest.raises(OutageError), remember_failure(AdminClient(URL[1])):
+        raise PreexistingOutageError("it does not serve", [not_serving])
+
+    assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == (0 if is_undone else 1)
+    assert bool(rollbacks) is is_undone
+    assert CliRunner().invoke(commands, ["rollback", "--last-successful", *URL]).exit_code == 0
+
+
+def test_success_of_one_service_keeps_the_failure_of_another(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    client = AdminClient(URL[1])
+    with pytest.raises(CommandError), remember_failure(client, ["api"]):
+        raise CommandError("the image does not build")
+
+    with remember_failure(client, ["web"]):
+        pass
+    assert has_failed_since(client, 0, "api")
+    assert not has_failed_since(client, 0, "web")
+
+    with remember_failure(client):
+        pass
+    assert not has_failed_since(client, 0, "api")
 
 
 @pytest.mark.parametrize(("state", "exit_code"), [("serving", 0), ("down", 1)])
