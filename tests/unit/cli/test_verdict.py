@@ -61,7 +61,9 @@ def test_only_present_trouble_of_a_changed_service_fails(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     status = make_status("shop", state=state, up=int(state != "down"))
-    checks = [{"outcome": page, "status": 500 if page == "failed" else 200, "message": "GET /"}] if page else []
+    checks = (
+        [{"outcome": page, "status": 500 if page == "failed" else 200, "message": "GET /"}] if page else []
+    )
     monkeypatch.setattr(AdminClient, "get_status", lambda client, **options: status)
     monkeypatch.setattr(AdminClient, "check_pages", lambda client: {"checks": checks})
     changed, unchanged = (["shop"], []) if role == "changed" else ([], ["shop"])
