@@ -18,9 +18,11 @@ left half done if the load balancer is killed.
 """
 
 import errno
+import fnmatch
 import io
 import json
 import os
+import select
 import shutil
 import sqlite3
 import stat
@@ -29,7 +31,7 @@ import sys
 import tarfile
 import tempfile
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import IO, Any, cast
@@ -62,6 +64,9 @@ _DUCKDB_JOURNAL_SUFFIX = ".wal"
 
 Message = dict[str, Any]
 
+DatabasePatterns = Mapping[str, tuple[Sequence[str], Sequence[str]]]
+"""The `markers` and the `files` of each `databases.DatabaseKind`."""
+
 
 class MalformedArchiveError(Exception):
     """A member has an unknown type, or does not lie inside its root."""
@@ -74,7 +79,7 @@ class Root:
     Args:
         is_mount: Whether the directory itself cannot be renamed, so that its entries must be replaced.
         size: The bytes of its members that `unpack` gets.
-        aside: Where `unpack` keeps the present data. Without it, a root that has data is an error.
+        replaced_data_path: Where `unpack` keeps the present data. Without it, that data is an error.
         links: The directory from which the load balancer's own links start, and the one into which they lead.
     """
 
@@ -82,7 +87,7 @@ class Root:
     path: str
     is_mount: bool = False
     size: int = 0
-    aside: str = ""
+    replaced_data_path: str = ""
     links: tuple[str, str] | None = None
 
     @property
@@ -109,13 +114,19 @@ class Output:
         self._buffer += data
 
     def flush(self) -> None:
-        """Write a frame. An empty one keeps the proxies on the way from taking the connection for idle."""
-        self._write_frame(self._number, self._buffer)
-        self._buffer.clear()
+        """Write the buffered members. This waits for as long as the client does not read."""
+        if self._buffer:
+            self._write_frame(self._number, self._buffer)
+            self._buffer.clear()
+
+    def keep_alive(self) -> None:
+        """Write an empty frame, so that no proxy takes the connection for idle. This never waits."""
+        _, writable, _ = select.select([], [self._file], [], 0)
+        if writable:
+            self._write_frame(self._number, b"")
 
     def send(self, message: Message) -> None:
-        if self._buffer:
-            self.flush()
+        self.flush()
         self._write_frame(MESSAGE, json.dumps(message).encode())
 
     def _write_frame(self, number: int, contents: bytes | bytearray) -> None:
@@ -130,10 +141,11 @@ class Output:
 class Packer:
     """Writes the members of roots whose programs may be running."""
 
-    def __init__(self, request: Message, output: Output) -> None:
+    def __init__(self, request: Message, roots: list[Root], output: Output) -> None:
+        self._roots = roots
         self._output = output
         self._is_live: bool = request["is_live"]
-        self._database_markers: dict[str, list[str]] = request["database_markers"]
+        self._database_patterns: DatabasePatterns = request["database_patterns"]
         self._database_suffixes = tuple(request["database_suffixes"])
         self._journal_suffixes: list[str] = request["journal_suffixes"]
         self._scratch: str | None = request["scratch"]
@@ -143,15 +155,15 @@ class Packer:
         self.findings: list[Message] = []
         """The files that were left out, or that changed while they were read."""
 
-    def pack(self, roots: list[Root]) -> None:
+    def pack(self) -> None:
         # A row may refer to a file, and programs write the file first. The files are therefore listed only
         # when all databases have been copied.
-        for root in roots:
+        for root in self._roots:
             for path, name, status in self._walk(root, root.path, root.name, should_report=False):
-                if _is_sqlite(path, status):
+                if is_sqlite(path, status):
                     self._pack_sqlite(root, path, name, status)
 
-        for root in roots:
+        for root in self._roots:
             for path, name, status in self._walk(root, root.path, root.name, should_report=True):
                 if (root.number, path) not in self._sqlite_files:
                     self._pack_entry(root, path, name, status)
@@ -162,7 +174,7 @@ class Packer:
         """Yield the path, the member name and the status of everything at `path`, parents first."""
         try:
             status = os.lstat(path)
-            if stat.S_ISLNK(status.st_mode) and _is_own_link(root, path):
+            if stat.S_ISLNK(status.st_mode) and _links_to_version_folder(root, path):
                 path = os.path.realpath(path)
                 status = os.lstat(path)
             children = _list_names(path) if stat.S_ISDIR(status.st_mode) else []
@@ -173,22 +185,20 @@ class Packer:
                 self._report(root, name, "unreadable", error.strerror)
             return
 
-        if children and self._is_live and (database := self._find_database(children)):
+        database, owned = "", set[str]()
+        if children and self._is_live:
+            database, owned = find_database(path, children, self._database_patterns)
+        if database:
+            # If the database shares its directory, the other files are saved, and one of its own is named.
+            is_alone = len(owned) == len(children)
             if should_report:
-                self._report(root, name, "database", database)
-            return
+                self._report(root, name if is_alone else f"{name}/{min(owned)}", "database", database)
+            if is_alone:
+                return
 
         yield path, name, status
-        for child in sorted(children):
+        for child in sorted(set(children) - owned):
             yield from self._walk(root, f"{path}/{child}", f"{name}/{child}", should_report=should_report)
-
-    def _find_database(self, names: list[str]) -> str:
-        """Return the database program that owns a directory with these entries, or an empty string."""
-        present = set(names)
-        for database, markers in self._database_markers.items():
-            if present.issuperset(markers):
-                return database
-        return ""
 
     def _pack_entry(self, root: Root, path: str, name: str, status: os.stat_result) -> None:
         """Pack one entry, but not its children. Sockets, pipes and devices hold no data."""
@@ -197,7 +207,8 @@ class Packer:
         elif stat.S_ISLNK(status.st_mode):
             with suppress(FileNotFoundError):
                 self._write_header(root, name, status, tarfile.SYMTYPE, target=os.readlink(path))
-        elif _is_sqlite(path, status):  # It has been created since the first pass.
+            self._check_link_target(root, path, name)
+        elif is_sqlite(path, status):  # It has been created since the first pass.
             self._pack_sqlite(root, path, name, status)
         elif stat.S_ISREG(status.st_mode) and (file := self._try_to_open(root, path, name)):
             with file:
@@ -205,6 +216,18 @@ class Packer:
                     self._pack_database_file(root, path, name, file)
                 else:
                     self._pack_file(root, name, file)
+
+    def _check_link_target(self, root: Root, path: str, name: str) -> None:
+        """Report a link in a persistent path whose target the backup lacks.
+
+        In a volume, a link's target depends on the mounts of the service's container, which are unknown here.
+        """
+        if root.links is None or not os.path.exists(path):
+            return
+
+        target = os.path.realpath(path)
+        if not any(f"{target}/".startswith(f"{other.path}/") for other in self._roots):
+            self._report(root, name, "link", os.fsencode(target).decode(errors="replace"))
 
     def _try_to_open(self, root: Root, path: str, name: str) -> IO[bytes] | None:
         try:
@@ -222,7 +245,7 @@ class Packer:
             is_whole = _is_unchanged(file, status)
         else:
             contents = io.BytesIO()
-            is_whole = _copy_unchanged(file, contents)
+            is_whole = copy_unchanged(file, contents)
             self._write_file(root, name, status, contents, contents.tell())
 
         if not is_whole:
@@ -232,7 +255,7 @@ class Packer:
         """Pack a database that SQLite cannot read, if nothing writes to it for as long as a copy takes."""
         status = os.fstat(file.fileno())
         with self._make_scratch_file(status.st_size) as copy:
-            if self._has_journal(path) or not _copy_unchanged(file, copy) or self._has_journal(path):
+            if self._has_journal(path) or not copy_unchanged(file, copy) or self._has_journal(path):
                 self._report(root, name, "database")
             else:
                 self._write_file(root, name, status, copy, copy.tell())
@@ -243,9 +266,12 @@ class Packer:
 
     def _pack_sqlite(self, root: Root, path: str, name: str, status: os.stat_result) -> None:
         self._sqlite_files.update((root.number, path + end) for end in ("", *self._journal_suffixes))
+
+        # The application's writers may wait for the copy, so the copy must never wait for a slow client.
+        self._output.flush()
         try:
             with self._make_scratch_file(status.st_size) as copy:
-                self._copy_sqlite(path, copy.name)
+                copy_sqlite(path, copy.name, "rw", self._output.keep_alive)
                 self._write_file(root, name, status, copy, os.fstat(copy.fileno()).st_size)
         except sqlite3.Error as error:
             # A visitor may have uploaded a broken database, which must not make every backup fail.
@@ -254,20 +280,6 @@ class Packer:
             elif file := self._try_to_open(root, path, name):
                 with file:
                     self._pack_database_file(root, path, name, file)
-
-    def _copy_sqlite(self, path: str, destination: str) -> None:
-        uri = f"file:{quote(os.fsencode(path))}?mode=rw"
-        with (
-            closing(sqlite3.connect(uri, uri=True, timeout=LOCK_TIMEOUT_SECONDS)) as source,
-            closing(sqlite3.connect(destination)) as copy,
-        ):
-            copy.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")
-            os.unlink(destination)  # The copy must not outlast a killed process.
-
-            # Outside a read transaction, the backup would start over after each write of the application.
-            source.execute("BEGIN")
-            source.execute("PRAGMA schema_version").fetchall()
-            source.backup(copy, pages=_SQLITE_STEP_PAGES, progress=lambda *_: self._output.flush())
 
     @contextmanager
     def _make_scratch_file(self, size: int) -> Iterator[IO[bytes]]:
@@ -310,11 +322,49 @@ class Packer:
         self.findings.append({"number": root.number, "path": path, "kind": kind, "detail": detail or ""})
 
 
+def copy_sqlite(path: str, destination: str, mode: str, on_progress: Callable[[], None]) -> None:
+    """Copy a database through the backup API. May raise `sqlite3.Error`.
+
+    Args:
+        destination: An empty file that the caller has open. It is unlinked, so that it does not outlast a
+            killed process.
+        mode: With `rw`, SQLite can recover a database after a crash. With `ro`, it never changes one.
+        on_progress: It is called while the database is locked, so it must not block.
+    """
+    uri = f"file:{quote(os.fsencode(path))}?mode={mode}"
+    with (
+        closing(sqlite3.connect(uri, uri=True, timeout=LOCK_TIMEOUT_SECONDS)) as source,
+        closing(sqlite3.connect(destination)) as copy,
+    ):
+        copy.executescript("PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF")
+        os.unlink(destination)
+
+        # Outside a read transaction, the backup would start over after each write of the application.
+        source.execute("BEGIN")
+        source.execute("PRAGMA schema_version").fetchall()
+        source.backup(copy, pages=_SQLITE_STEP_PAGES, progress=lambda *_: on_progress())
+
+
+def find_database(directory: str, names: list[str], patterns: DatabasePatterns) -> tuple[str, set[str]]:
+    """Return the kind of the database in a directory, or an empty string, and which of `names` it owns."""
+    present = set(names)
+
+    def has_marker(marker: str) -> bool:
+        pattern = marker.removesuffix("/")
+        matches = fnmatch.filter(names, pattern) if "*" in pattern else present & {pattern}
+        return any(os.path.isdir(f"{directory}/{name}") == marker.endswith("/") for name in matches)
+
+    for database, (markers, files) in patterns.items():
+        if all(map(has_marker, markers)):
+            return database, {name for pattern in files for name in fnmatch.filter(names, pattern)}
+    return "", set()
+
+
 def _list_names(directory: str) -> list[str]:
     return [name for name in os.listdir(directory) if not name.startswith(STAGING_PREFIX)]
 
 
-def _is_own_link(root: Root, path: str) -> bool:
+def _links_to_version_folder(root: Root, path: str) -> bool:
     """Return whether a link leads to persistent data that has stayed in a version folder."""
     if root.links is None:
         return False
@@ -328,7 +378,7 @@ def _open_file(path: str) -> IO[bytes]:
     return open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb", buffering=0)
 
 
-def _is_sqlite(path: str, status: os.stat_result) -> bool:
+def is_sqlite(path: str, status: os.stat_result) -> bool:
     # A database consists of whole pages, so few other files have to be opened.
     if not stat.S_ISREG(status.st_mode) or not status.st_size or status.st_size % _SQLITE_MIN_PAGE_BYTES:
         return False
@@ -342,7 +392,7 @@ def _is_unchanged(file: IO[bytes], before: os.stat_result) -> bool:
     return (before.st_size, before.st_mtime_ns) == (after.st_size, after.st_mtime_ns)
 
 
-def _copy_unchanged(file: IO[bytes], copy: IO[bytes]) -> bool:
+def copy_unchanged(file: IO[bytes], copy: IO[bytes]) -> bool:
     """Copy a file, and return whether it has stayed the same during one of the attempts."""
     for _ in range(MAX_READ_ATTEMPTS):
         status = os.fstat(file.fileno())
@@ -384,7 +434,7 @@ class LimitedReader:
 
     def read(self, size: int) -> bytes:
         if size > BLOCK_BYTES or size < 0:
-            raise MalformedArchiveError("a header is too long")
+            raise MalformedArchiveError("a tar header is too long")
         size = min(size, self._size - self._position)
         data = self._file.read(size)
         if len(data) < size:
@@ -465,18 +515,47 @@ class StagedRoot:
         return [name for name in names if os.path.lexists(f"{self.directory}/{name}")]
 
     def copy_aside(self, reserve: int, stack: ExitStack) -> None:
-        if not self.root.aside:
+        if not self.root.replaced_data_path:
             if self.root.has_data:
                 raise FileExistsError(errno.EEXIST, "data has appeared there meanwhile", self.root.path)
             return
 
-        destination = self.root.aside if self.root.is_mount else os.path.dirname(self.root.aside)
+        destination = self.root.replaced_data_path
+        if not self.root.is_mount:
+            destination = os.path.dirname(destination)
         _make_directories(destination, stack)
         for name in self._list_present():
             if os.path.lexists(f"{destination}/{name}"):
                 raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), f"{destination}/{name}")
             stack.callback(self._discard_copy, f"{destination}/{name}")
-            _copy_tree(f"{self.directory}/{name}", f"{destination}/{name}", reserve)
+            self._copy_tree(f"{self.directory}/{name}", f"{destination}/{name}", reserve)
+
+    def _copy_tree(self, source: str, destination: str, reserve: int) -> None:
+        """Copy what is about to be replaced. A hard link is as good as a copy then, and takes no space."""
+        # A copy of the load balancer's own link would dangle, because the link is relative.
+        if os.path.islink(source) and _links_to_version_folder(self.root, source):
+            target = os.path.realpath(source)
+            for suffix in ("", *self._journal_suffixes):
+                if os.path.lexists(target + suffix) and not os.path.lexists(destination + suffix):
+                    self._copy_tree(target + suffix, destination + suffix, reserve)
+            return
+
+        status = os.lstat(source)
+        if stat.S_ISDIR(status.st_mode):
+            os.mkdir(destination, 0o700)
+            for name in os.listdir(source):
+                self._copy_tree(f"{source}/{name}", f"{destination}/{name}", reserve)
+        elif stat.S_ISLNK(status.st_mode):
+            os.symlink(os.readlink(source), destination)
+        elif stat.S_ISREG(status.st_mode):
+            with suppress(OSError):
+                os.link(source, destination)
+                return
+            _check_space(os.path.dirname(destination), status.st_size + reserve)
+            shutil.copyfile(source, destination)
+        else:
+            return
+        _set_attributes(destination, _describe(status))
 
     def commit(self) -> None:
         self._is_committed = True
@@ -520,7 +599,7 @@ def unpack(request: Message, roots: list[Root], input: IO[bytes], output: Output
         for one in staged.values():
             one.copy_aside(request["reserve"], stack)
         # The services are stopped now, and a flush also waits for other programs. Hard links need none.
-        if any(root.aside and root.is_mount for root in roots):
+        if any(root.replaced_data_path and root.is_mount for root in roots):
             os.sync()
         output.send({})
 
@@ -546,7 +625,7 @@ def _extract(reader: LimitedReader, staged: dict[str, StagedRoot]) -> None:
         raise MalformedArchiveError(str(error)) from None
 
     if not reader.is_exhausted:
-        raise MalformedArchiveError("a header is invalid")
+        raise MalformedArchiveError("a tar header is invalid")
     for root in staged.values():
         root.finish()
 
@@ -603,26 +682,6 @@ def _set_attributes(path: str, member: tarfile.TarInfo) -> None:
     os.utime(path, (member.mtime, member.mtime), follow_symlinks=False)
 
 
-def _copy_tree(source: str, destination: str, reserve: int) -> None:
-    """Copy what is about to be deleted. A hard link is as good as a copy then, and takes no space."""
-    status = os.lstat(source)
-    if stat.S_ISDIR(status.st_mode):
-        os.mkdir(destination, 0o700)
-        for name in os.listdir(source):
-            _copy_tree(f"{source}/{name}", f"{destination}/{name}", reserve)
-    elif stat.S_ISLNK(status.st_mode):
-        os.symlink(os.readlink(source), destination)
-    elif stat.S_ISREG(status.st_mode):
-        with suppress(OSError):
-            os.link(source, destination)
-            return
-        _check_space(os.path.dirname(destination), status.st_size + reserve)
-        shutil.copyfile(source, destination)
-    else:
-        return
-    _set_attributes(destination, _describe(status))
-
-
 def _remove_tree(path: str) -> None:
     """Remove a file, or a directory with all that it holds, as far as that is possible."""
     with suppress(OSError):
@@ -653,8 +712,8 @@ def run(input: IO[bytes], output: Output) -> Message:
 
         # Packing reads no more input, and an engine would keep accepting output that nobody receives.
         threading.Thread(target=_exit_at_end_of_input, daemon=True).start()
-        packer = Packer(request, output)
-        packer.pack(roots)
+        packer = Packer(request, roots, output)
+        packer.pack()
         return {"findings": packer.findings}
     except MalformedArchiveError as error:
         return {"error": str(error), "errno": errno.EBADMSG, "path": ""}

@@ -20,20 +20,20 @@ from loadbalancer.artifacts.backup.data_stream import DataTool, Frame
 from loadbalancer.artifacts.backup.data_tool import Message, Root
 from loadbalancer.artifacts.backup.databases import (
     DATABASE_FILE_SUFFIXES,
-    DATABASE_KINDS,
+    DATABASE_PATTERNS,
     explain_live_database,
 )
 from loadbalancer.artifacts.backup.format import ExternalData
-from loadbalancer.artifacts.folders.store import PERSISTENT_DIRECTORY
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.replica_set import MOVED, FleetPhase
-from loadbalancer.platform.backup.inventory import list_data, look_up
+from loadbalancer.platform.backup.inventory import list_data, locate_links, look_up
 from loadbalancer.platform.backup.lease import Lease
 from loadbalancer.platform.backup.quiescing import keep_stopped, quiesce, select_writers
+from loadbalancer.platform.backup.unsaved_data import check_unsaved_data, reject_data_loss
 from loadbalancer.platform.control.service_controller import ServiceController
 
 MAX_LISTED_FILES = 10
-"""How many unreadable or changed files are named. A whole directory of them would bury the other lines."""
+"""How many files of one kind are named. A whole directory of them would bury the other lines."""
 
 log = structlog.get_logger(__name__)
 
@@ -93,6 +93,9 @@ class DataExporter:
 
     async def export(self, *, is_move: bool) -> AsyncGenerator[bytes]:
         """Yield the stream. May raise `LoadBalancerError`."""
+        if is_move:
+            reject_data_loss(await check_unsaved_data(self._controllers), "the move would lose data")
+
         sources, projects = await self._list_sources()
         move = None
         findings = []
@@ -202,11 +205,10 @@ async def _request_packing(tool: DataTool, sources: Sequence[_Source], *, is_liv
     roots = []
     scratch = None
     for number, source in enumerate(sources):
-        links = None
+        backend = source.controller.backend
         if source.data.kind == "persistent path":
-            folders = source.controller.backend.folders().root
-            links = (str(folders / PERSISTENT_DIRECTORY), str(folders))
-            scratch = str(folders.parent)  # The system's temporary directory may be in memory.
+            scratch = str(backend.folders().root.parent)  # The system's temporary directory may be in memory.
+        links = locate_links(backend, source.data)
         roots.append(Root(number, tool.paths[source.data.location], links=links))
 
     await tool.request(
@@ -214,7 +216,7 @@ async def _request_packing(tool: DataTool, sources: Sequence[_Source], *, is_liv
         roots,
         is_live=is_live,
         scratch=scratch,
-        database_markers={name: kind.markers for name, kind in DATABASE_KINDS.items()},
+        database_patterns=DATABASE_PATTERNS,
         database_suffixes=DATABASE_FILE_SUFFIXES,
     )
 
@@ -222,12 +224,16 @@ async def _request_packing(tool: DataTool, sources: Sequence[_Source], *, is_liv
 def _build_report(sources: Sequence[_Source], findings: Sequence[Message], move: str) -> DataReport:
     copied = [CopiedData(location=source.data.location, omitted=[]) for source in sources]
     databases = []
+    links = []
     unreadable = []
     changed = []
     for finding in findings:
         subject = sources[finding["number"]].describe(finding["path"])
         if finding["kind"] == "changed":
             changed.append(f"{subject} changed while it was read, so its copy may be incomplete")
+            continue
+        if finding["kind"] == "link":
+            links.append(f"{subject} is only saved as a link, without its target {finding['detail']}")
             continue
 
         copied[finding["number"]]["omitted"].append(finding["path"])
@@ -237,7 +243,11 @@ def _build_report(sources: Sequence[_Source], findings: Sequence[Message], move:
             unreadable.append(f"{subject} cannot be read: {finding['detail']}")
 
     return DataReport(
-        data=copied, databases=databases, warnings=_shorten(changed), problems=_shorten(unreadable), move=move
+        data=copied,
+        left_out=databases + _shorten(links),
+        warnings=_shorten(changed),
+        problems=_shorten(unreadable),
+        move=move,
     )
 
 

@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator, Iterator, Sequence
 from loadbalancer import __version__
 from loadbalancer.api.defaults import COMPOSE_PROJECT_PREFIX
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.plan import format_note
 from loadbalancer.artifacts.backup.folder_archive import pack_folder
 from loadbalancer.artifacts.backup.format import BACKUP_FORMAT, ExternalData, ServerBackup, ServiceBackup
 from loadbalancer.artifacts.disk import run_disk_io
@@ -23,6 +24,7 @@ from loadbalancer.errors import BackendError, BadRequestError, ConflictError
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.platform.backup.data_export import DataExporter
 from loadbalancer.platform.backup.inventory import list_data, look_up
+from loadbalancer.platform.backup.unsaved_data import check_unsaved_data
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
@@ -74,6 +76,11 @@ class BackupExporter:
             else:
                 problems.append(f"{entry.name}: its versions are missing, because it has not started")
             services.append(service)
+
+        # They are notes, so that the clients of earlier releases print them too, and so does `restore`.
+        unsaved = await check_unsaved_data(self._manager.controllers)
+        notes += (f"the backup has no reliable copy of some files of {format_note(note)}" for note in unsaved)
+
         return ServerBackup(
             format=BACKUP_FORMAT,
             release=__version__,

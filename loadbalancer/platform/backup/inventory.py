@@ -4,7 +4,7 @@ import asyncio
 
 from loadbalancer.artifacts.backup.format import ExternalData
 from loadbalancer.artifacts.folders.persistent_paths import PersistentPaths
-from loadbalancer.artifacts.folders.store import FolderStore
+from loadbalancer.artifacts.folders.store import PERSISTENT_DIRECTORY, FolderStore
 from loadbalancer.config.values.data_paths import parse_paths
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.backup_driver import DataLookup, look_up_path
@@ -30,6 +30,14 @@ async def look_up(backend: Backend, data: ExternalData) -> DataLookup:
     if data.kind == "persistent path":
         return await asyncio.to_thread(lambda: look_up_path(_locate(backend, data.name)))
     return await backend.backup_driver().look_up(data)
+
+
+def locate_links(backend: Backend, data: ExternalData) -> tuple[str, str] | None:
+    """Return the value of `Root.links` for some data."""
+    if data.kind != "persistent path":
+        return None
+    folders = backend.folders().root
+    return str(folders / PERSISTENT_DIRECTORY), str(folders)
 
 
 def _locate(backend: Backend, path: str) -> str:

@@ -7,8 +7,9 @@ from loadbalancer.artifacts.backup.format import BackupManifest, ServiceBackup
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.platform.backup.data_import import DataPlan, FoundData, StagedData, plan_replacement
-from loadbalancer.platform.backup.inventory import list_data, look_up
-from loadbalancer.platform.backup.quiescing import Controllers, quiesce, select_writers
+from loadbalancer.platform.backup.inventory import list_data, locate_links, look_up
+from loadbalancer.platform.backup.quiescing import Controllers, check_stoppable, quiesce, select_writers
+from loadbalancer.platform.backup.unsaved_data import DIVERGED_ADVICE, list_diverged_paths
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.util.clock_and_random import new_token, to_datetime, wall_time
 
@@ -43,6 +44,7 @@ class ProjectRestore:
                 code=ErrorCode.UNKNOWN_SERVICE,
             )
         self._writers = select_writers(controllers, {one.project for one in self._running.values()})
+        self._container_warnings: list[str] = []
 
     async def plan(self) -> DataPlan:
         needed = []
@@ -56,24 +58,40 @@ class ProjectRestore:
                 counterpart = by_key.get((data.kind, data.name, data.replica))
                 if controller is not None and counterpart is not None and data.is_copyable:
                     lookup = await look_up(controller.backend, counterpart)
-                    needed.append(FoundData(service.name, data, lookup))
+                    links = locate_links(controller.backend, counterpart)
+                    needed.append(FoundData(service.name, data, lookup, links))
                 elif data.location in self._manifest.data:
+                    reason = "no longer uses it" if controller else "no longer runs here"
                     unused.append(
-                        f"{service.name}: {data.describe()} is not restored, as it is no longer used"
+                        f"{service.name}: {data.describe()} is not restored, because the service {reason}"
                     )
 
         aside = f"replaced-data-{to_datetime(wall_time()):%Y%m%d-%H%M%S}-{new_token(2)}"
         plan = plan_replacement(self._manifest, needed, aside)
-        plan.kept += unused
+        plan.skip_reasons += unused
         if not plan.destinations:
-            reasons = "".join(f"; {reason}" for reason in plan.kept)
+            reasons = "".join(f"; {reason}" for reason in plan.skip_reasons)
             raise ConflictError(
                 f"the backup has no data to restore for {self._name}{reasons}",
                 code=ErrorCode.INCOMPLETE_BACKUP,
             )
 
         await self._check_unshared(plan)
+        await self._check_linked(plan)
+        self._container_warnings = await check_stoppable(self._writers)
         return plan
+
+    async def _check_linked(self, plan: DataPlan) -> None:
+        """Raise `ConflictError` if a program would keep reading its own file instead of the restored one."""
+        replaced = {(one.service, one.data.name) for one in plan.destinations}
+        for name, controller in self._running.items():
+            for path in await list_diverged_paths(controller.service):
+                if (name, str(path)) in replaced:
+                    raise ConflictError(
+                        f"{name} has its own copy of {path} instead of the persistent data, so it would not "
+                        f"read the restored one; {DIVERGED_ADVICE}",
+                        code=ErrorCode.CONFLICT,
+                    )
 
     async def _check_unshared(self, plan: DataPlan) -> None:
         replaced = {destination.data.location for destination in plan.destinations}
@@ -89,6 +107,8 @@ class ProjectRestore:
                     )
 
     def list_notes(self) -> Iterator[str]:
+        yield from self._container_warnings
+
         for service in self._services:
             controller = self._running.get(service.name)
             saved = (service.state or {}).get("current")
@@ -100,6 +120,7 @@ class ProjectRestore:
 
     async def replace(self, staged: StagedData) -> None:
         async with quiesce(self._writers):
+            await self._check_linked(staged.plan)  # A program may have replaced a link during the upload.
             await staged.commit()
 
     async def wait_until_started(self) -> list[str]:

@@ -8,8 +8,10 @@ from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.plan import format_note
 from loadbalancer.errors import BackendError, ConflictError
 from loadbalancer.fleet.model.replica_set import MOVED
+from loadbalancer.platform.backup.unsaved_data import check_writable_layers, reject_data_loss
 from loadbalancer.platform.control.dependencies import order_for_stop
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.service.service import Service
@@ -29,17 +31,27 @@ def select_writers(controllers: Controllers, projects: Collection[str]) -> dict[
     }
 
 
+async def check_stoppable(controllers: Controllers) -> list[str]:
+    """Raise `ConflictError` if a container has data, because a replica that stops loses its container.
+    Otherwise return the warnings about its other files.
+    """
+    notes = await check_writable_layers(controller.service for controller in controllers.values())
+    reject_data_loss(notes, "that would delete the data in a container")
+    return [format_note(note) for note in notes]
+
+
 @asynccontextmanager
 async def quiesce(controllers: Controllers) -> AsyncIterator[None]:
     """Stop the replicas and jobs of services, each before those that it depends on, and start them again at
     the end of the block. Requests wait meanwhile, as they do for a `stop-first` deployment.
 
     Raises:
-        LoadBalancerError: A deployment is running, or a replica cannot be stopped.
+        LoadBalancerError: A deployment is running, a container has data, or a replica cannot be stopped.
     """
     holder = new_token(4)
     for name, controller in controllers.items():
         _check_idle(name, controller.service)
+    await check_stoppable(controllers)
 
     try:
         for names in order_for_stop(controllers):

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from loadbalancer.artifacts.backup.data_stream import DataTool, run_local_tool
-from loadbalancer.artifacts.backup.data_tool import Root
-from loadbalancer.artifacts.backup.databases import DATABASE_FILE_SUFFIXES, DATABASE_KINDS
+from loadbalancer.artifacts.backup.data_tool import Output, Packer, Root
+from loadbalancer.artifacts.backup.databases import DATABASE_FILE_SUFFIXES, DATABASE_PATTERNS
 from loadbalancer.artifacts.backup.format import InvalidBackupError
 from loadbalancer.artifacts.disk import DiskFullError
 from tests.support.folders import write_files
@@ -22,8 +22,7 @@ async def pack(*roots: Root) -> tuple[bytes, dict[str, str]]:
     """Return the members, and the kind of each finding by its path."""
     members = b""
     async with run_local_tool([]) as tool:
-        markers = {name: kind.markers for name, kind in DATABASE_KINDS.items()}
-        options = {"database_markers": markers, "database_suffixes": DATABASE_FILE_SUFFIXES}
+        options = {"database_patterns": DATABASE_PATTERNS, "database_suffixes": DATABASE_FILE_SUFFIXES}
         await tool.request("pack", roots, is_live=True, scratch=None, **options)
         while not (frame := await tool.read_frame()).is_message:
             members += frame.contents
@@ -71,7 +70,7 @@ async def test_replaces_data_only_at_the_last_step(tmp_path: Path, is_mount: boo
     aside = tmp_path / "aside" / "data"
     for steps in range(3):
         async with run_local_tool([]) as tool:
-            await stage(tool, members, data, is_mount=is_mount, aside=str(aside))
+            await stage(tool, members, data, is_mount=is_mount, replaced_data_path=str(aside))
             for _ in range(steps):
                 await advance(tool)
         if steps < 2:
@@ -110,11 +109,72 @@ async def test_follows_only_the_links_to_data_in_a_version_folder(tmp_path: Path
     (data / "rows.json").symlink_to("../../1/data/rows.json")
     (data / "outside").symlink_to(tmp_path / "secret")
 
-    members, _ = await pack(Root(0, str(data), links=(str(data.parent), str(tmp_path / "root"))))
+    (data / "inside").symlink_to("own")
+    links = (str(data.parent), str(tmp_path / "root"))
 
+    members, findings = await pack(Root(0, str(data), links=links))
+
+    assert findings == {"outside": "link"}
     with tarfile.open(fileobj=io.BytesIO(members)) as archive:
         assert archive.getmember("data/0/rows.json").isfile()
         assert archive.getmember("data/0/outside").issym()
+
+    write_files(tmp_path, {"root/1/data/rows.json-wal": "journal"})
+    async with run_local_tool([]) as tool:
+        await stage(tool, members, data, links=links, replaced_data_path=str(tmp_path / "aside" / "data"))
+        await advance(tool)
+        await advance(tool)
+    assert (tmp_path / "aside/data/rows.json").read_text() == "rows"
+    assert (tmp_path / "aside/data/rows.json-wal").read_text() == "journal"
+    assert (tmp_path / "aside/data/outside").is_symlink()
+
+
+async def test_uploads_with_the_names_of_markers_take_no_other_upload_with_them(tmp_path: Path) -> None:
+    for kind, (markers, _) in DATABASE_PATTERNS.items():
+        names = [marker.removesuffix("/").replace("*", "1") for marker in markers]
+        write_files(tmp_path / kind, dict.fromkeys([*names, "appendonlydir", "photo"], ""))
+    redis = ("appendonly.aof.manifest", "appendonly.aof.1.base.rdb", "appendonly.aof.1.incr.aof")
+    write_files(tmp_path / "appendonlydir", dict.fromkeys(redis, ""))
+
+    members, findings = await pack(Root(0, str(tmp_path)))
+
+    packed = set(list_members(members))
+    assert packed >= {
+        f"data/0/{kind}/{name}" for kind in DATABASE_PATTERNS for name in ("appendonlydir", "photo")
+    }
+    assert findings["appendonlydir"] == findings["LMDB/data.mdb"] == "database"
+    assert not [name for name in packed if ".aof" in name or ".mdb" in name]
+
+
+def test_no_database_is_locked_while_the_output_may_block(tmp_path: Path) -> None:
+    databases = [tmp_path / f"{number}.db" for number in range(3)]
+    for path in databases:
+        with closing(sqlite3.connect(path)) as database:
+            database.executescript("PRAGMA synchronous = OFF; CREATE TABLE t (n)")
+
+    sent = bytearray()
+
+    class FullPipe(io.FileIO):
+        """Never has room, so each write stands for one that waits for the client."""
+
+        def write(self, data: Any) -> int:
+            for path in databases:
+                with closing(sqlite3.connect(path, timeout=0)) as writer:
+                    try:
+                        writer.execute("BEGIN EXCLUSIVE")
+                    except sqlite3.OperationalError:
+                        pytest.fail(f"{path} is locked")
+            sent.extend(data)
+            return len(data)
+
+    request: dict[str, Any] = {"is_live": True, "scratch": None, "reserve": 0, "journal_suffixes": []}
+    request |= {"database_patterns": {}, "database_suffixes": []}
+    reading, writing = os.pipe()
+    with FullPipe(reading) as pipe, open(writing, "wb"):
+        output = Output(pipe)
+        Packer(request, [Root(0, str(tmp_path))], output).pack()
+        output.flush()
+    assert sent.count(b"SQLite format 3") == len(databases)
 
 
 @pytest.mark.parametrize(

@@ -2,7 +2,10 @@
 
 import io
 import json
+import os
+import sqlite3
 import tarfile
+from contextlib import closing
 from pathlib import Path, PurePath
 
 import pytest
@@ -140,3 +143,23 @@ def test_merged_upload_is_left_out_once_it_has_been_deleted(tmp_path: Path) -> N
 
     with tarfile.open(fileobj=io.BytesIO(b"".join(pack_folder(store, NAME, ["media"])))) as archive:
         assert [name for name in archive.getnames() if name.endswith(".jpg")] == [f"{NAME}/media/kept.jpg"]
+
+
+def test_database_in_a_folder_is_copied_whole_or_left_out(tmp_path: Path) -> None:
+    store = FolderStore(tmp_path / "old")
+    store.create(NAME, [])
+    store.mark_built(NAME)
+    os.utime(store.root / f"{NAME}.built", (0, 0))
+    for name in ("CURRENT", "LOCK", "MANIFEST-1", "1.ldb", "idle.db"):
+        (store.root / NAME / name).touch()
+
+    with closing(sqlite3.connect(store.root / NAME / "rows", isolation_level=None)) as database:
+        database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (n); INSERT INTO t VALUES (1)")
+        database.executescript("BEGIN; INSERT INTO t VALUES (2)")
+        archive = io.BytesIO(b"".join(pack_folder(store, NAME)))
+
+    assert os.listdir(tmp_path) == ["old"]
+    unpack_folder(FolderStore(tmp_path / "new"), NAME, archive, str(store.root))
+    assert sorted(os.listdir(tmp_path / "new" / NAME)) == ["idle.db", "rows"]
+    with closing(sqlite3.connect(tmp_path / "new" / NAME / "rows")) as copy:
+        assert copy.execute("SELECT n FROM t").fetchall() == [(1,)]
