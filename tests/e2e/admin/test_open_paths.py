@@ -25,7 +25,10 @@ def fill_placeholders(path: str) -> str:
 def find_routes() -> set[str]:
     """Return all paths in the code, also those that `/lb/openapi.json` leaves out."""
     code = "".join(file.read_text() for file in ROOT.glob("loadbalancer/**/*.py"))
-    return {"/lb/openapi.json", *map(fill_placeholders, re.findall(r'@app\.\w+\(\s*"(/[^"]*)"', code))}
+    return {
+        "/lb/openapi.json",
+        *map(fill_placeholders, re.findall(r'@(?:app|replica_routes)\.\w+\(\s*"(/[^"]*)"', code)),
+    }
 
 
 @pytest.mark.parametrize("below", ["/lb/", "/lb/services/default/"])
