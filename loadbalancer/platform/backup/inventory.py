@@ -5,7 +5,9 @@ import asyncio
 from loadbalancer.artifacts.backup.format import ExternalData
 from loadbalancer.artifacts.folders.persistent_paths import PersistentPaths
 from loadbalancer.artifacts.folders.store import PERSISTENT_DIRECTORY, FolderStore
+from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.values.data_paths import parse_paths
+from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.backup_driver import DataLookup, look_up_path
 from loadbalancer.platform.state.desired import DesiredFleet
@@ -16,13 +18,28 @@ async def list_data(backend: Backend, state: DesiredFleet) -> list[ExternalData]
     data = []
     for version in state.versions:
         if version.number in state.serving_versions:
-            data += await backend.backup_driver().list_data(version.spec)
+            data += await _list_mounts(backend, version)
 
     if any(version.spec.files for version in state.versions):
         for path in parse_paths(backend.folders().get_persist()):
             location = await asyncio.to_thread(_locate, backend, str(path))
             data.append(ExternalData(kind="persistent path", name=str(path), location=location))
     return list(dict.fromkeys(data))
+
+
+async def _list_mounts(backend: Backend, version: ServiceVersion) -> list[ExternalData]:
+    data = await backend.backup_driver().list_data(version.spec)
+    seeder = backend.volume_seeder()
+    if seeder is None:
+        return data
+
+    # After a failed deployment or a rollback, a version mounts a volume that only a later version names.
+    for volume in await seeder.list_seeded_volumes(version):
+        name = parse_mount(volume).source
+        data.append(ExternalData(kind="volume", name=name, location=name))
+
+    seedings = await seeder.list_seedings()
+    return [one.model_copy(update={"seeding": seedings.get(one.location)}) for one in data]
 
 
 async def look_up(backend: Backend, data: ExternalData) -> DataLookup:

@@ -1,0 +1,55 @@
+"""The record of a seeded volume, in a backup and after an interrupted copy."""
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from aiodocker import Docker
+
+from loadbalancer.artifacts.backup.format import ExternalData, Seeding
+from loadbalancer.backends.docker.backup_driver import EngineBackupDriver
+from loadbalancer.backends.docker.client import connect
+from loadbalancer.backends.docker.volumes.seeding import DockerVolumeSeeder, _Source
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.values.mounts import parse_mount
+from loadbalancer.errors import BackendError
+from loadbalancer.platform.backup.inventory import list_data
+from tests.support.fake_engine import FakeEngine
+
+VERSION = ServiceVersion(number=1, spec=ServiceSpec(image="shop"))
+
+
+@pytest.fixture
+async def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Docker]:
+    with FakeEngine(tmp_path) as engine:
+        monkeypatch.setenv("DOCKER_HOST", f"unix://{engine.path}")
+        async with connect() as client:
+            yield client
+
+
+async def test_backup_has_the_seeded_volume_with_its_record(docker: Docker) -> None:
+    seeder = DockerVolumeSeeder(docker, "shop")
+    seeding = Seeding(target="/data", time=1.5)
+    await seeder.restore_seeding("rows", seeding)
+    assert await seeder.list_seeded_volumes(VERSION) == ["rows:/data"]
+
+    backend = mock.Mock(backup_driver=lambda: EngineBackupDriver(docker), volume_seeder=lambda: seeder)
+    data = await list_data(backend, mock.Mock(versions=[VERSION], serving_versions={1}))
+    assert data == [ExternalData(kind="volume", name="rows", location="rows", seeding=seeding)]
+
+
+async def test_no_replica_mounts_a_volume_before_it_is_full(docker: Docker) -> None:
+    seeder = DockerVolumeSeeder(docker, "shop")
+    successor = DockerVolumeSeeder(docker, "shop")
+    mount = parse_mount("rows:/data")
+    sources = mock.AsyncMock(return_value=[_Source({}, "web-1", mount, has_only_uploads=False)])
+
+    async def copy(source: _Source, volume: str) -> None:
+        if volume == "rows":
+            with pytest.raises(BackendError, match="rows-web-1-"):
+                await successor.list_seeded_volumes(VERSION)
+
+    with mock.patch.multiple(seeder, _find_sources=sources, _copy=copy):
+        await seeder.seed(ServiceSpec(image="shop", volumes=("rows:/data",)), (), mock.MagicMock())
+    assert await successor.list_seeded_volumes(VERSION) == ["rows:/data"]
