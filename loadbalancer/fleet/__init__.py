@@ -9,7 +9,7 @@ condition that may clear. A `reason` explains an event, whether good or bad.
 
 The modules, in reading order:
 
-- `fleet`: the commands and queries that other packages call. It wires the parts together.
+- `core`: the class `Fleet`, whose commands and queries other packages call. It wires the parts together.
 - `replica_manager`: membership changes (`/add`, `/rm`, scaling) and restarts.
 - `model`: the types that the fleet and the backends share.
 - `rules`: the decisions about health, names and scaling.

@@ -16,7 +16,7 @@ from playwright.async_api import Page, expect
 
 from loadbalancer.admin.server import create_internal_server
 from loadbalancer.config.settings import Settings
-from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.core import Fleet
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.rules.timing import FleetTiming
 from loadbalancer.platform.service.event_recorder import EventRecorder

@@ -21,7 +21,7 @@ from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import Settings
-from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.core import Fleet
 from loadbalancer.fleet.health.probe import HeartbeatConfig
 from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
 from loadbalancer.fleet.model.options import FleetOptions

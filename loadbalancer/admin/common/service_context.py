@@ -13,7 +13,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.errors import BackendError, LoadBalancerError
-from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.core import Fleet
 
 NO_SERVICE_MESSAGE = Message("there is no service yet; `", Command("up"), "` adds one")
 

@@ -26,7 +26,7 @@ from loadbalancer.api.status import BufferingSummary, StatusReport, TrafficStats
 from loadbalancer.artifacts.disk import LOW_SPACE_BYTES, read_free_space
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.services import ServiceSettings
-from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.core import Fleet
 from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.platform.certificates.status import CertificateState, describe_missing_host
 from loadbalancer.platform.control.control import Control

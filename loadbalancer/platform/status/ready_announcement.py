@@ -11,7 +11,7 @@ from yarl import URL
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.services import is_sample
-from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.core import Fleet
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.platform.service.service import Service
 from loadbalancer.proxy.services.registry import ServiceRegistry

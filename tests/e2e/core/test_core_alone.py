@@ -40,5 +40,5 @@ def test_core_works_without_the_platform() -> None:
         modules = core.communicate(timeout=WAIT_TIMEOUT)[0].split()
 
     assert core.returncode == 0
-    assert "loadbalancer.fleet.fleet" in modules
+    assert "loadbalancer.fleet.core" in modules
     assert [name for name in modules if name.startswith("loadbalancer.platform")] == []

@@ -1,6 +1,6 @@
 """Follows a deployment of a simulated fleet."""
 
-from loadbalancer.fleet.fleet import Fleet
+from loadbalancer.fleet.core import Fleet
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.service.service import Service
 from tests.support.fleet.fakes import wait_until
