@@ -137,7 +137,7 @@ async def test_deploy_and_roll_back(page: Page, lb: LoadBalancer) -> None:
     await run_action(page, "roll-back")
     await expect_success(page)
     await expect(page.locator("#deployment")).to_have_attribute("data-stage", "rolled-back")
-    await expect(newest.locator(".badge")).to_have_attribute("data-level", "neutral")
+    await expect(newest.locator(".badge")).to_have_text("restored")
     await expect(version).to_have_text(before)
     await expect(page.locator("#drift")).to_be_hidden()
     await expect(page.locator("#journal")).to_contain_text("was rolled back")

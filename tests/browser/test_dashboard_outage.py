@@ -60,7 +60,7 @@ async def test_shows_deployment_steps_and_rolls_back_to_version(page: Page, lb: 
     await run_action(page, "deploy", command=stuck, env="A=1", bake="0.1")
     await expect(page.locator("#verdict #stages li")).to_have_class(["past", "past", "present"])
     newest = page.locator("#deployment-list li").first
-    await expect(newest).to_contain_text(re.compile(r"--command.*\bA\b"))
+    await expect(newest).to_contain_text(re.compile(r"command changed.*\bA\b"))
     await page.locator("#deployment-list [data-act=roll-back][value='1']").click()
     await confirm_dialog(page)
     await expect(page.locator("#deployment")).to_have_attribute("data-stage", "rolled-back")

@@ -75,6 +75,7 @@ class Container:
             "Config": {"Tty": False, "Hostname": "", "Env": [], **self.config},
             "HostConfig": {"Memory": 0, **self.host},
             "NetworkSettings": {"Networks": self.networks},
+            "Mounts": [],
         }
 
 
@@ -399,6 +400,8 @@ class FakeEngine:
         match action:
             case "json":
                 return web.json_response(container.inspect())
+            case "changes":
+                return web.json_response([])
             case "logs":
                 return await self._log(request, container)
             case "start":

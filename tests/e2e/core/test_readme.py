@@ -183,7 +183,7 @@ def test_the_sentences_about_the_chart_match_its_data() -> None:
     cases = json.loads((ROOT / "analysis/results/report/a1.json").read_text())["result"]["cases"]
     counts = {case["label"]: case["counts"] for case in cases}
     readme = (ROOT / "README.md").read_text()
-    assert f"send {max(counts['ring classic']) / 10_000:.0%} of them" in readme
+    assert f"send {max(counts['ring classic']) / 10_000:.0%} of the requests" in readme
     (limit,) = re.findall(r"within (\d+)%", readme)
     assert max(abs(count * 3 / 10_000 - 1) for count in counts["ring default"]) <= int(limit) / 100
 

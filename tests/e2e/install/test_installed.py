@@ -173,7 +173,7 @@ def test_children_of_bundled_programs_find_packages(python: Path, tmp_path: Path
 
 def test_installation_has_build_context_of_image(python: Path, tmp_path: Path) -> None:
     program = (
-        "import sys; from loadbalancer.cli.compose import image\n"
+        "import sys; from loadbalancer.cli.compose.reading import image\n"
         "assert 'site-packages' in image.__file__\n"
         "sys.stdout.buffer.write(image.make_build_context())"
     )
