@@ -21,7 +21,8 @@ GUIDE = Path(__file__).parents[2] / "docs" / "guides" / "backups.md"
 URL = f"ssh://{LOGIN}"
 
 TABLE = f"""
-server = "{LOGIN}"
+[project]
+server = "{URL}"
 [service.shop]
 host = "{SITE}"
 folder = "."
