@@ -47,7 +47,7 @@ def check(monkeypatch: pytest.MonkeyPatch) -> Healthcheck:
     return healthcheck
 
 
-def resolve_config(build: int, order: str = "start-first", command: str = "check") -> dict[str, Any]:
+def build_options(build: int, order: str = "start-first", command: str = "check") -> dict[str, Any]:
     template = make_inspect_data(build=build, Healthcheck={"Test": ["CMD", command]})
     return {
         "container-template": template,
@@ -90,10 +90,10 @@ async def test_a_broken_check_holds_nothing_back(
 ) -> None:
     check.passes = lambda instance: False
     started_at = now()
-    await start(world, resolve_config(1, order))
+    await start(world, build_options(1, order))
     assert list_versions_in_rotation(world) == [1]
 
-    await up(world, resolve_config(2, order))
+    await up(world, build_options(2, order))
     assert list_versions_in_rotation(world) == [2]
     assert now() - started_at < START_TIMEOUT
 
@@ -103,9 +103,9 @@ async def test_an_edited_check_has_nothing_to_be_compared_with(
     world: ControlPlaneRig, check: Healthcheck
 ) -> None:
     check.passes = lambda instance: instance.version.number == 1
-    await start(world, resolve_config(1))
+    await start(world, build_options(1))
 
-    await up(world, resolve_config(2, command="curl"))
+    await up(world, build_options(2, command="curl"))
     assert list_versions_in_rotation(world) == [2]
 
 
@@ -115,9 +115,9 @@ async def test_a_version_that_breaks_the_check_is_rolled_back_while_the_site_ser
     world: ControlPlaneRig, check: Healthcheck, order: str
 ) -> None:
     check.passes = lambda instance: instance.version.number == 1
-    await start(world, resolve_config(1, order))
+    await start(world, build_options(1, order))
 
-    await begin_up(world, resolve_config(2, order))
+    await begin_up(world, build_options(2, order))
     await advance_time(START_TIMEOUT / 2)
     assert list_versions_in_rotation(world) == [1 if order == "start-first" else 2]
     assert world.controllers["web"].service.deployer.is_running
@@ -133,9 +133,9 @@ async def test_a_check_may_call_the_service_by_name(
     world: ControlPlaneRig, check: Healthcheck, order: str
 ) -> None:
     check.passes = lambda instance: bool(list_versions_in_rotation(world))
-    await start(world, resolve_config(1, order))
+    await start(world, build_options(1, order))
 
-    await up(world, resolve_config(2, order))
+    await up(world, build_options(2, order))
     assert list_versions_in_rotation(world) == [2]
 
 
@@ -144,8 +144,8 @@ async def test_an_outage_that_reaches_the_old_version_does_not_fail_the_new_one(
     world: ControlPlaneRig, check: Healthcheck
 ) -> None:
     check.passes = lambda instance: instance.version.number == 1
-    await start(world, resolve_config(1))
-    await begin_up(world, resolve_config(2))
+    await start(world, build_options(1))
+    await begin_up(world, build_options(2))
     await advance_time(10)
 
     get_serving_instance(world).record_healthcheck(FAILURE)
@@ -158,7 +158,7 @@ async def test_a_worker_is_compared_with_its_predecessor_too(
     world: ControlPlaneRig, check: Healthcheck
 ) -> None:
     def build_with_worker(build: int) -> dict[str, Any]:
-        options = resolve_config(build)
+        options = build_options(build)
         return options | {"process": {"celery": {"container-template": options["container-template"]}}}
 
     check.passes = lambda instance: not (instance.identity.is_worker and instance.version.number == 2)
@@ -172,11 +172,11 @@ async def test_a_worker_is_compared_with_its_predecessor_too(
 async def test_an_added_replica_warms_up_while_another_one_passes(
     world: ControlPlaneRig, check: Healthcheck
 ) -> None:
-    await start(world, resolve_config(1))
+    await start(world, build_options(1))
     get_serving_instance(world).record_healthcheck("")
     check.passes = lambda instance: False
 
-    await begin_up(world, resolve_config(1) | {"replicas": 2})
+    await begin_up(world, build_options(1) | {"replicas": 2})
     await advance_time(START_TIMEOUT / 2)
     assert list_versions_in_rotation(world) == [1]
 
@@ -186,8 +186,8 @@ async def test_an_added_replica_warms_up_while_another_one_passes(
 
 @scenario
 async def test_a_restart_does_not_wait(world: ControlPlaneRig, check: Healthcheck) -> None:
-    await start(world, resolve_config(1) | {"replicas": 2})
-    await up(world, resolve_config(2) | {"replicas": 2})
+    await start(world, build_options(1) | {"replicas": 2})
+    await up(world, build_options(2) | {"replicas": 2})
     check.passes = lambda instance: False
 
     engine = world.engines["web"]
@@ -201,7 +201,7 @@ async def test_a_failing_check_is_only_reported(world: ControlPlaneRig, check: H
     async def read_health() -> list[int]:
         return [(await world.admin_request("GET", f"/lb/health{query}"))[0] for query in ("", "?strict")]
 
-    await start(world, resolve_config(1))
+    await start(world, build_options(1))
     instance = get_serving_instance(world)
     assert instance.probe_spec.has_connect_heartbeat
     assert await read_health() == [200, 200]

@@ -17,7 +17,7 @@ from tests.support.container_templates import SECRET, image_id, make_inspect_dat
 from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario
 
 
-def resolve_config(web: int = 1, worker: int = 2, **config: Any) -> dict[str, Any]:
+def build_options(web: int = 1, worker: int = 2, **config: Any) -> dict[str, Any]:
     return {
         "container-template": make_inspect_data(build=web, **config),
         "replicas": 1,
@@ -26,7 +26,7 @@ def resolve_config(web: int = 1, worker: int = 2, **config: Any) -> dict[str, An
 
 
 def build_scaled_options(replicas: int) -> dict[str, Any]:
-    options = resolve_config()
+    options = build_options()
     options["replicas"] = replicas
     options["process"]["celery"]["replicas"] = replicas
     return options
@@ -53,8 +53,8 @@ def get_images(world: ControlPlaneRig) -> dict[str, str]:
 @scenario
 async def test_rollback_restores_each_types_template(world: ControlPlaneRig, how: str) -> None:
     await world.start("", backend="docker")
-    await up(world, resolve_config())
-    await up(world, resolve_config(3, 4))
+    await up(world, build_options())
+    await up(world, build_options(3, 4))
     assert get_images(world) == {"web-1": image_id(3), "web-celery-1": image_id(4)}
     if how:
         await world.restart(how, backend="docker")
@@ -69,8 +69,8 @@ async def test_rollback_restores_each_types_template(world: ControlPlaneRig, how
 @scenario
 async def test_rollback_names_a_worker_that_it_stops(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
-    await up(world, resolve_config() | {"process": {}})
-    await up(world, resolve_config())
+    await up(world, build_options() | {"process": {}})
+    await up(world, build_options())
     note = (await world.call("DELETE", "/web/deploy"))["note"]
     assert note == "celery is not a worker of version 1, so it stops until you run `up` again"
 
@@ -113,7 +113,7 @@ async def test_last_healthy_replica_is_removed_only_on_request(
     world: ControlPlaneRig, hostnames: list[str], remaining: list[str]
 ) -> None:
     await world.start("", backend="docker")
-    await up(world, resolve_config() | {"replicas": 3})
+    await up(world, build_options() | {"replicas": 3})
     fleet = world.controllers["web"].fleet
     engine = world.engines["web"]
     with patch.object(engine, "refuse", lambda _: "not now"):
@@ -128,9 +128,9 @@ async def test_last_healthy_replica_is_removed_only_on_request(
 @scenario
 async def test_same_service_in_another_order_is_no_change(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
-    await up(world, resolve_config(Env=["A=1", "B=2"]))
+    await up(world, build_options(Env=["A=1", "B=2"]))
     labels = {"team": "shop", "com.docker.compose.config-hash": "other"}
-    status, result = await up(world, resolve_config(Env=["B=2", "A=1"], Labels=labels))
+    status, result = await up(world, build_options(Env=["B=2", "A=1"], Labels=labels))
     assert (status, result["changes"]) == (200, [])
     assert get_running(world)["web-1"].number == 1
 
@@ -138,7 +138,7 @@ async def test_same_service_in_another_order_is_no_change(world: ControlPlaneRig
 @scenario
 async def test_another_build_with_the_same_content_is_no_change(world: ControlPlaneRig) -> None:
     def build_with_content(build: int, content: str) -> dict[str, Any]:
-        options = resolve_config(build, build + 1)
+        options = build_options(build, build + 1)
         for table in (options, options["process"]["celery"]):
             table["container-template"][CONTENT_DIGEST_KEY] = content
         return options
@@ -155,8 +155,8 @@ async def test_another_build_with_the_same_content_is_no_change(world: ControlPl
 @scenario
 async def test_secrets_appear_in_no_report(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
-    shown = [await up(world, resolve_config())]
-    changed = resolve_config(Env=[f"PASSWORD={SECRET}2", "PATH=/bin"])
+    shown = [await up(world, build_options())]
+    changed = build_options(Env=[f"PASSWORD={SECRET}2", "PATH=/bin"])
     shown += [await up(world, changed, "?check=true"), await up(world, changed)]
     paths = ("", "/web/versions", "/web/replicas", "/web/deploy", "/web/env")
     reports = {path: await world.call("GET", path) for path in paths}
@@ -187,7 +187,7 @@ async def test_secrets_appear_in_no_report(world: ControlPlaneRig) -> None:
 @scenario
 async def test_rejects_bad_options(world: ControlPlaneRig, extra: dict[str, Any], code: ErrorCode) -> None:
     await world.start("", backend="docker")
-    status, message = await up(world, resolve_config() | extra)
+    status, message = await up(world, build_options() | extra)
     assert (status, world.last_error_code) == (400, code)
     assert SECRET not in message
     assert "web" not in world.running_images()
@@ -196,7 +196,7 @@ async def test_rejects_bad_options(world: ControlPlaneRig, extra: dict[str, Any]
 @scenario
 async def test_deploy_changes_variables_but_not_the_image(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
-    await up(world, resolve_config())
+    await up(world, build_options())
     status, _ = await world.admin_request("POST", "/lb/services/web/deploy", {"image": "other:1"})
     assert (status, world.last_error_code) == (400, ErrorCode.CONFLICTING_OPTIONS)
     await world.call("POST", "/web/deploy", {"env": {"PASSWORD": "new"}})
@@ -208,13 +208,13 @@ async def test_deploy_changes_variables_but_not_the_image(world: ControlPlaneRig
 @scenario
 async def test_a_container_is_kept_until_its_version_or_its_replica_goes(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
-    await up(world, resolve_config())
+    await up(world, build_options())
     with (
         patch.object(ServiceBackend, "suspend", autospec=True, side_effect=ServiceBackend.stop) as suspend,
         patch.object(ServiceBackend, "discard") as discard,
         patch.object(ServiceBackend, "discard_instance") as discard_instance,
     ):
-        await up(world, resolve_config(3, 4))
+        await up(world, build_options(3, 4))
         replaced = {call.args[1] for call in suspend.call_args_list}
         assert len(replaced) == 2
         assert {call.args[0] for call in discard_instance.call_args_list} == replaced
@@ -240,7 +240,7 @@ async def test_a_failed_deployment_resumes_the_old_containers(
     world: ControlPlaneRig, order: str, broken: str
 ) -> None:
     await world.start("", backend="docker")
-    await up(world, resolve_config() | {"update-order": order})
+    await up(world, build_options() | {"update-order": order})
     originals = set(world.engines["web"].running)
 
     start = ServiceBackend.start
@@ -265,7 +265,7 @@ async def test_a_failed_deployment_resumes_the_old_containers(
         kept.pop(instance.id, None)
 
     with patch.multiple(ServiceBackend, start=start_or_resume, suspend=suspend, discard_instance=discard):
-        await up(world, resolve_config(3, 4) | {"update-order": order})
+        await up(world, build_options(3, 4) | {"update-order": order})
 
     assert get_images(world) == {"web-1": image_id(1), "web-celery-1": image_id(2)}
     assert originals <= resumed | set(world.engines["web"].running)
@@ -276,7 +276,7 @@ async def test_a_failed_deployment_resumes_the_old_containers(
 @scenario
 async def test_a_replaced_container_outlives_a_restart_during_the_deployment(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
-    await up(world, resolve_config() | {"update-order": "stop-first"})
+    await up(world, build_options() | {"update-order": "stop-first"})
     engine = world.engines["web"]
     original = world.controllers["web"].fleet.replica_set.members()[0].instances[0].id
 
@@ -289,7 +289,7 @@ async def test_a_replaced_container_outlives_a_restart_during_the_deployment(wor
 
     with patch.multiple(ServiceBackend, suspend=suspend, discard_instance=discard):
         with patch.object(engine, "never_ready", lambda container: container.version.number == 2):
-            options = resolve_config(3, 4) | {"update-order": "stop-first"}
+            options = build_options(3, 4) | {"update-order": "stop-first"}
             body = {"file": "compose.yaml", "services": {"web": {"options": options}}}
             await world.admin_request("PUT", "/lb/projects/shop", body)
             await asyncio.sleep(5)
@@ -305,7 +305,7 @@ async def test_a_replaced_container_outlives_a_restart_during_the_deployment(wor
 @scenario
 async def test_a_restart_keeps_the_container_of_a_start_first_replica(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
-    await up(world, resolve_config() | {"update-order": "start-first"})
+    await up(world, build_options() | {"update-order": "start-first"})
     with patch.object(ServiceBackend, "suspend", autospec=True, side_effect=ServiceBackend.stop) as suspend:
         await world.controllers["web"].fleet.restart("web-1")
         await world.settle()
@@ -318,7 +318,7 @@ async def test_a_restart_keeps_the_container_of_a_start_first_replica(world: Con
 @scenario
 async def test_only_up_retries_a_failed_deployment(world: ControlPlaneRig, how: str) -> None:
     await world.start("", backend="docker")
-    await up(world, resolve_config())
+    await up(world, build_options())
     start = ServiceBackend.start
 
     async def start_first_version(backend: ServiceBackend, instance: Instance) -> None:
@@ -327,18 +327,18 @@ async def test_only_up_retries_a_failed_deployment(world: ControlPlaneRig, how: 
         await start(backend, instance)
 
     with patch.object(ServiceBackend, "start", start_first_version):
-        await up(world, resolve_config(3, 4))
+        await up(world, build_options(3, 4))
     await world.restart(how, backend="docker")
     await world.settle()
     assert get_images(world) == {"web-1": image_id(1), "web-celery-1": image_id(2)}
-    await up(world, resolve_config(3, 4))
+    await up(world, build_options(3, 4))
     assert get_images(world) == {"web-1": image_id(3), "web-celery-1": image_id(4)}
 
 
 @pytest.mark.slow
 @scenario
 async def test_a_deployment_replaces_a_worker_that_compose_has_stopped(world: ControlPlaneRig) -> None:
-    options = resolve_config()
+    options = build_options()
     service = {"name": "celery", "config_hash": "", "image_digest": ""}
     options["process"]["celery"]["container-template"][COMPOSE_SERVICE_KEY] = service
     await world.start("", backend="docker")
@@ -359,5 +359,5 @@ async def test_a_deployment_replaces_a_worker_that_compose_has_stopped(world: Co
         await asyncio.sleep(60)
         assert worker.is_waiting_for_user
         assert not worker.is_recovering
-        await up(world, resolve_config(3, 4))
+        await up(world, build_options(3, 4))
     assert get_images(world) == {"web-1": image_id(3), "web-celery-1": image_id(4)}
