@@ -135,7 +135,7 @@ class DependencyReuse:
         return {}
 
     def _upload_has_changed(self) -> bool:
-        # A user who uploads the same files again wants to mend the installation, and not to keep it.
+        # A user who uploads the same files again wants to fix the installation, and not to keep it.
         old, new = (
             {(entry.path, entry.digest) for entry in self._store.read_entries(folder)}
             for folder in (self._build.previous, self._build.folder)
