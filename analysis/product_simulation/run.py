@@ -36,6 +36,7 @@ from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.rules.timing import FleetTiming
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.rollback import RollbackRequest
 
 START_TIMEOUT_SECONDS = 5.0
 TIMING = FleetTiming(drain=12.0, stop=2.0, eject=2.0, eject_max=30.0)
@@ -316,7 +317,8 @@ class ProductWorld:
         self._submit_operation(0, self._run.apply(service))
 
     async def _do_rollback(self) -> None:
-        self._submit_operation(0, self._run.service.roll_back())
+        request = RollbackRequest(expects_reversal=True)
+        self._submit_operation(0, self._run.service.deployer.roll_back(request))
 
     async def _do_pause(self, seconds: float) -> None:
         if self._schedule.is_harmless and self._clients.is_busy:

@@ -1,8 +1,10 @@
 """Follows a deployment of a simulated fleet."""
 
+from loadbalancer.fleet.api_views import DeploymentState
 from loadbalancer.fleet.core import Fleet
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.service.service import Service
+from loadbalancer.platform.state.rollback import RollbackRequest
 from tests.support.fleet.fakes import wait_until
 
 QUICK_DEPLOYMENT = DeploymentRequest(bake=1.0)
@@ -14,6 +16,11 @@ def get_stage(service: Service) -> str:
 
 def get_versions(fleet: Fleet) -> list[int]:
     return [replica.version.number for replica in fleet.replica_set.sorted_replicas()]
+
+
+async def start_rollback(service: Service, to: int | None = None) -> DeploymentState:
+    """Start a rollback as `DELETE /lb/deploy` does."""
+    return await service.deployer.roll_back(RollbackRequest(to, expects_reversal=True))
 
 
 async def wait_for_stage(service: Service, expected: str, within: float = 120) -> None:

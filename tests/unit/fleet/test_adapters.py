@@ -17,6 +17,7 @@ from loadbalancer.fleet.model.storage import StateStorage
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.service.service import Service
 from loadbalancer.routing.server_kind import ServerKind
+from tests.support.fleet.deployments import start_rollback
 from tests.support.fleet.fakes import (
     FakeEventRecorder,
     make_options,
@@ -124,7 +125,7 @@ def test_old_backend_rolls_back_after_a_restart(backend_class: type[StructuralOl
     async def roll_back() -> None:
         service = await open_fleet(backend)
         assert list(backend.running.values()) == ["sha256:two"]
-        await service.roll_back()
+        await start_rollback(service)
         await wait_for_image(service, "sha256:one")
         await service.close()
 

@@ -15,7 +15,7 @@ from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.state.deployment import RollbackCause
 from tests.support.error_assertions import raises_code
-from tests.support.fleet.deployments import get_stage, get_versions, wait_for_stage
+from tests.support.fleet.deployments import get_stage, get_versions, start_rollback, wait_for_stage
 from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
@@ -86,7 +86,7 @@ async def test_runs_once_before_replacing_replicas() -> None:
         assert backend.commands == [("manage.py migrate", {"A": "2"}, 3)]
         assert get_pre_deploy_state(service) == ("done", ["applying 0002", "table is locked"])
         assert {container.version.spec.command for container in backend.engine.running.values()} == {"serve"}
-        await service.roll_back()
+        await start_rollback(service)
         await wait_for_stage(service, "rolled-back")
         assert len(backend.commands) == 1, "the way back has no migration"
 
@@ -125,7 +125,7 @@ def test_stops_on_rollback_or_shutdown(end: str) -> None:
             await service.deployer.deploy(MIGRATE)
             await advance_time(1)
             if end == "rollback":
-                await service.roll_back()
+                await start_rollback(service)
                 await wait_for_stage(service, "rolled-back", within=1)
         assert backend.interrupted == 1
         assert len(backend.started) == 1
