@@ -125,9 +125,9 @@ def add_upload_routes(app: Quart) -> None:
     async def root() -> Response:
         """Get the directory that contains the uploaded folders."""
         service = _get_deployable_service()
-        if (
-            service.fleet.running_spec.image
-        ):  # `deploy --folder` asks here first, and could not use its upload.
+
+        # `deploy --folder` asks here first, and could not use its upload.
+        if service.fleet.running_spec.image:
             raise BadRequestError(
                 "container replicas get their files from their image; deploy an image instead",
                 code=ErrorCode.UNSUPPORTED_BY_BACKEND,

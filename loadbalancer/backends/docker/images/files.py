@@ -89,10 +89,12 @@ def parse_path_status(headers: Mapping[str, str]) -> dict[str, Any]:
 async def _download(docker: Docker, container_id: str, source: str, archive: IO[bytes]) -> str:
     """Write the archive of `source`, or of its target if it is a symlink, and return the path read."""
     endpoint = f"containers/{container_id}/archive"
+
+    # Only the header is read. HEAD would do, but aiodocker fails on an error response without a body.
     async with (
         asyncio.timeout(CALL_TIMEOUT_SECONDS),
         docker._query(endpoint, params={"path": source}) as response,
-    ):  # Only the header is read. HEAD would do, but aiodocker fails on an error response without a body.
+    ):
         status = parse_path_status(response.headers)
     source = status.get("linkTarget") or source
 
