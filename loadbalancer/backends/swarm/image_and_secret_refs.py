@@ -147,8 +147,11 @@ async def fetch_platforms(docker: Docker, reference: str) -> list[Platform]:
     details = await _fetch_distribution(docker, reference)
     # Nodes report 32-bit ARM under many names, such as armv7l, and none of them is `arm`.
     return [
-        {"OS": one["os"], "Architecture": "" if one["architecture"] == "arm" else one["architecture"]}
-        for one in details.get("Platforms") or ()
+        {
+            "OS": platform["os"],
+            "Architecture": "" if platform["architecture"] == "arm" else platform["architecture"],
+        }
+        for platform in details.get("Platforms") or ()
     ]
 
 

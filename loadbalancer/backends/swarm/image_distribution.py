@@ -147,9 +147,9 @@ class ImageDistributor:
             refresh: Whether to ask even the nodes that have been asked before.
         """
         engines = self._engines.by_node
-        await asyncio.gather(
-            *(self._try_listing(*one) for one in engines.items() if refresh or one[1] not in self._listed)
-        )
+        asked = {node: docker for node, docker in engines.items() if refresh or docker not in self._listed}
+        await asyncio.gather(*(self._try_listing(node, docker) for node, docker in asked.items()))
+
         image_ids = {
             image_id
             for images in self._images.values()
@@ -337,7 +337,9 @@ class ImageDistributor:
             await self._list_images(node_id, docker)
 
     def _get_loader(self, docker: Docker) -> ImageLoader:
-        self._loaders = {one: loader for one, loader in self._loaders.items() if not one.session.closed}
+        self._loaders = {
+            engine: loader for engine, loader in self._loaders.items() if not engine.session.closed
+        }
         return self._loaders.setdefault(docker, ImageLoader(docker, self._fleet))
 
     def _format_name(self, image_id: str) -> str:

@@ -120,7 +120,11 @@ class SwarmRebalancer:
             self._rebalance_at is not None and now >= self._rebalance_at and not self._get_suspect_nodes()
         )
         for process in sorted({instance.identity.process for instance in node_by_instance}):
-            of_type = {one: node for one, node in node_by_instance.items() if one.identity.process == process}
+            of_type = {
+                instance: node
+                for instance, node in node_by_instance.items()
+                if instance.identity.process == process
+            }
             if move := self._plan_move(of_type, should_spread=is_due):
                 await self._move(*move)
                 return

@@ -63,7 +63,10 @@ class SwarmScheduler:
 
     def is_starting(self, fleet: str) -> bool:
         """Return whether a replica of the fleet is being started, which includes the pull of its image."""
-        return any(one.fleet == fleet and not one.replica.is_job for one in self._reservations.values())
+        return any(
+            reservation.fleet == fleet and not reservation.replica.is_job
+            for reservation in self._reservations.values()
+        )
 
     @contextmanager
     def reserve(
@@ -134,14 +137,21 @@ class SwarmScheduler:
             for fleet, services in self.fleets.items()
             for replica, node in services.locate_replicas().items()
         }
-        places |= {(one.fleet, one.replica): one.node_id for one in self._reservations.values()}
+        places |= {
+            (reservation.fleet, reservation.replica): reservation.node_id
+            for reservation in self._reservations.values()
+        }
         return {key: node for key, node in places.items() if node and not key[1].is_job}
 
     def _list_claims(self, nodes: Mapping[str, SwarmNode]) -> list[VolumeClaim]:
         """Return the recorded claims, and those that the starts in progress are about to record."""
         pending = [
-            VolumeClaim(volume_claims.format_label(one.fleet, one.replica), one.node_id, one.mounts)
-            for one in self._reservations.values()
-            if one.mounts and one.node_id in nodes
+            VolumeClaim(
+                volume_claims.format_label(reservation.fleet, reservation.replica),
+                reservation.node_id,
+                reservation.mounts,
+            )
+            for reservation in self._reservations.values()
+            if reservation.mounts and reservation.node_id in nodes
         ]
         return volume_claims.list_claims(nodes.values()) + pending

@@ -29,8 +29,13 @@ def _collect_readiness(controllers: Mapping[str, ServiceController]) -> list[Rea
     # Healthy workers must not hide that no request can be served.
     routed = [controller for controller in selected if _takes_requests(controller)]
     if routed:
-        return [get_readiness(one.fleet.publisher, one.service.problem) for one in routed]
-    return [get_worker_readiness(one.fleet.describe_processes(), one.service.problem) for one in selected]
+        return [
+            get_readiness(controller.fleet.publisher, controller.service.problem) for controller in routed
+        ]
+    return [
+        get_worker_readiness(controller.fleet.describe_processes(), controller.service.problem)
+        for controller in selected
+    ]
 
 
 def _takes_requests(controller: ServiceController) -> bool:

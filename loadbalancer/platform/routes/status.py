@@ -145,8 +145,9 @@ def add_status_route(app: Quart, control: Control) -> None:
             warnings += _find_service_warnings(controller.service, row)
 
         unmatched = control.context.registry.metrics.counters.unmatched_requests
+        published = [controller.published for controller in controllers]
         problems = list_problems(
-            [(one.published, diagnosis) for one, diagnosis in zip(controllers, diagnoses, strict=True)],
+            list(zip(published, diagnoses, strict=True)),
             certificates,
             _drop_outdated_errors(config_errors, controllers),
             [entry for entry in unmatched if wall_time() - entry.at < SAMPLES_PER_MINUTE],

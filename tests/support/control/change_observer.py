@@ -182,10 +182,10 @@ class Observer:
         in_effect = self._world.controllers[name].service.options
         for key in _DEPLOYMENT_FIELDS:
             pair = in_effect.settings, expected.settings
-            yield from diff_facts(*({f"service.{key}": getattr(one, key)} for one in pair))
+            yield from diff_facts(*({f"service.{key}": getattr(source, key)} for source in pair))
         for key in _FLEET_FIELDS:
             yield from diff_facts(
-                *({f"fleet.{key}": getattr(one, key)} for one in (in_effect.fleet, options))
+                *({f"fleet.{key}": getattr(source, key)} for source in (in_effect.fleet, options))
             )
         for key in ("cron", "start_timeout"):
             yield from diff_facts(*({key: getattr(one, key)} for one in (fleet.running_spec, spec)))

@@ -70,7 +70,7 @@ async def test_good_deployment_ends_outage() -> None:
     service, _ = make_service(backend, start=1.0)
     await service.open()
     await advance_time(300)
-    await service.deployer.deploy(DeploymentRequest(command="mended", bake=5))
+    await service.deployer.deploy(DeploymentRequest(command="fixed", bake=5))
     await wait_until(lambda: upstream_names(service.fleet) == ["Server-1"], within=1)
     await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 3, within=10)
     await wait_until(lambda: service.deployer.describe().state == "done", within=1)

@@ -61,16 +61,16 @@ async def apply_options(world: ControlPlaneRig, by: str, **options: Any) -> None
 
 
 async def get_components(world: ControlPlaneRig) -> SimpleNamespace:
-    keeper, service = world.controllers["shop"], world.lb.directory.build_route_table(None).services[0]
-    options, snapshot = keeper.fleet.replica_set.options, service.dispatcher.source.snapshot
+    controller, service = world.controllers["shop"], world.lb.directory.build_route_table(None).services[0]
+    options, snapshot = controller.fleet.replica_set.options, service.dispatcher.source.snapshot
     return SimpleNamespace(
         container=world.lb.backends["shop"].container("shop-1").version.spec,
         backend=world.lb.backends["shop"],
-        check=keeper._prober._config,
+        check=controller._prober._config,
         fleet=options,
-        resolved=keeper.service.options,
+        resolved=controller.service.options,
         timing=options.timing,
-        rules=getattr(keeper.fleet.autoscaler._policy, "options", None),
+        rules=getattr(controller.fleet.autoscaler._policy, "options", None),
         scaling=SimpleNamespace(**await world.call("GET", "/shop/scaling")),
         ring=SimpleNamespace(**await world.call("GET", "/shop/ring")),
         snapshot=snapshot,

@@ -79,18 +79,18 @@ def flatten(value: Any, path: str, ancestors: tuple[int, ...] = ()) -> dict[str,
 
 
 def capture_state(world: ControlPlaneRig) -> dict[str, Any]:
-    keeper, services = world.controllers["shop"], world.lb.directory.build_route_table(None)
-    snapshot = keeper.fleet.snapshot
+    controller, services = world.controllers["shop"], world.lb.directory.build_route_table(None)
+    snapshot = controller.fleet.snapshot
     container = world.lb.backends["shop"].container("shop-1")
     state = {
         "services": services.services,
         "routes": [services.find(host, path) is not None for host, path in product(HOSTS, (b"/", b"/api"))],
-        "fleet": keeper.service.options,
-        "health check": keeper._prober._config,
-        "version": keeper.fleet.running_spec,
+        "fleet": controller.service.options,
+        "health check": controller._prober._config,
+        "version": controller.fleet.running_spec,
         # An edit of the start timeout keeps the containers, which have started already.
         "container": container.version.spec.model_copy(update={"start_timeout": 0}),
-        "scaling": getattr(keeper.fleet.autoscaler._policy, "options", None),
+        "scaling": getattr(controller.fleet.autoscaler._policy, "options", None),
         "rotation": (type(snapshot.policy).__name__, snapshot.limit, snapshot.upstreams[0].weight),
     }
     # Each scenario has its own configuration file.

@@ -73,7 +73,7 @@ async def test_runs_once_before_replacing_replicas() -> None:
     async with running_service(backend, replicas=3, spec=ServiceSpec(command="serve")) as (service, _):
         assert "before" not in service.deployer.describe().as_dict()
         assert (await service.deployer.deploy(MIGRATE)).state == "replacing", (
-            "the answer does not wait for it"
+            "the response does not wait for it"
         )
         assert get_pre_deploy_state(service)[0] == "running"
         await advance_time(9)
