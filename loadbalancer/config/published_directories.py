@@ -22,7 +22,7 @@ def names_directory(table: Mapping[str, Any]) -> bool:
     """Return whether a configuration file, which may be invalid, sets `folder` or `static`."""
     services = table.get("service")
     tables = [table, *(services.values() if isinstance(services, dict) else ())]
-    return any(isinstance(table, dict) and ("folder" in table or "static" in table) for table in tables)
+    return any(isinstance(keys, dict) and ("folder" in keys or "static" in keys) for keys in tables)
 
 
 def is_in_working_directory(path: str) -> bool:
