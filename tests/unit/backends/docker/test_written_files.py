@@ -4,6 +4,7 @@ import io
 import tarfile
 from collections.abc import Mapping
 from pathlib import PurePath
+from unittest import mock
 
 import pytest
 
@@ -71,6 +72,14 @@ async def test_stateless_container_has_no_data() -> None:
         *("/root/.npm/_logs/a.json", "/root/.config/go/telemetry/mode", "/usr/sbin/docker-init"),
     )
     assert list(check_containers("shop", [data], (), [])) == []
+
+
+async def test_container_is_not_read_if_everything_is_disposable() -> None:
+    reader = mock.create_autospec(MemoryContainer, instance=True)
+    written = WrittenContainerFiles(reader, {"Mounts": [], "Config": {}}, ContainerRules(["*"]))
+
+    assert await written.inspect("shop-1", {PurePath("/data"): 0}) == ContainerData("shop-1")
+    assert reader.mock_calls == []
 
 
 @pytest.mark.parametrize(
