@@ -199,6 +199,10 @@ def _list_included_requirements(folder: Path, command: str) -> list[Path] | None
         if installer := _PYTHON_INSTALLER.search(step):
             pending += _list_option_paths(folder, step[installer.end() :])
 
+            # `uv pip sync` takes its requirements files without an option.
+            words = re.findall(r"[^\s\"'()]+", step[installer.end() :])
+            pending += [folder / word for word in words if os.path.isfile(folder / word)]
+
     files: list[Path] = []
     while pending:
         file = Path(os.path.realpath(pending.pop()))

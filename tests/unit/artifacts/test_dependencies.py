@@ -96,6 +96,7 @@ async def test_changed_input_installs_again(
     [
         ('pip install -r "deps/base.txt"', True),
         ("sh -c 'pip install -Ur deps/base.txt' && python -c 'import a' && rm -r build", True),
+        ("uv pip sync 'deps/base.txt'", True),
         ("pip install -r deps/$STAGE.txt", False),
         ("pip install -r requirements.txt \\\n -c https://example.com/pins.txt", False),
         ("pip install -r remote.txt", False),
