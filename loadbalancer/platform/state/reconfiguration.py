@@ -88,6 +88,9 @@ def needs_attempt(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
         # containers.
         if request.project:
             return False
+        # A retry would find nothing to deploy, and report the change as done.
+        if change.was_aborted and desired.current:
+            return False
         # A retry would build on the deployment in progress, and take it down if it failed again.
         return desired.in_progress is None
 
@@ -187,9 +190,10 @@ def begin_change(
             fields += plan_version(desired, request.to_version_request()).fields
             fields += _list_undecided_fields(desired, request)
 
+    earlier = find_change(desired, request)
     number = desired.change.id if desired.change else 0
     change = ConfigChange(
-        id=number if find_change(desired, request) else number + 1,
+        id=number if earlier else number + 1,
         stage=ChangeStage.RUNNING,
         fingerprint=request.fingerprint,
         spec=request.spec,
@@ -198,6 +202,7 @@ def begin_change(
         started_at=now,
         fields=tuple(dict.fromkeys(fields)),
         operation_keys=tuple(list_operation_keys(desired, request)),
+        was_aborted=earlier is not None and (earlier.stage is ChangeStage.ABORTED or earlier.was_aborted),
     )
     return desired.with_change(change)
 

@@ -61,6 +61,14 @@ def test_unrelated_change_keeps_the_image_that_a_rollback_chose(machine: Version
     assert machine.histories[0].current["image-id"] == first_build
 
 
+def test_failed_force_leaves_a_change_aborted(machine: VersionHistoryMachine) -> None:
+    machine.race(Edit({"command": BROKEN}), 0.002, Rollback())
+    machine.apply(Edit(force=True))
+
+    machine.apply(Edit())  # The model requires it to fail.
+    assert any(history.aborted for history in machine.histories)
+
+
 def test_deploy_fails_if_a_kill_ends_its_migration(machine: VersionHistoryMachine) -> None:
     machine.interrupt(Deploy({"env.B": "1"}, has_migration=True), 0.5, "kill", {"env.A": "2"})
     assert machine.histories[0].observe().drift == []
