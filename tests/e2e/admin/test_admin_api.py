@@ -131,6 +131,7 @@ def test_wrong_tokens_are_logged_without_lockout() -> None:
         assert guesses[0] == 401
         assert 429 in guesses
         assert lb.call("GET", "/lb/metrics", None, sender | BEARER).status == 200
+        assert lb.call("POST", "/lb/check-pages", None, sender | BEARER).status == 200
         assert lb.call("POST", "/lb/resume", None, sender | BEARER).status == 200
         lb.wait_for(LogCode.ADMIN_TOKEN_REJECTED, client="192.0.2.7", path="/lb/%1Bx")
         lb.wait_for(
