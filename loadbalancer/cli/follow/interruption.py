@@ -9,6 +9,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
+import click
+
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import AdminUnavailableError, CommandError, DetachedError
 from loadbalancer.cli.follow.deployment_steps import FINAL_STATES
@@ -20,6 +22,19 @@ if TYPE_CHECKING:
 
 LOOKUP_TIMEOUT_SECONDS = 5.0
 """How long the interrupted command waits for a response. The user may have given up on a hung server."""
+
+_HAS_SENT_KEY = "loadbalancer.has_sent_change"
+
+
+def mark_change_as_sent() -> None:
+    """Note that the running command may have changed a server from now on."""
+    if context := click.get_current_context(silent=True):
+        context.meta[_HAS_SENT_KEY] = True
+
+
+def has_sent_change() -> bool:
+    context = click.get_current_context(silent=True)
+    return context is not None and _HAS_SENT_KEY in context.meta
 
 
 @contextmanager
@@ -33,6 +48,7 @@ def explain_interrupt(
         added: Those of them that `down` should remove to abort the change.
         undo: A sentence that says how to undo a change that has no running deployment.
     """
+    mark_change_as_sent()
     try:
         yield
     except KeyboardInterrupt:

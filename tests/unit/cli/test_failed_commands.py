@@ -1,6 +1,7 @@
 """`COMMAND || rollback` undoes no change that came from another command."""
 
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,7 @@ URL = ("--url", "http://127.0.0.1:1")
         pytest.param("before", False, CommandError, False, id="the last good change"),
         pytest.param("before", True, CommandError, False, id="a teammate's change"),
         pytest.param("meanwhile", True, CommandError, False, id="a change that has superseded ours"),
+        pytest.param("meanwhile", False, CommandError, True, id="our change, which does not serve"),
         pytest.param("meanwhile", True, ConnectionLostError, True, id="our change, which continues"),
         pytest.param("afterwards", True, CommandError, True, id="a later change"),
     ],
@@ -115,6 +117,18 @@ def test_rollback_after_an_outage_undoes_only_a_change_of_that_service(
     assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == (0 if is_undone else 1)
     assert bool(rollbacks) is is_undone
     assert CliRunner().invoke(commands, ["rollback", "--last-successful", *URL]).exit_code == 0
+
+
+def test_change_that_began_during_a_failed_build_is_a_teammates(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    client = AdminClient(URL[1])
+    with suppress(CommandError), remember_failure(client):
+        changed_at = time.time()
+        raise CommandError("the image does not build")
+
+    assert has_failed_since(client, changed_at)
 
 
 def test_success_of_one_service_keeps_the_failure_of_another(

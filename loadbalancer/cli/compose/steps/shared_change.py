@@ -12,6 +12,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.compose.steps.transaction import UpInterruptedError, ignore_signals
 from loadbalancer.cli.errors import CommandError, DetachedError, EndpointNotFoundError, raise_together
+from loadbalancer.cli.follow.interruption import mark_change_as_sent
 from loadbalancer.cli.output.steps import Step
 from loadbalancer.util.clock_and_random import new_token
 
@@ -70,6 +71,7 @@ class SharedChange:
             begin: Sends the request, given the ID of the change.
             follow: Shows how the part ends, given the response, and raises `CommandError` if it is undone.
         """
+        mark_change_as_sent()
         self._undecided[name] = client
         response = None
         try:
