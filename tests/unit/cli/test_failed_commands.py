@@ -16,7 +16,13 @@ from loadbalancer.cli.commands.failed_commands import (
     remember_failure,
 )
 from loadbalancer.cli.commands.root import commands
-from loadbalancer.cli.errors import CommandError, ConnectionLostError, OutageError, PreexistingOutageError
+from loadbalancer.cli.errors import (
+    CommandError,
+    ConnectionLostError,
+    NotRunningError,
+    OutageError,
+    PreexistingOutageError,
+)
 from tests.support.cli.responses import make_rollback, make_status
 
 URL = ("--url", "http://127.0.0.1:1")
@@ -105,6 +111,24 @@ def test_rollback_after_a_typo(rollbacks: list[Any], command: str, is_undone: bo
     CliRunner().invoke(commands, [*command.split(), *URL])
     assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == 0
     assert bool(rollbacks) is is_undone
+
+
+@pytest.mark.parametrize("option", ["--url", "--ulr"])
+def test_rollback_refuses_after_a_misspelled_address(
+    rollbacks: list[Any], monkeypatch: pytest.MonkeyPatch, option: str
+) -> None:
+    def apply(*arguments: object) -> None:
+        raise NotRunningError("nothing listens there")
+
+    monkeypatch.setattr(AdminClient, "apply", apply)
+    Path("server.toml").write_text("replicas = 1")
+
+    assert CliRunner().invoke(commands, ["apply", "server.toml", option, "unix:misspelled"]).exit_code
+    assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == 1
+    assert not rollbacks
+
+    assert CliRunner().invoke(commands, ["rollback", "--last-successful", *URL]).exit_code == 0
+    assert rollbacks
 
 
 @pytest.mark.parametrize(("not_serving", "is_undone"), [("default", True), ("api", False)])
