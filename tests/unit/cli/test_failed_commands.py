@@ -1,5 +1,8 @@
 """`COMMAND || rollback` undoes no change that came from another command."""
 
+import os
+import subprocess
+import sys
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -111,6 +114,20 @@ def test_rollback_after_a_typo(rollbacks: list[Any], command: str, is_undone: bo
     CliRunner().invoke(commands, [*command.split(), *URL])
     assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == 0
     assert bool(rollbacks) is is_undone
+
+
+def test_rollback_after_a_killed_command(rollbacks: list[Any]) -> None:
+    # The command blocks when it reads its file, as it would in a build.
+    os.mkfifo("server.toml")
+    argv = [sys.executable, "-m", "loadbalancer", "apply", "server.toml", *URL]
+    with subprocess.Popen(argv) as command, open("server.toml", "w"):
+        # A command that is still running has not failed.
+        CliRunner().invoke(commands, ["rollback", *URL])
+        command.kill()
+    assert len(rollbacks) == 1
+
+    assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == 0
+    assert len(rollbacks) == 1
 
 
 @pytest.mark.parametrize("option", ["--url", "--ulr"])

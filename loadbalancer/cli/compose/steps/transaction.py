@@ -24,6 +24,7 @@ from loadbalancer.cli.compose.reading.project import ComposeProject, Container
 from loadbalancer.cli.compose.steps import removal
 from loadbalancer.cli.errors import CommandError, DetachedError
 from loadbalancer.util.clock_and_random import wall_time
+from loadbalancer.util.processes import may_be_running
 
 UNDO_LABEL = "loadbalancer.compose.undo"
 """The label with the `UndoRecord` of the transaction that has created a load balancer."""
@@ -64,13 +65,7 @@ class ClientProcess(BaseModel):
     def may_be_running(self) -> bool:
         if wall_time() - self.started_at > MAX_TRANSACTION_SECONDS:
             return False
-        if self.host != socket.gethostname() or os.name != "posix":
-            return True
-        try:
-            os.kill(self.pid, 0)
-        except OSError as error:
-            return isinstance(error, PermissionError)
-        return True
+        return self.host != socket.gethostname() or may_be_running(self.pid)
 
 
 class UndoRecord(BaseModel):
