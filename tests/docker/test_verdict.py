@@ -104,6 +104,17 @@ def test_compose_project_behind_its_own_proxy(project: UserProject) -> None:
 
 
 @pytest.mark.long
+def test_up_names_a_dependency_that_has_crashed(project: UserProject) -> None:
+    ProxiedProject(project).write("one")
+    model = json.loads((project.directory / "compose.yaml").read_text())
+    model["services"]["cache"] = {"image": BASE_IMAGE, "command": "false"}
+    model["services"]["web"]["depends_on"] = ["cache"]
+    project.write("compose.yaml", json.dumps(model))
+
+    assert "warning: cache has exited with status 1" in project.loadbalancer("up", "web")
+
+
+@pytest.mark.long
 def test_remaining_faults_of_a_compose_project(project: UserProject) -> None:
     site = ProxiedProject(project)
     site.write("one")

@@ -131,8 +131,9 @@ class Execution:
 
         if not change.is_unchanged or restarts.list_triggers(plan):
             after = observe_project(self._project)
-            if replaced := self._list_replaced(after):
-                on_replaced(replaced)
+            if created := self._list_created(after):
+                on_replaced(sorted(set(map(get_service, created))))
+                _warn_about_exits(self._project, created)
             self._finish(after)
 
         # This comes first, because the server would wait for minutes for a proxy that has exited.
@@ -185,9 +186,9 @@ class Execution:
 
         raise_together(errors)
 
-    def _list_replaced(self, after: ObservedProject) -> list[str]:
+    def _list_created(self, after: ObservedProject) -> list[Container]:
         known = {container["Id"] for container in self._change.observed.containers}
-        return sorted({get_service(one) for one in after.list_plain() if one["Id"] not in known})
+        return [container for container in after.list_plain() if container["Id"] not in known]
 
     def _needs_compose(self, services: Sequence[str]) -> bool:
         if not self._change.is_unchanged:
@@ -515,6 +516,18 @@ class Execution:
             self._make_deployment(table, client, required).run(suggests_down=False)
         except DetachedError as error:
             raise DetachedError(f"{error}\nTo finish the other steps instead, run `up` again.") from None
+
+
+def _warn_about_exits(project: ComposeProject, containers: Sequence[Container]) -> None:
+    """Name the new containers that have crashed, because Compose reports success once they have started."""
+    for container in containers:
+        if status := container["State"]["ExitCode"]:
+            name = get_service(container)
+            command = project.format_command("logs", name)
+            print(
+                f"warning: {name} has exited with status {status}; for its output, run: {command}",
+                file=sys.stderr,
+            )
 
 
 def print_version_plan(project: ComposeProject, container: str, table: ServiceTable) -> list[PlanNote]:
