@@ -91,7 +91,7 @@ async def fingerprint_request() -> bytes:
 
 
 def add_idempotency(app: Quart) -> None:
-    """Answer a repeated mutating request with the cached response for its `Idempotency-Key` header.
+    """Respond to a repeated mutating request with the cached response for its `Idempotency-Key` header.
 
     A `before_request` hook that responded would skip the hooks that are registered after it, and those may
     refuse the request. The cache therefore wraps the step that follows all hooks.

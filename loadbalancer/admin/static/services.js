@@ -55,7 +55,7 @@ function show(status, onService) {
 }
 
 /**
- * A deployment that failed while the earlier version went on serving does not affect visitors. Its problem, the only kind
+ * A deployment that failed while the earlier version kept serving does not affect visitors. Its problem, the only kind
  * with a link to a log, lasts until the next deployment. It keeps its own colour, but does not give it to the whole banner.
  */
 function getBannerLevel({ level, services, problems }) {

@@ -204,7 +204,7 @@ def start_rollback(
 def begin_rollback(
     desired: DesiredFleet, request: RollbackRequest, now: datetime, service: str
 ) -> DesiredFleet:
-    """Return a copy of `desired` in which the replicas are on their way back. It restores no settings.
+    """Return a copy of `desired` in which the replicas have begun to return. It restores no settings.
 
     A deployment that has not ended is aborted. Otherwise the earlier version returns through an ordinary
     deployment, so the present one stays if that fails. See `start_rollback` for the errors.

@@ -171,7 +171,8 @@ class StatusMonitor:
         workers = [worker for worker in fleet.replica_set.workers if worker.is_member]
         wait_reasons = {
             ServiceStatus.MAINTENANCE: snapshot.maintenance,
-            ServiceStatus.ASLEEP: fleet.publisher.asleep and not any(one.is_in_gap for one in members),
+            ServiceStatus.ASLEEP: fleet.publisher.asleep
+            and not any(replica.is_in_gap for replica in members),
             ServiceStatus.PAUSED: snapshot.paused,
             ServiceStatus.BUSY: snapshot.busy,
         }
