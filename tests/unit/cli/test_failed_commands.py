@@ -131,20 +131,25 @@ def test_rollback_after_a_killed_command(rollbacks: list[Any]) -> None:
 
 
 @pytest.mark.parametrize("option", ["--url", "--ulr"])
-def test_rollback_refuses_after_a_misspelled_address(
-    rollbacks: list[Any], monkeypatch: pytest.MonkeyPatch, option: str
+@pytest.mark.parametrize("is_project", [True, False])
+def test_rollback_in_a_project_refuses_after_a_misspelled_address(
+    rollbacks: list[Any], monkeypatch: pytest.MonkeyPatch, option: str, is_project: bool
 ) -> None:
     def apply(*arguments: object) -> None:
         raise NotRunningError("nothing listens there")
 
     monkeypatch.setattr(AdminClient, "apply", apply)
     Path("server.toml").write_text("replicas = 1")
+    if is_project:
+        Path("lb.toml").write_text('[project]\nname = "shop"\n[service.default]\ncommand = "serve"')
 
     assert CliRunner().invoke(commands, ["apply", "server.toml", option, "unix:misspelled"]).exit_code
-    assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == 1
-    assert not rollbacks
 
-    assert CliRunner().invoke(commands, ["rollback", "--last-successful", *URL]).exit_code == 0
+    rollback = ["rollback", "--service", "default", *URL]
+    assert CliRunner().invoke(commands, rollback).exit_code == is_project
+    assert bool(rollbacks) is not is_project
+
+    assert CliRunner().invoke(commands, [*rollback, "--last-successful"]).exit_code == 0
     assert rollbacks
 
 
