@@ -11,7 +11,7 @@ import pytest
 
 from loadbalancer.api.deployments import LastChangeSummary
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.commands import rollback
+from loadbalancer.cli.commands import failed_commands, rollback
 from loadbalancer.cli.commands.failed_commands import remember_failure
 from loadbalancer.cli.commands.rollback import _select_last_change
 from loadbalancer.cli.compose.steps.shared_change import SharedChange
@@ -126,15 +126,21 @@ def test_rollback_undoes_the_projects_last_change(
     assert list(_select_last_change({"api": api, "admin": admin})) == selected
 
 
-@pytest.mark.parametrize(("is_deploying", "undone"), [(True, []), (False, ["api", "admin"])])
+@pytest.mark.parametrize(
+    ("has_sent", "is_deploying", "undone"),
+    [(True, True, []), (True, False, ["api", "admin"]), (False, False, [])],
+)
 def test_rollback_after_a_failed_up_leaves_a_teammates_deployment_alone(
     monkeypatch: pytest.MonkeyPatch,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
+    has_sent: bool,
     is_deploying: bool,
     undone: list[str],
 ) -> None:
-    """The other change began while the failed command ran. It is that command's own only if it has ended."""
+    """The other change began while the failed command ran. It is that command's own only if it has ended, and
+    if the command has sent one.
+    """
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     containers: Any = [
@@ -142,8 +148,9 @@ def test_rollback_after_a_failed_up_leaves_a_teammates_deployment_alone(
         for name in ("api", "admin")
     ]
     monkeypatch.setattr(clock_and_random, "wall_time", iter([10, 30]).__next__)
+    monkeypatch.setattr(failed_commands, "has_sent_change", lambda: has_sent)
     with pytest.raises(CommandError), remember_failure(AdminClient(containers[0].url), is_compose=True):
-        raise CommandError("the image does not build")
+        raise CommandError("a step has failed")
 
     history = {"last_change": summarize("a", 20, is_deploying=is_deploying)}
     monkeypatch.setattr(AdminClient, "list_versions", lambda _: history)
