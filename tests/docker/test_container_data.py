@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import docker, remove_fleet_state
+from loadbalancer.api.error_codes import ErrorCode
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.user_project import BASE_IMAGE
@@ -108,6 +109,13 @@ def test_advised_volume_keeps_the_rows_through_a_failure_and_a_rollback(notes: N
     assert_succeeds(result)
     assert "warning" not in result.stderr
     assert notes.add("4") == ["1", "2", "3", "4"]
+
+    # The first version mounts the volume without naming it, and its successors must not lose it unasked.
+    refused = notes.up("replicas = 1", "start-timeout = 99")
+    assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
+    assert f'"{notes.name}-data:/data"' in refused.stderr
+    assert_succeeds(notes.run("deploy", "--env", "A=1", "--bake", "0"))
+    assert notes.add() == ["1", "2", "3", "4"]
 
 
 @pytest.mark.long

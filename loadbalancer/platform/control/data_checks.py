@@ -1,4 +1,4 @@
-"""Looks at the folders of services to find what a change does to their data. `data_notes` says it."""
+"""Looks at folders and volumes to find what a change does to their data. `data_notes` says it."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
@@ -10,7 +10,7 @@ from loadbalancer.artifacts.folders.manager import FolderManager
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import ServiceSettings
-from loadbalancer.errors import LoadBalancerError
+from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.platform.deploy.version_folder import make_data_rules
 from loadbalancer.platform.plan import data_notes, renaming
@@ -57,7 +57,7 @@ class DataInspector:
         """
         await yield_if_needed()
         if self._settings.effective_backend() != "process":
-            return ServiceData()
+            return await self._inspect_volumes(entry)
 
         service = await self._find_folders(entry.name)
         own = await _compare(service, entry, entry.persistent_paths, folder)
@@ -77,6 +77,17 @@ class DataInspector:
             for name in renaming.list_candidates(self._state, entry, names):
                 others[name] = await _compare(await self._find_folders(name), entry, ())
         return ServiceData(service.spec, own, others, self._active.get(entry.name))
+
+    async def _inspect_volumes(self, entry: ServiceEntry) -> ServiceData:
+        service = self._services.get(entry.name)
+        seeder = service.backend.volume_seeder() if service else None
+        if service is None or seeder is None or (running := service.desired.expected_version) is None:
+            return ServiceData()
+
+        try:
+            return ServiceData(seeded=await seeder.list_seeded_volumes(running))
+        except BackendError:  # A deployment needs the same calls, and reports their failure.
+            return ServiceData()
 
     async def _find_folders(self, name: str) -> _ServiceFolders:
         if name in self._services:

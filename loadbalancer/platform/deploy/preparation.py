@@ -26,7 +26,7 @@ from loadbalancer.fleet.model.backend import Backend, resolve_version
 from loadbalancer.fleet.model.container_data import RestartGuard
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
 from loadbalancer.platform.deploy.new_hosts import NewHostCheck
-from loadbalancer.platform.deploy.new_volumes import seed_volumes
+from loadbalancer.platform.deploy.new_volumes import inherit_seeded_volumes, seed_volumes
 from loadbalancer.platform.deploy.static_files import StaticFilePublisher
 from loadbalancer.platform.deploy.version_folder import (
     describe_build,
@@ -149,6 +149,7 @@ class VersionPreparation:
             BackendError: The code or the static files are missing, or a command has not succeeded.
         """
         base = desired.expected_version
+        new = await inherit_seeded_volumes(self._backend, new, base)
         await take_over_data(self._backend, options, get_spec(desired.current_version))
         renewed, rebuild_note = await renew_folder(self._backend, options, new, base)
 
