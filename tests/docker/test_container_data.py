@@ -99,6 +99,10 @@ def test_advised_volume_keeps_the_rows_through_a_failure_and_a_rollback(notes: N
     volume = read_advice(notes.up("replicas = 1", 'env = ["A=1"]'))
     assert read_advice(notes.run("deploy", "--env", "A=1")) == volume
 
+    # Another service could create the volume before it is filled.
+    other = (f"[service.{notes.name}-other]", 'host = "other.test"', f'image = "{notes.name}"', volume)
+    assert notes.up("replicas = 1", volume, *other).error_code is ErrorCode.VOLUME_IN_USE
+
     assert notes.up("replicas = 1", volume, 'release-command = "false"').returncode == 1
     assert notes.add("2") == ["1", "2"]
 

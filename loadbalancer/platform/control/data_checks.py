@@ -57,7 +57,7 @@ class DataInspector:
         """
         await yield_if_needed()
         if self._settings.effective_backend() != "process":
-            return await self._inspect_volumes(entry)
+            return await self._inspect_volumes(entry, names)
 
         service = await self._find_folders(entry.name)
         own = await _compare(service, entry, entry.persistent_paths, folder)
@@ -78,14 +78,20 @@ class DataInspector:
                 others[name] = await _compare(await self._find_folders(name), entry, ())
         return ServiceData(service.spec, own, others, self._active.get(entry.name))
 
-    async def _inspect_volumes(self, entry: ServiceEntry) -> ServiceData:
+    async def _inspect_volumes(self, entry: ServiceEntry, names: Collection[str]) -> ServiceData:
         service = self._services.get(entry.name)
         seeder = service.backend.volume_seeder() if service else None
         if service is None or seeder is None or (running := service.desired.expected_version) is None:
             return ServiceData()
 
+        # Only a volume that another service shares needs a look into the containers, which is slow.
+        volumes = entry.options.get("volume", ()) if len(names) > 1 else ()
+        added = ServiceSpec(volumes=tuple(text for text in volumes if text not in running.spec.volumes))
         try:
-            return ServiceData(seeded=await seeder.list_seeded_volumes(running))
+            return ServiceData(
+                seeded=await seeder.list_seeded_volumes(running),
+                to_seed=await seeder.list_volumes_to_seed(added, entry.options.get("disposable", ())),
+            )
         except BackendError:  # A deployment needs the same calls, and reports their failure.
             return ServiceData()
 

@@ -121,6 +121,7 @@ def plan_change(
             # this request changes.
             before = previous.get(name) if service.is_settled else active.get(name)
             keys = before.diff(entry) if before else []
+            data_notes.reject_shared_seeding(name, data[name], wanted)
             notes += data_notes.check_shared_volumes(entry, previous.get(name), writers, owners, dropped)
             if service.desired is None:
                 notes += data_notes.check_service_data(state, entry, request.specs[name], data[name])
