@@ -26,7 +26,7 @@ from loadbalancer.artifacts.backup.databases import (
 from loadbalancer.artifacts.backup.format import ExternalData
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.replica_set import MOVED, FleetPhase
-from loadbalancer.platform.backup.inventory import list_data, locate_links, look_up
+from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes, locate_links, look_up
 from loadbalancer.platform.backup.lease import Lease
 from loadbalancer.platform.backup.quiescing import keep_stopped, quiesce, select_writers
 from loadbalancer.platform.backup.unsaved_data import check_unsaved_data, reject_data_loss
@@ -136,6 +136,10 @@ class DataExporter:
                     projects.add(controller.project)
                 if data.is_copyable and (await look_up(controller.backend, data)).exists:
                     sources.setdefault(data.location, _Source(name, controller, data))
+
+            # The service does not write to these, so a move need not stop it for them.
+            for data in await list_detached_volumes(controller.backend, controller.service.desired):
+                sources.setdefault(data.location, _Source(name, controller, data))
         return list(sources.values()), projects
 
     async def _begin_move(self, projects: set[str]) -> _Move:
@@ -198,7 +202,7 @@ async def _start_tool(stack: AsyncExitStack, sources: Sequence[_Source]) -> Data
 
     # All services of a server have the same kind of backend.
     driver = sources[0].controller.backend.backup_driver()
-    return await stack.enter_async_context(driver.run_data_tool([one.data.location for one in sources]))
+    return await stack.enter_async_context(driver.run_data_tool([source.data.location for source in sources]))
 
 
 async def _request_packing(tool: DataTool, sources: Sequence[_Source], *, is_live: bool) -> None:

@@ -23,7 +23,7 @@ from loadbalancer.config.services import is_sample
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.platform.backup.data_export import DataExporter
-from loadbalancer.platform.backup.inventory import list_data, look_up
+from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes, look_up
 from loadbalancer.platform.backup.unsaved_data import check_unsaved_data
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
@@ -112,7 +112,9 @@ class BackupExporter:
             for entry in desired.wanted
             if entry.project.startswith(COMPOSE_PROJECT_PREFIX)
         }
-        backends = [one.backend for one in self._manager.controllers.values() if one.is_open]
+        backends = [
+            controller.backend for controller in self._manager.controllers.values() if controller.is_open
+        ]
         if backends:
             projects.update(await backends[0].backup_driver().list_compose_projects())
         return sorted(projects)
@@ -166,10 +168,11 @@ async def _add_versions(
 
     # A persistent file that the application has not created yet is not missing on the next server either.
     data = [
-        one
-        for one in await list_data(backend, state)
-        if one.kind != "persistent path" or (await look_up(backend, one)).exists is not False
+        needed
+        for needed in await list_data(backend, state)
+        if needed.kind != "persistent path" or (await look_up(backend, needed)).exists is not False
     ]
+    data += await list_detached_volumes(backend, state)
     if folders:
         store = FolderStore(backend.folders().root)
         data += await run_disk_io(store.root, lambda: list(_list_interpreters(store, sorted(folders))))

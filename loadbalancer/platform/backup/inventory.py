@@ -27,6 +27,18 @@ async def list_data(backend: Backend, state: DesiredFleet) -> list[ExternalData]
     return list(dict.fromkeys(data))
 
 
+async def list_detached_volumes(backend: Backend, state: DesiredFleet) -> list[ExternalData]:
+    """Return the existing volumes that only retained versions mount. A rollback or an `up` may need them."""
+    mounted: list[ExternalData] = []
+    retained: list[ExternalData] = []
+    for version in state.versions:
+        group = mounted if version.number in state.serving_versions else retained
+        group += await _list_mounts(backend, version)
+
+    volumes = [data for data in dict.fromkeys(retained) if data.kind == "volume" and data not in mounted]
+    return [data for data in volumes if (await look_up(backend, data)).exists]
+
+
 async def _list_mounts(backend: Backend, version: ServiceVersion) -> list[ExternalData]:
     data = await backend.backup_driver().list_data(version.spec)
     seeder = backend.volume_seeder()
@@ -39,7 +51,7 @@ async def _list_mounts(backend: Backend, version: ServiceVersion) -> list[Extern
         data.append(ExternalData(kind="volume", name=name, location=name))
 
     seedings = await seeder.list_seedings()
-    return [one.model_copy(update={"seeding": seedings.get(one.location)}) for one in data]
+    return [mount.model_copy(update={"seeding": seedings.get(mount.location)}) for mount in data]
 
 
 async def look_up(backend: Backend, data: ExternalData) -> DataLookup:

@@ -1,4 +1,4 @@
-"""The record of a seeded volume, in a backup and after an interrupted copy."""
+"""Volumes that the running version does not name, in a backup and after an interrupted copy."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -8,13 +8,15 @@ import pytest
 from aiodocker import Docker
 
 from loadbalancer.artifacts.backup.format import ExternalData, Seeding
-from loadbalancer.backends.docker.backup_driver import EngineBackupDriver
+from loadbalancer.backends.docker.backup_driver import DockerBackupDriver, EngineBackupDriver
 from loadbalancer.backends.docker.client import connect
+from loadbalancer.backends.docker.volumes.anonymous import AnonymousVolumes
+from loadbalancer.backends.docker.volumes.compose_names import ComposeVolumeResolver
 from loadbalancer.backends.docker.volumes.seeding import DockerVolumeSeeder, _Source
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.errors import BackendError
-from loadbalancer.platform.backup.inventory import list_data
+from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes
 from tests.support.fake_engine import FakeEngine
 
 VERSION = ServiceVersion(number=1, spec=ServiceSpec(image="shop"))
@@ -37,6 +39,23 @@ async def test_backup_has_the_seeded_volume_with_its_record(docker: Docker) -> N
     backend = mock.Mock(backup_driver=lambda: EngineBackupDriver(docker), volume_seeder=lambda: seeder)
     data = await list_data(backend, mock.Mock(versions=[VERSION], serving_versions={1}))
     assert data == [ExternalData(kind="volume", name="rows", location="rows", seeding=seeding)]
+
+
+async def test_backup_has_the_volume_that_a_rollback_has_detached(docker: Docker) -> None:
+    await docker.volumes.create({"Name": "rows"})  # type: ignore[no-untyped-call]
+    spec = ServiceSpec(image="shop", volumes=("rows:/data", "deleted:/old", "/srv:/srv"))
+    versions = [VERSION, ServiceVersion(number=2, spec=spec)]
+    driver = DockerBackupDriver(
+        docker,
+        ComposeVolumeResolver(docker, "shop", "", ""),
+        AnonymousVolumes(docker, "shop", {}),
+        in_container=False,
+    )
+    backend = mock.Mock(backup_driver=lambda: driver, volume_seeder=lambda: None)
+
+    detached = await list_detached_volumes(backend, mock.Mock(versions=versions, serving_versions={1}))
+    assert detached == [ExternalData(kind="volume", name="rows", location="rows")]
+    assert not await list_detached_volumes(backend, mock.Mock(versions=versions, serving_versions={2}))
 
 
 async def test_no_replica_mounts_a_volume_before_it_is_full(docker: Docker) -> None:
