@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from analysis.bench import comparison
+from analysis.bench.turns import GeneratorTimeoutError
 from analysis.bench.workloads import EXTRA_ROWS, ROWS, BenchmarkOptions, ThroughputWorkload
 from analysis.context import describe_commit
 
@@ -25,7 +26,7 @@ def main() -> int:
         if options.instructions and (missing := comparison.find_missing_programs({"valgrind": "valgrind"})):
             raise comparison.ComparisonError(f"--instructions needs {missing[0]}")
         _run(options)
-    except comparison.ComparisonError as error:
+    except (comparison.ComparisonError, GeneratorTimeoutError) as error:
         print(f"make bench: {error}", file=sys.stderr)
         return 1
     return 0

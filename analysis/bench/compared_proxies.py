@@ -143,7 +143,7 @@ HAPROXY_GZIP = f"""
 """
 """Debian's HAProxy compresses with libslz, which takes less time than zlib and saves fewer bytes."""
 
-START_TIMEOUT_SECONDS = 120.0
+START_TIMEOUT_SECONDS = STOP_TIMEOUT_SECONDS = 120.0
 
 SLOW_ENVIRONMENT = {"LB_CONNECT_TIMEOUT": "30", "LB_HEARTBEAT_INTERVAL": "30", "PYTHONHASHSEED": "0"}
 """The settings for a load balancer that runs many times slower than usual, so that timers do not dominate.
@@ -320,8 +320,7 @@ def running_peers(
                 env |= SLOW_ENVIRONMENT
             prefix = ["taskset", "-c", str(PEER_CORE), *(wrapper if name in wanted else ())]
             process = subprocess.Popen([*prefix, *argv], stdout=output, stderr=output, env=env)
-            stack.callback(process.wait)
-            stack.callback(process.terminate)
+            stack.callback(_stop_peer, name, process)
             peer = ComparedProxy(name, port, process.pid, setup.tls)
             _wait_until_responding(peer, process, Path(output.name))
             peers.append(peer)
@@ -352,6 +351,18 @@ def running_peers(
         if DIRECT_NAME in names:
             peers.append(ComparedProxy(DIRECT_NAME, int(addresses[0].rpartition(":")[2]), 0))
         yield [peer for peer in peers if peer.name in wanted]
+
+
+def _stop_peer(name: str, process: "subprocess.Popen[bytes]") -> None:
+    process.terminate()
+    try:
+        process.wait(STOP_TIMEOUT_SECONDS)
+    except subprocess.TimeoutExpired:
+        process.kill()
+        process.wait()
+        raise RuntimeError(
+            f"{name} did not stop within {STOP_TIMEOUT_SECONDS:.0f} s and was killed"
+        ) from None
 
 
 def _write_static_files(root: Path) -> None:

@@ -42,7 +42,7 @@ def count_instructions(
 
     traffic(peer, connections, WARM_UP_SECONDS)
     control("instrumentation", "on")
-    traffic(peer, connections, 1)  # callgrind translates each piece of code when it first runs.
+    traffic(peer, connections, WARM_UP_SECONDS)  # callgrind translates each piece of code when it first runs.
     dumps = (directory / f"callgrind.{peer.pid}.{number}" for number in (1, 2, 3))
 
     def read_total() -> int:

@@ -149,7 +149,7 @@ def send_http2_posts(peer: ComparedProxy, connections: int, seconds: int) -> Tra
 def send_split_posts(peer: ComparedProxy, connections: int, seconds: int) -> TrafficResult:
     """Send POST requests whose short body follows in a separate packet, on keep-alive connections."""
     program = ["-m", "analysis.bench.posts", str(peer.port), str(connections), str(seconds)]
-    done, failed = map(int, run_generator(sys.executable, *program).split())
+    done, failed = map(int, run_generator(seconds, sys.executable, *program).split())
     return TrafficResult(done, done / seconds, math.nan, failed)
 
 
@@ -194,7 +194,8 @@ def _run_h2load(
             folder = folders[number % len(folders)]
             print(peer.url(f"{folder}/{37 * number:02}?page={number % 1000}"), file=urls)
         urls.flush()
-        text = run_generator("h2load", *options, "-t1", f"-c{connections}", f"-D{seconds}", "-i", urls.name)
+        load = ("-t1", f"-c{connections}", f"-D{seconds}")
+        text = run_generator(seconds, "h2load", *options, *load, "-i", urls.name)
     rate = float(re.findall(r"finished in .*?, ([\d.]+) req/s", text)[0])
     done, failed = re.findall(r" (\d+) done, \d+ succeeded, (\d+) failed", text)[0]
     bad = sum(map(int, re.findall(r"(\d+) [45]xx", text)))
@@ -219,7 +220,7 @@ def _random_start() -> str:
 
 
 def _run_wrk(connections: int, seconds: int, rest: Sequence[str]) -> TrafficResult:
-    text = run_generator("wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--latency", *rest)
+    text = run_generator(seconds, "wrk", "-t1", f"-c{connections}", f"-d{seconds}s", "--latency", *rest)
     value, unit = re.findall(r"99%\s+([\d.]+)(us|ms|s)", text)[0]
     counts = re.findall(
         r"Non-2xx or 3xx responses: (\d+)|connect (\d+), read (\d+), write (\d+), timeout (\d+)", text

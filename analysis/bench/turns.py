@@ -39,6 +39,10 @@ GRACE_SECONDS = 60.0
 T = TypeVar("T")
 
 
+class GeneratorTimeoutError(Exception):
+    """A load generator did not stop. h2load never does if a TLS handshake outlasts its duration."""
+
+
 @dataclass
 class Turns(Generic[T]):
     """What one load balancer did during its turns.
@@ -59,21 +63,37 @@ class Turns(Generic[T]):
 _current = threading.local()
 
 
-def run_generator(*argv: str) -> str:
+def run_generator(seconds: int, *argv: str) -> str:
     """Run a load generator on its CPU core, and return its output. Within `run_in_turns`, the program runs
     only during its turns.
+
+    Args:
+        seconds: The duration that `argv` gives the load generator.
+
+    Raises:
+        GeneratorTimeoutError: The load generator has been killed, because it did not stop by itself.
     """
     command = ["taskset", "-c", str(LOAD_CORE), *argv]
     turns: Turns[object] | None = getattr(_current, "turns", None)
-    if turns is None:
-        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    stopped = ["sh", "-c", 'kill -STOP $$; exec "$@"', "sh", *command]
-    with subprocess.Popen(stopped, stdout=subprocess.PIPE, text=True) as process:
-        os.waitid(os.P_PID, process.pid, os.WSTOPPED)
-        turns.generator = process
-        output, _ = process.communicate()
+    if turns is not None:
+        command = ["sh", "-c", 'kill -STOP $$; exec "$@"', "sh", *command]
+
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            if turns is not None:
+                os.waitid(os.P_PID, process.pid, os.WSTOPPED)
+                turns.generator = process
+            output, errors = process.communicate(timeout=seconds + GRACE_SECONDS)
+        except subprocess.TimeoutExpired:
+            raise GeneratorTimeoutError(
+                f"{argv[0]} was still running {GRACE_SECONDS:.0f} s after its {seconds} s of traffic; "
+                "try again with more --seconds, or on a machine that is less busy"
+            ) from None
+        finally:
+            process.kill()
+
     if process.returncode:
-        raise subprocess.CalledProcessError(process.returncode, argv, output)
+        raise subprocess.CalledProcessError(process.returncode, argv, output, errors)
     return output
 
 
@@ -100,15 +120,16 @@ def run_in_turns(
 
     with on_load_core(), ThreadPoolExecutor(len(peers)) as pool:
         futures = [pool.submit(send_in_turns, peer) for peer in peers]
-        deadline = time.monotonic() + duration + GRACE_SECONDS
         try:
-            while time.monotonic() < deadline and not all(future.done() for future in futures):
+            # `run_generator` has a timeout, so every future ends.
+            while not all(future.done() for future in futures):
                 next_cycle_at = time.monotonic() + TURN_SECONDS + pause
                 if all(turns.generator for turns in results.values()):
                     for peer, turns in results.items():
                         _take_turn(peer, turns)
-                if any(future.done() and future.exception() for future in futures):
-                    break
+                for future in futures:
+                    if future.done():
+                        future.result()  # The first failure ends the run.
                 time.sleep(max(0.0, next_cycle_at - time.monotonic()))
         finally:
             # A stopped generator would never end, and the pool would wait for it.

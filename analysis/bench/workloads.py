@@ -35,7 +35,7 @@ from analysis.bench.compared_proxies import (
     ComparisonSetup,
     running_peers,
 )
-from analysis.bench.turns import PAUSE_SECONDS
+from analysis.bench.turns import PAUSE_SECONDS, GeneratorTimeoutError
 
 PLAIN = ComparisonSetup()
 WITH_TLS = ComparisonSetup(tls=True)
@@ -190,9 +190,15 @@ class ThroughputWorkload:
         ):
             for peer in peers:
                 profile = profiles / f"callgrind.out.{peer.pid}"
-                count = instructions.count_instructions(
-                    peer, self.load, connections, options.seconds, Path(directory), profile
-                )
+                try:
+                    count = instructions.count_instructions(
+                        peer, self.load, connections, options.seconds, Path(directory), profile
+                    )
+                except GeneratorTimeoutError as error:
+                    options.log(f"{peer.name} was not counted: {error}")
+                    lines.append(f"| {peer.name} | not counted: the load generator did not stop | |")
+                    continue
+
                 options.log(f"{peer.name}: {count:,.0f} instructions per request")
                 lines.append(f"| {peer.name} | {count / 1000:.1f} | {profile.name} |")
         return [*lines, ""]
