@@ -1,6 +1,10 @@
 """`COMMAND || rollback` undoes no change that came from another command."""
 
+import os
+import subprocess
+import sys
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +19,13 @@ from loadbalancer.cli.commands.failed_commands import (
     remember_failure,
 )
 from loadbalancer.cli.commands.root import commands
-from loadbalancer.cli.errors import CommandError, ConnectionLostError, OutageError, PreexistingOutageError
+from loadbalancer.cli.errors import (
+    CommandError,
+    ConnectionLostError,
+    NotRunningError,
+    OutageError,
+    PreexistingOutageError,
+)
 from tests.support.cli.responses import make_rollback, make_status
 
 URL = ("--url", "http://127.0.0.1:1")
@@ -27,6 +37,7 @@ URL = ("--url", "http://127.0.0.1:1")
         pytest.param("before", False, CommandError, False, id="the last good change"),
         pytest.param("before", True, CommandError, False, id="a teammate's change"),
         pytest.param("meanwhile", True, CommandError, False, id="a change that has superseded ours"),
+        pytest.param("meanwhile", False, CommandError, True, id="our change, which does not serve"),
         pytest.param("meanwhile", True, ConnectionLostError, True, id="our change, which continues"),
         pytest.param("afterwards", True, CommandError, True, id="a later change"),
     ],
@@ -105,6 +116,43 @@ def test_rollback_after_a_typo(rollbacks: list[Any], command: str, is_undone: bo
     assert bool(rollbacks) is is_undone
 
 
+def test_rollback_after_a_killed_command(rollbacks: list[Any]) -> None:
+    # The command blocks when it reads its file, as it would in a build.
+    os.mkfifo("server.toml")
+    argv = [sys.executable, "-m", "loadbalancer", "apply", "server.toml", *URL]
+    with subprocess.Popen(argv) as command, open("server.toml", "w"):
+        # A command that is still running has not failed.
+        CliRunner().invoke(commands, ["rollback", *URL])
+        command.kill()
+    assert len(rollbacks) == 1
+
+    assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == 0
+    assert len(rollbacks) == 1
+
+
+@pytest.mark.parametrize("option", ["--url", "--ulr"])
+@pytest.mark.parametrize("is_project", [True, False])
+def test_rollback_in_a_project_refuses_after_a_misspelled_address(
+    rollbacks: list[Any], monkeypatch: pytest.MonkeyPatch, option: str, is_project: bool
+) -> None:
+    def apply(*arguments: object) -> None:
+        raise NotRunningError("nothing listens there")
+
+    monkeypatch.setattr(AdminClient, "apply", apply)
+    Path("server.toml").write_text("replicas = 1")
+    if is_project:
+        Path("lb.toml").write_text('[project]\nname = "shop"\n[service.default]\ncommand = "serve"')
+
+    assert CliRunner().invoke(commands, ["apply", "server.toml", option, "unix:misspelled"]).exit_code
+
+    rollback = ["rollback", "--service", "default", *URL]
+    assert CliRunner().invoke(commands, rollback).exit_code == is_project
+    assert bool(rollbacks) is not is_project
+
+    assert CliRunner().invoke(commands, [*rollback, "--last-successful"]).exit_code == 0
+    assert rollbacks
+
+
 @pytest.mark.parametrize(("not_serving", "is_undone"), [("default", True), ("api", False)])
 def test_rollback_after_an_outage_undoes_only_a_change_of_that_service(
     rollbacks: list[Any], not_serving: str, is_undone: bool
@@ -115,6 +163,18 @@ def test_rollback_after_an_outage_undoes_only_a_change_of_that_service(
     assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == (0 if is_undone else 1)
     assert bool(rollbacks) is is_undone
     assert CliRunner().invoke(commands, ["rollback", "--last-successful", *URL]).exit_code == 0
+
+
+def test_change_that_began_during_a_failed_build_is_a_teammates(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    client = AdminClient(URL[1])
+    with suppress(CommandError), remember_failure(client):
+        changed_at = time.time()
+        raise CommandError("the image does not build")
+
+    assert has_failed_since(client, changed_at)
 
 
 def test_success_of_one_service_keeps_the_failure_of_another(
