@@ -1,5 +1,6 @@
 """When `deploy` and `rollback` ask before they discard the files of containers."""
 
+from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
@@ -73,3 +74,18 @@ def test_a_failed_check_does_not_stop_a_rollback(monkeypatch: pytest.MonkeyPatch
     is_sent, output = run("rollback", plan=make_earlier_plan())
     assert is_sent
     assert "the disk is full" in output
+
+
+def test_a_database_that_cannot_be_read_still_needs_confirmation(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    docker = tmp_path / "docker"
+    docker.write_text('#!/bin/sh\n[ "$1" = diff ] && echo "A /app/db.sqlite3"\n')
+    docker.chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+    (note,) = discarded_files.list_notes(
+        "notes", [{"Id": "1", "Name": "/notes-1", "Mounts": [], "Config": {}}]
+    )
+    assert note["needs_confirmation"]
+    assert "/app/db.sqlite3" in note["message"]

@@ -54,8 +54,11 @@ class ContainerReader(Protocol):
     async def list_changes(self) -> Mapping[str, ChangeKind]:
         """Return what `docker diff` lists: the changes of the writable layer, and their parents."""
 
-    async def read_archive(self, path: PurePath, limit: int) -> bytes:
-        """Return at most `limit` bytes of the tar archive of `path`, or none if it does not exist."""
+    async def read_archive(self, path: PurePath, limit: int) -> bytes | None:
+        """Return at most `limit` bytes of the tar archive of `path`. They are empty if it does not exist.
+
+        Return None if the path may exist, but could not be read.
+        """
 
 
 class EngineReader(ContainerReader):
@@ -182,6 +185,9 @@ class WrittenContainerFiles:
         listed = kinds.keys() & changes.keys()
         for path in sorted(listed, key=lambda path: (len(path.parts), path))[:MAX_READ_FILES]:
             archive = await self._reader.read_archive(path, FILE_ARCHIVE_BYTES)
+            if archive is None:
+                continue
+
             member = next(_list_members(archive), None)
             if member is None or not member.isfile():
                 del kinds[path]
@@ -191,6 +197,10 @@ class WrittenContainerFiles:
 
     async def _inspect_volume(self, target: PurePath, since: float) -> dict[PurePath, FileKind]:
         archive = await self._reader.read_archive(target, DIRECTORY_ARCHIVE_BYTES)
+        unknown = dict.fromkeys(self._classify_all([target / "*"], ()), FileKind.UNKNOWN)
+        if archive is None:
+            return unknown
+
         members = {
             target.parent / member.name: member
             for member in _list_members(archive)
@@ -206,7 +216,7 @@ class WrittenContainerFiles:
 
         # The part that was not read may have data.
         if not kinds and len(archive) == DIRECTORY_ARCHIVE_BYTES:
-            return dict.fromkeys(self._classify_all([target / "*"], ()), FileKind.UNKNOWN)
+            return unknown
         return kinds
 
     def _classify_all(
@@ -274,6 +284,9 @@ class WrittenContainerFiles:
             return False
 
         archive = await self._reader.read_archive(directory, DIRECTORY_ARCHIVE_BYTES)
+        if archive is None:
+            return not file_kinds.is_data_directory(directory.name)
+
         for member in _list_members(archive):
             path = directory.parent / member.name
             is_sample = file_kinds.has_upload_suffix(path) or file_kinds.has_database_suffix(path)
