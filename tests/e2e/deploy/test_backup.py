@@ -7,6 +7,7 @@ from pathlib import Path
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.artifacts.uploads import compute_blob
 from loadbalancer.cli.client.admin_client import AdminClient
 from tests.support.certificates import https_status
 from tests.support.deployments import assert_succeeds, url_of
@@ -160,3 +161,12 @@ def test_routes_are_guarded_like_a_deployment() -> None:
         assert lb.call("POST", "/lb/backup/default/persistent", None, token).status == 409
         assert lb.call("POST", "/lb/backup", None, token).status == 200
         lb.wait_for(LogCode.CHANGE_REQUESTED, path="/lb/backup", by="token")
+
+
+def test_repeated_request_of_a_restore_says_what_to_do(tmp_path: Path) -> None:
+    request = {"manifest": compute_blob([b"{}"]).model_dump()}
+    with create_server(tmp_path, "--empty") as lb:
+        response = lb.call("POST", "/lb/restore", request)
+
+    assert response.error_code is ErrorCode.UPLOAD_CORRUPTED
+    assert "the restore was interrupted" in response.json["message"]
