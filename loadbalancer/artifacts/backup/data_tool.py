@@ -585,10 +585,10 @@ def unpack(request: Message, roots: list[Root], input: IO[bytes], output: Output
     with ExitStack() as stack:
         staged = {root.name: StagedRoot(root, request["journal_suffixes"], stack) for root in roots}
         sizes_by_disk: dict[int, int] = {}
-        for one in staged.values():
-            disk = os.stat(one.directory).st_dev
-            sizes_by_disk[disk] = sizes_by_disk.get(disk, 0) + one.root.size
-            _check_space(one.directory, sizes_by_disk[disk] + request["reserve"])
+        for staged_root in staged.values():
+            disk = os.stat(staged_root.directory).st_dev
+            sizes_by_disk[disk] = sizes_by_disk.get(disk, 0) + staged_root.root.size
+            _check_space(staged_root.directory, sizes_by_disk[disk] + request["reserve"])
         output.send({})
 
         _extract(LimitedReader(input, sum(root.size for root in roots)), staged)
@@ -596,18 +596,18 @@ def unpack(request: Message, roots: list[Root], input: IO[bytes], output: Output
         output.send({})
 
         _wait_for_line(input)
-        for one in staged.values():
-            one.copy_aside(request["reserve"], stack)
+        for staged_root in staged.values():
+            staged_root.copy_aside(request["reserve"], stack)
         # The services are stopped now, and a flush also waits for other programs. Hard links need none.
         if any(root.replaced_data_path and root.is_mount for root in roots):
             os.sync()
         output.send({})
 
         _wait_for_line(input)
-        for one in staged.values():
-            one.commit()
-        for one in staged.values():
-            _flush_directory(one.directory)
+        for staged_root in staged.values():
+            staged_root.commit()
+        for staged_root in staged.values():
+            _flush_directory(staged_root.directory)
     return {}
 
 

@@ -43,7 +43,8 @@ class ProjectRestore:
                 f"{name} does not run on this server; deploy it first, and then restore its data",
                 code=ErrorCode.UNKNOWN_SERVICE,
             )
-        self._writers = select_writers(controllers, {one.project for one in self._running.values()})
+        projects = {controller.project for controller in self._running.values()}
+        self._writers = select_writers(controllers, projects)
         self._container_warnings: list[str] = []
 
     async def plan(self) -> DataPlan:
@@ -83,7 +84,7 @@ class ProjectRestore:
 
     async def _check_linked(self, plan: DataPlan) -> None:
         """Raise `ConflictError` if a program would keep reading its own file instead of the restored one."""
-        replaced = {(one.service, one.data.name) for one in plan.destinations}
+        replaced = {(destination.service, destination.data.name) for destination in plan.destinations}
         for name, controller in self._running.items():
             for path in await list_diverged_paths(controller.service):
                 if (name, str(path)) in replaced:

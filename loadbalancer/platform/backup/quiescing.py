@@ -65,7 +65,7 @@ async def quiesce(controllers: Controllers) -> AsyncIterator[None]:
         for controller in controllers.values():
             replica_set = controller.service.fleet.replica_set
             for replica in replica_set.all_replicas:
-                replica.skip_backoff()  # Other data may mend a replica that has kept failing.
+                replica.skip_backoff()  # Other data may fix a replica that has kept failing.
             replica_set.end_quiescing(holder)
 
 
