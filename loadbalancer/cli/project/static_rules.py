@@ -53,6 +53,12 @@ _PRIVATE_FILE = re.compile(
     r".*\.(sh|bash|ps1|bat|sql|dump|bak|log|pem|key|tar|tgz|zip|7z|rar)(\.(gz|bz2|xz|zst))?", re.IGNORECASE
 )
 
+_SECRET_FILE = re.compile(
+    r"(credentials?|secrets?|passwords?|client.?secret.*|service.?account.*)\.(json|txt|csv|xml)",
+    re.IGNORECASE,
+)
+"""The usual names of files with keys, whose types are also those of a site's content."""
+
 _LINK = re.compile(r"""(?:["']|\b(?:href|src)=|\burl\()([^"'<>()?#\n]+)(?=["'>)?#])""")
 
 
@@ -105,6 +111,7 @@ def _list_private_files(directory: Path, site: Path) -> list[Path]:
     # such as `dist` was filled for visitors, often by a tool that has formats of its own.
     if site != directory:
         others = [file for file in others if _PRIVATE_FILE.fullmatch(file.name) or is_database(file)]
+    others += [file for file in files if _SECRET_FILE.fullmatch(file.name)]
     if not others:
         return []
 

@@ -215,6 +215,7 @@ def test_program_is_no_static_site(page: str, program: str) -> None:
         ("deploy.sh", ""),
         ("users.db", ""),
         ("server.tar", ""),
+        ("credentials.json", "{}"),
         ("old/settings.unknown", ""),
     ],
 )
