@@ -120,6 +120,8 @@ class ProjectRestore:
                 )
 
     async def replace(self, staged: StagedData) -> None:
+        await self._check_unshared(staged.plan)  # A service may have been deployed during the upload.
+
         async with quiesce(self._writers):
             await self._check_linked(staged.plan)  # A program may have replaced a link during the upload.
             await staged.commit()
