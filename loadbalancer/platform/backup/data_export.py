@@ -178,7 +178,14 @@ class DataExporter:
 
         log.warning("services stopped for a move", code=LogCode.STOPPED_FOR_MOVE, services=list(move.writers))
         seconds = asyncio.get_running_loop().time() - move.started_at
-        return MoveResult(services=list(move.writers), seconds=seconds)
+
+        # A full disk is a reason to move, so it must not start the services again.
+        warnings = [
+            f"{name} will accept writes again if this server restarts, so shut the server down: {problem}"
+            for name, controller in move.writers.items()
+            if (problem := controller.service.fleet.store.problem)
+        ]
+        return MoveResult(services=list(move.writers), seconds=seconds, warnings=warnings)
 
     async def cancel_move(self, id: str) -> None:
         if self._move is not None and self._move.lease.id == id:

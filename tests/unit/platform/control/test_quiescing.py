@@ -5,8 +5,9 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.folders.file_kinds import FileKind
-from loadbalancer.errors import ConflictError
+from loadbalancer.errors import BackendError, ConflictError
 from loadbalancer.fleet.model.container_data import ContainerData, WrittenFile
 from loadbalancer.platform.backup.data_export import DataExporter
 from loadbalancer.platform.backup.quiescing import quiesce
@@ -36,3 +37,18 @@ async def test_no_container_with_data_is_removed(world: ControlPlaneRig) -> None
 
         found.return_value = ContainerData("web-1", [database._replace(kind=FileKind.UNKNOWN)])
         await world.lb.spawn(stop())
+
+
+@scenario
+async def test_move_warns_if_maintenance_mode_cannot_be_stored(world: ControlPlaneRig) -> None:
+    await world.start(service_table("web"))
+    exporter = DataExporter(world.controllers)
+    move = await world.lb.spawn(exporter._begin_move({""}))
+
+    full = BackendError("the disk is full", code=ErrorCode.STORAGE_ERROR)
+    with mock.patch.object(world.lb.backends["web"], "write_state", side_effect=full):
+        result = await world.lb.spawn(exporter.confirm_move(move.lease.id))
+
+    (warning,) = result["warnings"]
+    assert "the disk is full" in warning
+    assert not world.engines["web"].running
