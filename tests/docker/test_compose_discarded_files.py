@@ -36,6 +36,12 @@ def test_a_database_is_discarded_only_with_consent(project: UserProject) -> None
     assert LOSS in project.loadbalancer("rollback", "--yes")
     assert request(project.port, "GET", "/rows").json == []
 
+    project.rows.clear()
+    project.add_row()
+    assert LOSS in project.loadbalancer("down", status=1)
+    project.check_rows()
+    assert "ledger: removed" in project.loadbalancer("down", "--yes")
+
 
 @pytest.mark.long
 def test_the_question_comes_before_the_dependencies_change(project: UserProject) -> None:

@@ -1,28 +1,35 @@
 """The steps of `down` for a Compose project."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.plan import PlanNote
 from loadbalancer.backends.docker import compose_labels
 from loadbalancer.backends.docker.containers.config import LABEL_FLEET
 from loadbalancer.backends.docker.state.copy import STATE_COPY_VARIABLE
 from loadbalancer.backends.docker.state.store import LABEL_DOCUMENT
 from loadbalancer.cli.client import containers as connection
-from loadbalancer.cli.client.containers import list_load_balancers, run_docker
+from loadbalancer.cli.client.containers import LoadBalancerContainer, list_load_balancers, run_docker
+from loadbalancer.cli.compose.checks import discarded_files
 from loadbalancer.cli.compose.reading import definitions
 from loadbalancer.cli.compose.reading.choices import ComposeOptions, write_choices
 from loadbalancer.cli.compose.reading.image import ensure_image
 from loadbalancer.cli.compose.reading.model import ProjectRefusedError
 from loadbalancer.cli.compose.reading.plan import get_fleet
-from loadbalancer.cli.compose.reading.project import load_project
+from loadbalancer.cli.compose.reading.project import ComposeProject, load_project
+from loadbalancer.cli.compose.reading.settings import read_settings
 from loadbalancer.cli.compose.steps.builds import remove_previous_tags
 from loadbalancer.cli.compose.steps.shared_ports import SharedPorts
+from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
 
 
-def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None) -> None:
+def take_down(
+    given: ComposeOptions, names: Sequence[str], prebuilt: str | None, *, yes: bool = False
+) -> None:
     """Remove a project's containers, or only those of the named web services, which are then forgotten.
 
-    The volumes of the project stay.
+    The volumes of the project stay. Data that a replica has outside them needs a confirmation, or `yes`.
     """
     project = load_project(given)
     containers = list_load_balancers(project.name)
@@ -34,6 +41,16 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
                 + project.format_command("down", name),
                 code=ErrorCode.UNKNOWN_SERVICE,
             )
+
+    notes = [
+        note
+        for balancer in containers
+        if not names or balancer.web_service in names
+        for note in _list_discarded_files(project, balancer)
+    ]
+    print_notes(notes)
+    confirm_notes(notes, yes=yes)
+
     # After `docker compose down` and a prune, only the server remembers which service had a host.
     removed = map(project.stored.get_original_name, names or (*known, *project.model["services"]))
     SharedPorts(project.name).remove({get_fleet(project.name, name) for name in removed})
@@ -73,6 +90,16 @@ def take_down(given: ComposeOptions, names: Sequence[str], prebuilt: str | None)
     else:
         project.run("down", failure="Compose could not remove the other services; see its message above")
     remove_previous_tags(project)
+
+
+def _list_discarded_files(project: ComposeProject, balancer: LoadBalancerContainer) -> list[PlanNote]:
+    """Return the notes about a load balancer's replicas. It may have stopped, so the client reads them."""
+    # A mistake in the settings must not keep anybody from stopping the project.
+    disposable: list[str] = []
+    with suppress(ProjectRefusedError):
+        disposable = read_settings(project.model, balancer.web_service).disposable
+
+    return discarded_files.check_load_balancer(balancer.url, balancer.web_service, disposable)
 
 
 def list_replicas(fleet: str) -> list[str]:
