@@ -259,10 +259,7 @@ def test_restore_over_ssh_orders_no_certificate(tmp_path: Path) -> None:
         eventually(lambda: server.get() == (200, "shop"), "the site has a certificate", 120)
         certificate = server.shell(read_certificate)
         print(server.client("backup", "../backup.tar"))
-        server.shell(
-            "systemctl stop loadbalancer; find /var/lib/loadbalancer -mindepth 1 -delete; "
-            "systemctl start loadbalancer"
-        )
+        server.erase()
         print(server.client("restore", "../backup.tar"))
         server.client("certificates", "--retry")
         assert server.get() == (200, "shop")

@@ -60,18 +60,10 @@ def servers(installed: tuple[SystemdServer, SystemdServer]) -> tuple[SystemdServ
     """A server with a project, and an empty one."""
     old, new = installed
     for server in installed:
-        erase(server)
+        server.erase()
     write_files(old.project, {"app.py": APP, "lb.toml": TABLE})
     old.client("up")
     return old, new
-
-
-def erase(server: SystemdServer) -> None:
-    server.shell(
-        "systemctl stop loadbalancer; find /var/lib/loadbalancer -mindepth 1 -delete; "
-        "systemctl start loadbalancer"
-    )
-    eventually(lambda: server.shell("loadbalancer services >&2 && echo up || true") == "up", "it has started")
 
 
 def request(server: SystemdServer, method: str, path: str) -> str:
@@ -100,7 +92,7 @@ def test_moves_and_backs_up_every_night(servers: tuple[SystemdServer, SystemdSer
     assert "backup.service" in new.shell("systemctl list-timers backup.timer")
 
     # The server now has no services, so the next backup fails. Its snapshot must not be the one to restore.
-    erase(new)
+    new.erase()
     assert new.shell("systemctl start backup || echo failed") == "failed"
     new.shell("bash -e -o pipefail", f"set -a; . /etc/restic.env\n{restore}")
     assert request(new, "GET", "/check") == '[[1, 2, 3], true, "ok"]'

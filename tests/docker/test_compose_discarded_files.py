@@ -24,7 +24,7 @@ def test_a_database_is_discarded_only_with_consent(project: UserProject) -> None
     project.add_row()
     project.write("compose.override.yaml", "x-loadbalancer: {start-timeout: 99}")
     project.loadbalancer("up")
-    assert LOSS not in project.loadbalancer("rollback")  # Both versions use the same container.
+    assert LOSS not in project.loadbalancer("rollback", "1")  # Both versions use the same container.
     assert LOSS in project.loadbalancer("deploy", "--env", "A=1", status=1)
     project.check_rows()
 
