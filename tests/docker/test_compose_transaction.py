@@ -140,7 +140,7 @@ def test_a_deployment_continues_after_ctrl_c(project: UserProject) -> None:
         watcher = (
             f"while kill -0 $PPID && ! docker ps -q {labels} | grep -q .; do sleep 0.1; done; kill -INT $PPID"
         )
-        run_with_fault(project, "compose*build*", f'({watcher}) >/dev/null 2>&1 & docker "$@"', 130)
+        run_with_fault(project, "compose*build*", f'({watcher}) >/dev/null 2>&1 & docker "$@"', 1)
 
         check_serving(project, release)
         project.loadbalancer("up")
@@ -182,7 +182,10 @@ def test_the_workers_of_release_1_1_stay_until_something_changes(
 
     project.loadbalancer("up")
     assert sorted(project.list_replicas("notes")) == replicas
-    assert len(json.loads(project.loadbalancer("versions", "--json"))["versions"]) == 1
+
+    # Release 1.1.0 had another default for this option, which is part of the version.
+    versions = json.loads(project.loadbalancer("versions", "--json"))["versions"]
+    assert [version["changes"] for version in versions] == [["response-timeout changed"], []]
 
     project.write("release", "two")
     project.loadbalancer("up")

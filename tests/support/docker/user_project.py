@@ -104,7 +104,8 @@ class UserProject:
         created: list[str] = []
         since = time.time()
         yield created
-        filters = ("--filter=event=create", f"--filter=label=com.docker.compose.project={self.name}")
+        label = f"com.docker.compose.project={self.name}"
+        filters = ("--filter=type=container", "--filter=event=create", f"--filter=label={label}")
         period = (f"--since={since}", f"--until={time.time()}")
         created += docker("events", *period, *filters, "--format={{.Actor.Attributes.name}}").split()
 
