@@ -51,10 +51,10 @@ class Notes:
         )
         docker("build", "--tag", self.name, str(self._directory))
 
-    def up(self, *keys: str, options: tuple[str, ...] = ()) -> CommandResult:
+    def up(self, *keys: str) -> CommandResult:
         table = [f"[service.{self.name}]", 'host = "shop.test"', f'image = "{self.name}"', "bake = 0", *keys]
         (self._directory / "lb.toml").write_text("\n".join([*table, "skew-window = 0"]))
-        return run_in(self._directory, self.lb, "up", *options)
+        return run_in(self._directory, self.lb, "up")
 
     def down(self) -> CommandResult:
         return run_in(self._directory, self.lb, "down")
@@ -95,9 +95,6 @@ def read_advice(result: CommandResult) -> str:
 def test_advised_volume_keeps_the_rows_through_a_failure_and_a_rollback(notes: Notes) -> None:
     notes.build()
     assert_succeeds(notes.up("replicas = 1"))
-
-    # The server remembers what the dry run has found, and must notice that the container has written since.
-    assert "rows.db" not in notes.up("replicas = 1", 'env = ["A=1"]', options=("--dry-run",)).stderr
     notes.add("1")
     volume = read_advice(notes.up("replicas = 1", 'env = ["A=1"]'))
     assert read_advice(notes.run("deploy", "--env", "A=1")) == volume

@@ -41,10 +41,10 @@ class Control:
         self.context = context
         self.manager = manager
         self.controllers = manager.controllers
+        self.config = ConfigCommands(context, manager, find_platform, make_backend)
+        self.rollbacks = RollbackCommands(manager, self.config, context.shutdown)
         self.tasks = BackgroundTasks(LoadBalancerError)
         """The commands in progress. They are cancelled when the term ends."""
-        self.config = ConfigCommands(context, manager, find_platform, make_backend, self.tasks)
-        self.rollbacks = RollbackCommands(manager, self.config, context.shutdown)
         self.startup_problems: list[StatusProblem] = []
         """The problems that the start of the control plane has found."""
 

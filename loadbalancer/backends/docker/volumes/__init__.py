@@ -7,7 +7,6 @@ The modules, in reading order:
 - `copy`: copies anonymous volumes to the container that replaces the load balancer.
 - `writable_layer`: copies a replica's other files to that container.
 - `written_files`: finds the data that a container has written outside its named volumes.
-- `layer_changes`: remembers the slow part of that search for a short time.
 - `seeding`: starts a new named volume with that data.
 - `data_container`: runs the program that copies volumes for a backup.
 """

@@ -12,7 +12,6 @@ import tarfile
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from datetime import datetime
-from functools import partial
 from pathlib import PurePath
 from typing import Any, Protocol
 
@@ -21,7 +20,6 @@ from aiodocker import Docker
 from loadbalancer.artifacts.folders import file_kinds
 from loadbalancer.artifacts.folders.file_kinds import FileKind
 from loadbalancer.backends.docker.client import engine_call, ignore_not_found
-from loadbalancer.backends.docker.volumes.layer_changes import LayerChangeCache
 from loadbalancer.backends.docker.volumes.writable_layer import ChangeKind, list_changes
 from loadbalancer.config.values.data_paths import is_covered, is_disposable
 from loadbalancer.errors import BackendError
@@ -64,20 +62,12 @@ class ContainerReader(Protocol):
 class EngineReader(ContainerReader):
     """Reads a container through the Engine API. All methods may raise `DockerError`."""
 
-    def __init__(self, docker: Docker, container_id: str, cache: LayerChangeCache | None = None) -> None:
+    def __init__(self, docker: Docker, container_id: str) -> None:
         self._docker = docker
         self._id = container_id
-        self._cache = cache
 
     async def list_changes(self) -> Mapping[str, ChangeKind]:
-        fetch = partial(list_changes, self._docker, self._id)
-        if self._cache is None:
-            return await fetch()
-
-        # An engine that cannot measure the layer reports no size, or a negative one.
-        details = await self._docker.containers.container(self._id).show(size="1")
-        size = details.get("SizeRw", -1)
-        return await (self._cache.get(self._id, size, fetch) if size >= 0 else fetch())
+        return await list_changes(self._docker, self._id)
 
     async def read_archive(self, path: PurePath, limit: int) -> bytes:
         with ignore_not_found():
@@ -94,7 +84,7 @@ class EngineReader(ContainerReader):
 
 
 async def inspect_container(
-    docker: Docker, container_id: str, name: str, rules: ContainerRules, cache: LayerChangeCache | None = None
+    docker: Docker, container_id: str, name: str, rules: ContainerRules
 ) -> ContainerData:
     """Return what a container has written. A failure is reported in the result, and a container that is gone
     has no files.
@@ -103,7 +93,7 @@ async def inspect_container(
         async with engine_call(f"read the files of {name}", INSPECTION_TIMEOUT_SECONDS):
             with ignore_not_found():
                 details = await docker.containers.container(container_id).show()
-                written = WrittenContainerFiles(EngineReader(docker, container_id, cache), details, rules)
+                written = WrittenContainerFiles(EngineReader(docker, container_id), details, rules)
                 return await written.inspect(name, await _date_volumes(docker, details, rules.anonymous))
     except BackendError as error:
         return ContainerData(name, problem=str(error))
