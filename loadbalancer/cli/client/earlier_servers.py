@@ -53,7 +53,7 @@ def check_values(client: AdminClient, tables: Iterable[Mapping[str, Any]]) -> No
 
 
 def check_bare_rollback(client: AdminClient, *, has_failed_here: bool) -> None:
-    """Raise `CommandError` if an earlier server would answer `up || rollback` by withdrawing a good version.
+    """Raise `CommandError` if an earlier server would withdraw a good version in `up || rollback`.
 
     Up to release 1.2.0, a rollback after a failed change returns to the version before the one that serves.
 
