@@ -14,8 +14,8 @@ LEASE_SECONDS = 120.0
 class Lease:
     """Closes `resources` at the call of `release`, or `LEASE_SECONDS` after the last call of `renew`."""
 
-    def __init__(self) -> None:
-        self.id = new_token(8)
+    def __init__(self, id: str = "") -> None:
+        self.id = id or new_token(8)
         self.resources = AsyncExitStack()
         self.is_held = True
         self._timer: asyncio.TimerHandle | None = None
