@@ -41,6 +41,3 @@ UNNAMED_IMAGE_REPOSITORY = "loadbalancer-built"
 
 COMPOSE_PROJECT_PREFIX = "compose."
 """On a server, this keeps the routes to a Compose project apart from an lb.toml project of the same name."""
-
-REUSED_MARKER = ".reused"
-"""The file in `.venv` or `node_modules` that tells a build command that its packages are installed."""

@@ -9,7 +9,6 @@ The modules, in reading order:
 - `file_kinds`: tells databases and uploads from generated files.
 - `written_files`: finds the files that an application has written into its folder.
 - `build_isolation`: keeps the data out of the reach of a build.
-- `dependencies`: gives a new folder the installed packages of the running one.
 - `data_merge`: adds the files of earlier folders, or of a renamed service, to the data.
 - `data_comparison`: finds what a switch to another folder does to the data.
 - `procfile_reader`: reads a version's Procfile from its folder or image.

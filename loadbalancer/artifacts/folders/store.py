@@ -7,7 +7,7 @@
     NAME.shared             exists while the folder's files may be hard links into contents/
     NAME.built              was written when the commands that prepare the folder ended
 
-`persistent_paths`, `data_merge` and `dependencies` describe the other files.
+`persistent_paths` and `data_merge` describe the other files.
 
 Programs modify their files: `npm install` its lock file, SQLite its database. With hard links, such a write
 would change every version. A folder therefore has private copies while in use, and hard links only while
@@ -72,9 +72,6 @@ class FolderStore:
 
     def mark_built(self, name: str) -> None:
         (self.root / f"{name}.built").touch()
-
-    def get_dependencies_path(self, name: str) -> Path:
-        return self.root / f"{name}.dependencies"
 
     def read_build_time(self, name: str) -> int:
         """Return when a folder was built, or else when it was created, in nanoseconds."""
@@ -257,7 +254,7 @@ class FolderStore:
             self.root / f"{name}.built",
             self.root / f"{name}.linked",
             self.root / f"{name}.merged",
-            self.get_dependencies_path(name),
+            self.root / f"{name}.dependencies",  # Only release 1.4.0 has written this file.
             self._get_manifest_path(name),
             self._get_index_path(name),
             self._get_marker_path(name),

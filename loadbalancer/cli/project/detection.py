@@ -9,7 +9,7 @@ from pathlib import Path
 
 from loadbalancer.cli.project import data_rules, django_rules, node_rules, python_rules, static_rules
 from loadbalancer.cli.project.dockerfile import find_exposed_port, read_image
-from loadbalancer.cli.project.guess import Guess, list_files, read_source, skip_if_reused
+from loadbalancer.cli.project.guess import Guess, list_files, read_source
 from loadbalancer.config.values.text_file import read_text
 
 _GO_BUILD = "go build -o bin/"
@@ -155,7 +155,7 @@ def _guess_mkdocs(directory: Path) -> Guess | None:
 
     theme = "mkdocs-material" if "material" in read_source(directory / "mkdocs.yml") else "mkdocs"
     build = python_rules.list_python_steps(directory, theme)
-    build = build or [skip_if_reused(".venv", ["python3 -m venv .venv", f".venv/bin/pip install {theme}"])]
+    build = build or ["python3 -m venv .venv", f".venv/bin/pip install {theme}"]
     return Guess("a site that MkDocs builds", {"static": "site"}, build=[*build, "mkdocs build"])
 
 

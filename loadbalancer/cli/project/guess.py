@@ -5,7 +5,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from loadbalancer.api.defaults import REUSED_MARKER
 from loadbalancer.artifacts.file_selection import EXCLUDED_FOLDER_MARKERS, EXCLUDED_NAMES
 
 Value = str | int | bool | list[str] | dict[str, str]
@@ -47,11 +46,6 @@ def find_installer(directory: Path, installers: Mapping[str, str]) -> list[str]:
         if (directory / name).is_file():
             return [command]
     return []
-
-
-def skip_if_reused(directory: str, commands: Iterable[str]) -> str:
-    """Return a command that installs `.venv` or `node_modules`, unless the server has provided it."""
-    return f"if [ ! -e {directory}/{REUSED_MARKER} ]; then {' && '.join(commands)}; fi"
 
 
 def list_files(directory: Path, patterns: Iterable[str]) -> list[Path]:

@@ -11,7 +11,6 @@ from loadbalancer.cli.project.guess import (
     find_installer,
     list_files,
     read_source,
-    skip_if_reused,
 )
 from loadbalancer.config.values.text_file import read_text
 
@@ -69,8 +68,6 @@ def list_node_steps(directory: Path) -> list[str]:
         # The scripts of such a project often call pnpm themselves, and find it only if it runs them.
         runner = f"npx --yes pnpm@{_choose_pnpm_version(directory, package)}"
         installer = installer.format(pnpm=runner)
-    else:
-        installer = skip_if_reused("node_modules", [installer])
 
     if "build" in _get_table(package, "scripts"):
         return [installer, f"{runner} run build"]

@@ -9,7 +9,6 @@ from loadbalancer.cli.project.guess import (
     find_installer,
     list_files,
     read_source,
-    skip_if_reused,
 )
 
 _CREATE_VENV = "python3 -m venv .venv"
@@ -105,7 +104,7 @@ def list_python_steps(directory: Path, *programs: str) -> list[str]:
     if build and programs:
         pip = "uv pip" if build == [_INSTALLERS["uv.lock"]] else ".venv/bin/pip"
         build.append(f"{pip} install {' '.join(programs)}")
-    return [skip_if_reused(".venv", build)] if build else []
+    return build
 
 
 def find_migration(directory: Path) -> str:
@@ -131,6 +130,5 @@ def _describe_server(directory: Path, framework: str, command: str) -> Guess:
     guess = Guess(f"a {framework} project", {"command": command}, build=list_python_steps(directory, program))
     if not guess.build:
         guess.steps.append("list the dependencies in requirements.txt")
-        build = [_INSTALLERS["requirements.txt"], f".venv/bin/pip install {program}"]
-        guess.build = [skip_if_reused(".venv", build)]
+        guess.build = [_INSTALLERS["requirements.txt"], f".venv/bin/pip install {program}"]
     return guess

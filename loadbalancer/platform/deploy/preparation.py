@@ -14,11 +14,9 @@ from contextlib import nullcontext
 
 import structlog
 
-from loadbalancer.api.defaults import REUSED_MARKER
 from loadbalancer.api.deployments import PreDeployState
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.artifacts.folders.dependencies import Build
 from loadbalancer.config.procfile import describe_postdeploy
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.errors import BackendError
@@ -192,7 +190,7 @@ class VersionPreparation:
         if requests := plan_commands(options, new, before, built, timeout):
             self.respond()  # The caller polls for the commands' output.
             try:
-                await self._run_commands(requests, new, options, base)
+                await self._run_commands(requests, new, options)
             finally:
                 # What these commands have written is no data, because the folder has not served yet.
                 if new.spec.files and new.spec.files not in built:
@@ -232,11 +230,7 @@ class VersionPreparation:
             await wait_for_first(self.cancelled, work=self._static_files.prepare(version))
 
     async def _run_commands(
-        self,
-        requests: Sequence[JobRequest],
-        version: ServiceVersion,
-        options: ResolvedConfig,
-        base: ServiceVersion | None,
+        self, requests: Sequence[JobRequest], version: ServiceVersion, options: ResolvedConfig
     ) -> None:
         """Run the commands one after the other, once the service's dependencies are ready."""
         log.info("pre-deploy command started", code=LogCode.PRE_DEPLOY_STARTED, version=version.number)
@@ -250,7 +244,7 @@ class VersionPreparation:
                     return
             for request in requests:
                 if request.kind is JobKind.BUILD:
-                    await self._build(request, version, options, base)
+                    await self._build(request, version, options)
                 else:
                     await self._run_command(request, version, options)
                 if self.cancelled.done():
@@ -260,21 +254,10 @@ class VersionPreparation:
             self._command_state = ending
         log.info("pre-deploy command succeeded", code=LogCode.PRE_DEPLOY_SUCCEEDED, version=version.number)
 
-    async def _build(
-        self,
-        request: JobRequest,
-        version: ServiceVersion,
-        options: ResolvedConfig,
-        base: ServiceVersion | None,
-    ) -> None:
+    async def _build(self, request: JobRequest, version: ServiceVersion, options: ResolvedConfig) -> None:
         folders = self._backend.folders()
         folder = version.spec.files
         await folders.begin_build(folder, options.settings.persist)
-
-        previous = "" if base is None else base.spec.files
-        reuse = await folders.reuse_dependencies(
-            Build(folder, request.command, dict(version.spec.env), previous)
-        )
 
         await self._run_command(request, version, options)
         if self.cancelled.done():
@@ -283,12 +266,6 @@ class VersionPreparation:
         for note in describe_build(await folders.finish_build(folder)):
             log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
             self._add_note(note)
-
-        for directory in await folders.record_dependencies(reuse):
-            self._add_note(
-                f"build-command installs {directory} again for each version; to keep unchanged packages, "
-                f"write that step as: if [ ! -e {directory}/{REUSED_MARKER} ]; then STEP; fi"
-            )
 
     async def _run_command(
         self, request: JobRequest, version: ServiceVersion, options: ResolvedConfig

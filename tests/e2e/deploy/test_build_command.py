@@ -61,8 +61,9 @@ def test_changed_variable_builds_again(tmp_path: Path) -> None:
         assert lb.call("GET", "/orders.db").body == b"rows"
 
 
-def test_edit_keeps_the_packages_and_only_a_failed_build_is_printed(tmp_path: Path) -> None:
-    install = "mkdir node_modules && echo $SERVER_VERSION > node_modules/version"
+def test_each_build_is_fresh_and_only_a_failed_one_is_printed(tmp_path: Path) -> None:
+    # Release 1.4.0 gave such a command the running version's directory.
+    install = "mkdir node_modules && cp TEXT node_modules"
     build = f"if [ ! -e node_modules/.reused ]; then {install}; fi && cat TEXT && grep -q good TEXT"
     table = f'folder = "."\ncommand = {json.dumps(FILE_SERVER)}\nbuild-command = "{build}"'
     files = {"lb.toml": f"[service.shop]\n{table}\nreplicas = 1\nskew-window = 0", "package.json": "{}"}
@@ -75,8 +76,7 @@ def test_edit_keeps_the_packages_and_only_a_failed_build_is_printed(tmp_path: Pa
             assert (result.returncode, text in result.stderr) == (status, bool(status)), result
             lb.wait_for(LogCode.REPLICA_OUTPUT, line=text)
 
-        assert lb.call("GET", "/TEXT").body == b"good-edit\n"
-        assert lb.call("GET", "/node_modules/version").body == b"1\n"
+        assert lb.call("GET", "/node_modules/TEXT").body == b"good-edit\n"
 
 
 def test_up_builds_again_if_the_build_no_longer_starts(tmp_path: Path) -> None:

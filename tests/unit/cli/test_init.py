@@ -63,8 +63,7 @@ def package(scripts: dict[str, str], **fields: object) -> dict[str, str]:
             {**package({}, devDependencies={"@11ty/eleventy": "3"}), ".eleventy.js": "dir: {output: 'out'}"},
             {
                 "static": "out",
-                "build-command": "if [ ! -e node_modules/.reused ]; then npm install --include=dev; fi"
-                " && npx @11ty/eleventy",
+                "build-command": "npm install --include=dev && npx @11ty/eleventy",
             },
         ),
         ({"hugo.toml": "", **GO}, {"static": "public", "build-command": "hugo"}),
