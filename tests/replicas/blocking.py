@@ -1,10 +1,12 @@
 """A WSGI application that serves one request at a time, standalone or in gunicorn.
 
 `/slow?SECONDS` takes that many seconds. `/until?FILE` appends a line to the file and blocks until the file is
-removed. `/events?FILE` streams events for as long as the file exists.
+removed. `/events?FILE` streams events for as long as the file exists. `/hang` never returns, and ignores
+SIGTERM.
 """
 
 import os
+import signal
 import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -28,6 +30,9 @@ def app(environ: dict[str, Any], start_response: Callable[..., object]) -> Itera
 
     if environ["PATH_INFO"] == "/slow":
         time.sleep(float(query))
+    elif environ["PATH_INFO"] == "/hang":
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
+        signal.pause()
     elif environ["PATH_INFO"] == "/until":
         with Path(query).open("a") as file:
             print(name, file=file)

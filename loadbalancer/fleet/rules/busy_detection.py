@@ -2,8 +2,9 @@
 
 A server that handles one request at a time, such as gunicorn with one worker or a blocking `async` handler,
 cannot respond to heartbeats while it works and looks hung. Timeouts therefore prove nothing while a request
-is in flight or a stream is open. Such a replica gets no new requests, and is kept until it responds or other
-evidence shows that it is dead.
+is in flight or a stream is open. Such a replica gets no new requests, and is kept for at most the response
+timeout. Data on a stream does not extend that time, because one thread of a hung program can go on sending
+keep-alive messages for ever.
 
 Telling busy from hung can take a minute, and the capacity is needed sooner, so the replica gets a replacement
 meanwhile. That replacement is temporary, because one slow request should not discard a warmed-up process.
@@ -36,10 +37,9 @@ class ProbeHistory:
             refused connection or a bad status.
         idle: Whether any missed heartbeat timed out while the replica had no request or stream to work on.
         stopped: Whether the replica's processes are suspended.
-        overdue: Whether a request to the replica has exceeded `--response-timeout` in the meantime.
+        overdue: Whether the replica has been missing heartbeats for `--response-timeout`.
         reason: Why the last heartbeat was missed.
-        streaming: Whether the replica has sent data on an open stream since its last successful heartbeat,
-            and within `--response-timeout`. That clears `idle` and `overdue`.
+        first_missed_at: The event loop time of the first of these misses.
     """
 
     missed: int = 0
@@ -48,7 +48,7 @@ class ProbeHistory:
     stopped: bool = False
     overdue: bool = False
     reason: str = ""
-    streaming: bool = False
+    first_missed_at: float = 0.0
 
     @property
     def suggests_busy(self) -> bool:

@@ -48,6 +48,7 @@ from loadbalancer.platform.status.problems import (
     ServiceConfigProblem,
     describe_config_warning,
     describe_exposure,
+    describe_failed_instance,
     describe_failed_rollback,
     describe_held_controls,
     describe_hostless_service,
@@ -281,6 +282,12 @@ def _find_service_warnings(service: Service, row: ServiceSummary) -> Iterator[St
         yield describe_reverted_rollback(name, service.name, reverted)
 
     yield from list_cron_problems(name, service.name, row.cron)
+
+    for replica in service.fleet.replica_set.all_replicas:
+        for instance in replica.instances:
+            # An instance that has never served belongs to a failed start, which is reported as such.
+            if instance.outlives_failure and instance.serving_since and instance.origin is None:
+                yield describe_failed_instance(name, replica.hostname, instance.id)
 
     exposed = [
         (replica.hostname, instance.exposed_addresses)

@@ -305,7 +305,8 @@ def _diagnose_web(inputs: DiagnosisInputs) -> Diagnosis:
     if inputs.wait_reason is ServiceStatus.BUSY:
         return Diagnosis(
             ServiceStatus.BUSY,
-            "all replicas are busy with long requests, and new requests are queued",
+            "new requests are queued, because no replica responds to heartbeats; "
+            "each has a long request or hangs, and is replaced after --response-timeout",
             _suggest_scale_up(inputs),
         )
     request_diagnosis = _diagnose_requests(inputs)

@@ -55,7 +55,6 @@ def run_tunnel(
                 stats.sent_bytes += len(chunk.body)
                 session.send_tunnel_data(chunk.body)
                 session.extend_tunnel_deadline()
-                session.record_stream_data()
                 if frames is not None:
                     frames.feed(chunk.body)
 

@@ -1,7 +1,9 @@
 """Real programs that serve one request at a time, and answer no heartbeat meanwhile."""
 
+import os
 import random
 import shutil
+import signal
 import socket
 import time
 from collections import Counter
@@ -89,11 +91,23 @@ def test_event_stream_of_a_proxy_process_keeps_its_replica(tmp_path: Path) -> No
         assert not replica_failures(lb)
 
 
-def test_replaces_hung_replica_after_response_timeout() -> None:
-    with LoadBalancer(*BLOCKING, "--workers", "2", "--response-timeout", "4", replicas=1) as lb:
-        assert lb.call("GET", "/slow?600").status == 504
+def test_hung_instance_is_replaced_and_shown_until_its_successor_fails() -> None:
+    options = ("--workers", "2", "--response-timeout", "4", "--stop-timeout", "300")
+    with LoadBalancer(*BLOCKING, *options, replicas=1) as lb:
+        hung = lb.pid("Server-1")
+
+        def is_shown() -> bool:
+            problems = lb.call("GET", "/lb/status").json["message"]["problems"]
+            return any(str(hung) in problem["trouble"] for problem in problems)
+
+        assert lb.call("GET", "/hang").status == 504
         assert "--response-timeout" in lb.wait_for(LogCode.REPLICA_DOWN)["reason"]
         lb.wait_for(LogCode.REPLICA_UP, 2)
+        assert is_shown()
+
+        os.kill(lb.pid("Server-1"), signal.SIGKILL)
+        eventually(lambda: not is_shown(), "the hung instance is killed")
+        lb.wait_for(LogCode.REPLICA_UP, 3)
 
 
 def test_grpc_call_may_occupy_only_thread() -> None:

@@ -3,7 +3,7 @@
 from unittest import mock
 
 from loadbalancer.platform.service.service import Service
-from tests.support.fleet.fakes import FakeBackend, advance_time, now
+from tests.support.fleet.fakes import FakeBackend, now
 
 
 class BlockingRequest:
@@ -28,13 +28,8 @@ class BlockingStream(BlockingRequest):
     def __init__(self, service: Service, backend: FakeBackend, hostname: str = "Server-1") -> None:
         super().__init__(service, backend, hostname)
         self.upstream.work.held.clear()
-        self.upstream.work.streams[self] = now()
-
-    async def send_events(self, count: int, interval: float) -> None:
-        for _ in range(count):
-            await advance_time(interval)
-            self.upstream.work.streams[self] = now()
+        self.upstream.add_in_flight(1)
 
     def finish(self) -> None:
-        del self.upstream.work.streams[self]
+        self.upstream.add_in_flight(-1)
         super().finish()

@@ -17,14 +17,13 @@ from tests.support.fleet.fakes import (
 async def deploy_with_failure(fault: str, hostname: str, *, engine_outage: bool) -> tuple[str, object]:
     """Break a replica while the first new one bakes, and return the deployment's outcome and its cause."""
     backend = FakeBackend()
-    async with running_service(backend, replicas=3) as (service, journal):
+    async with running_service(backend, replicas=3, response=21) as (service, journal):
         await service.deployer.deploy(DeploymentRequest(bake=60.0))
         await wait_until(lambda: service.deployer.describe().state == "baking", within=10)
         assert backend.container("Server-1").version.number == 2
         if fault == "stuck request":
-            busy = BlockingRequest(service, backend, hostname)
+            BlockingRequest(service, backend, hostname)
             await advance_time(20)  # Another instance takes over, and the busy one may still recover.
-            busy.upstream.work.timeouts += 1
         backend.engine.is_unreachable = engine_outage
         if fault != "stuck request":
             (backend.crash if fault == "exit" else backend.hang)(hostname)
