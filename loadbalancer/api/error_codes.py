@@ -64,6 +64,7 @@ class ErrorCode(StrEnum):
     CONFIRMATION_REQUIRED = "confirmation_required"
     FOLDER_NOT_FOUND = "folder_not_found"
     FORBIDDEN = "forbidden"
+    FREEZE_FAILED = "freeze_failed"
     FORWARD_AUTH_FAILED = "forward_auth_failed"
     FORWARD_AUTH_LOOP = "forward_auth_loop"
     GIT_ERROR = "git_error"

@@ -14,6 +14,8 @@ The modules, in reading order:
 - `job_locks`: detects the jobs of a killed load balancer.
 - `command`: builds a replica's command line and environment.
 - `health_command`: runs the health command of a worker.
+- `freezer`: freezes the processes of replicas and jobs.
+- `freeze_guard`: the program that does so, and that thaws them if the load balancer is killed.
 - `fail_fast`: shuts down if a program or module is missing.
 - `ports`: allocates replica ports.
 - `output_reader`: reads process output at a bounded cost.

@@ -67,14 +67,20 @@ async def wait_until_unhealthy(instance: Instance, worker: ProcessSpec) -> str:
 
 async def _check(instance: Instance, worker: ProcessSpec) -> str | None:
     """Run the health command once. Return why it failed, an empty string if it passed, or None if the backend
-    could not run it, which is not the worker's fault.
+    could not run it or a freeze was in its way, which is not the worker's fault.
     """
     if instance.handle is None or instance.handle.check_health is None:
         return None
+
+    started_at = asyncio.get_running_loop().time()
     try:
         async with asyncio.timeout(worker.health_timeout):
-            return await instance.handle.check_health()
+            failure = await instance.handle.check_health()
     except TimeoutError:
-        return f"it did not finish within {worker.health_timeout:g} s (health-timeout)"
+        failure = f"it did not finish within {worker.health_timeout:g} s (health-timeout)"
     except BackendError:
         return None
+
+    if failure and instance.has_met_freeze_since(started_at):
+        return None
+    return failure
