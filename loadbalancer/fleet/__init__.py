@@ -19,6 +19,7 @@ The modules, in reading order:
 - `replica_count`: applies the configured replica count.
 - `autoscaler`: adjusts the replica count to the load.
 - `pause`: pauses requests and controls maintenance mode.
+- `freeze`: stops all programs for a moment, so that their files can be copied.
 - `api_views`: describes a fleet in the types of the admin API.
 - `resize_log`: logs the outcome of `/add` and `/rm`.
 - `ring_history`: remembers the latest changes of the hash ring.

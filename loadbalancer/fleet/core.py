@@ -23,6 +23,7 @@ from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, g
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.api_views import describe_fleet, describe_processes
 from loadbalancer.fleet.autoscaler import Autoscaler, RequestDemand, ScalingObserver
+from loadbalancer.fleet.freeze import Freezer
 from loadbalancer.fleet.health.monitor import HealthProbe
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.dependencies import ListDependencies
@@ -117,6 +118,7 @@ class Fleet(Generic[DesiredT]):
             replica_set, manager, lambda: versions.is_running, demand, observer, wall_clock
         )
         self.pauses = PauseController(replica_set, store, observer, wait_for_pause_ack)
+        self.freezer = Freezer(backend, replica_set, self.pauses)
         self.resources = ResourceSampler(backend, replica_set)
         self.ring_history = RingHistory(replica_set)
 

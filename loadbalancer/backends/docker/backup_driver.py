@@ -19,7 +19,11 @@ from loadbalancer.backends.docker.client import engine_call
 from loadbalancer.backends.docker.images.resolver import describe_removed_image, get_image_id, tag_image
 from loadbalancer.backends.docker.volumes.anonymous import AnonymousVolumes
 from loadbalancer.backends.docker.volumes.compose_names import ComposeVolumeResolver
-from loadbalancer.backends.docker.volumes.data_container import has_volume, run_container_tool
+from loadbalancer.backends.docker.volumes.data_container import (
+    LABEL_DATA_TOOL,
+    has_volume,
+    run_container_tool,
+)
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.values.mounts import list_data_mounts
 from loadbalancer.errors import BackendError
@@ -73,6 +77,11 @@ class EngineBackupDriver(BackupDriver):
             ExternalData(kind="path" if source.startswith("/") else "volume", name=source, location=source)
             for source in sources
         ]
+
+    async def is_in_use(self, location: str) -> bool:
+        async with engine_call(f"find the containers that mount the volume '{location}'"):
+            containers = await self._docker.containers.list(filters={"volume": [location]})
+        return any(LABEL_DATA_TOOL not in container["Labels"] for container in containers)
 
     def run_data_tool(self, locations: Sequence[str]) -> AbstractAsyncContextManager[DataTool]:
         own_image = self._own_details["Image"] if self._own_details else ""

@@ -13,6 +13,7 @@ The modules, in reading order:
 - `external`: rules for a version whose servers run elsewhere.
 - `output_feed`: an instance's output, with the time of each line.
 - `dependencies`: waits for the services that a fleet depends on.
+- `freeze_gate`: keeps starts and stops apart from freezes.
 - `version_gate`: the interface that keeps versions with different request settings apart.
 - `update_order`: whether a replica's new instance may run next to its old one.
 - `process_plan`: which process types run, and which workers to add and remove.

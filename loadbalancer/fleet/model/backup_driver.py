@@ -13,10 +13,18 @@ from loadbalancer.errors import BadRequestError
 
 
 class DataLookup(NamedTuple):
-    """Where this server expects some data. `exists` is None if the load balancer cannot look there."""
+    """Where this server expects some data.
+
+    Args:
+        exists: None if the load balancer cannot look there.
+        node: The Swarm node that has the data. One data tool reaches the data of only one node.
+        problem: Why the load balancer cannot look there, and what to do.
+    """
 
     location: str
     exists: bool | None
+    node: str = ""
+    problem: str = ""
 
 
 def look_up_path(path: str) -> DataLookup:
@@ -24,8 +32,8 @@ def look_up_path(path: str) -> DataLookup:
         os.stat(path)
     except FileNotFoundError:
         return DataLookup(path, exists=False)
-    except OSError:
-        return DataLookup(path, exists=None)
+    except OSError as error:
+        return DataLookup(path, exists=None, problem=error.strerror or "")
     return DataLookup(path, exists=True)
 
 
@@ -51,6 +59,10 @@ class BackupDriver:
     async def look_up(self, data: ExternalData) -> DataLookup:
         """Look for data that another server has listed. This changes nothing."""
         return look_up_path(data.location)
+
+    async def is_in_use(self, location: str) -> bool:
+        """Return whether a running container mounts the volume at `location`."""
+        return False
 
     async def list_compose_projects(self) -> list[str]:
         """Return the Compose projects on the server, which a backup does not cover."""

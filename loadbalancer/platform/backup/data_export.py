@@ -7,9 +7,9 @@ whole file, and start again if it fails, disconnects or stalls.
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 import structlog
 
@@ -57,7 +57,7 @@ class _Move:
 
     writers: Mapping[str, ServiceController]
     started_at: float
-    lease: Lease = field(default_factory=Lease)
+    lease: Lease
 
     def check_stopped(self) -> None:
         # Another process may have taken over, which knows nothing of the move.
@@ -91,12 +91,20 @@ class DataExporter:
             return False
         return MOVED in controller.service.fleet.replica_set.quiesced_by
 
-    async def export(self, *, is_move: bool) -> AsyncGenerator[bytes]:
-        """Yield the stream. May raise `LoadBalancerError`."""
+    async def export(
+        self, *, is_move: bool, excluded: Collection[str] = (), move_id: str = ""
+    ) -> AsyncGenerator[bytes]:
+        """Yield the stream. May raise `LoadBalancerError`.
+
+        Args:
+            excluded: The locations that the user leaves out. A move still stops their projects.
+            move_id: The ID with which the client can cancel the move, or an empty string for a new one.
+        """
         if is_move:
             reject_data_loss(await check_unsaved_data(self._controllers), "the move would lose data")
 
         sources, projects = await self._list_sources()
+        sources = [source for source in sources if source.data.location not in excluded]
         move = None
         findings = []
         try:
@@ -104,7 +112,7 @@ class DataExporter:
                 # The tool starts first, because its image may have to be pulled.
                 tool = await _start_tool(stack, sources)
                 if is_move:
-                    move = await self._begin_move(projects)
+                    move = await self._begin_move(projects, move_id)
 
                 if tool is not None:
                     await _request_packing(tool, sources, is_live=not is_move)
@@ -142,10 +150,10 @@ class DataExporter:
                 sources.setdefault(data.location, _Source(name, controller, data))
         return list(sources.values()), projects
 
-    async def _begin_move(self, projects: set[str]) -> _Move:
+    async def _begin_move(self, projects: set[str], id: str) -> _Move:
         previous = self._move
         writers = select_writers(self._controllers, projects)
-        move = self._move = _Move(writers, asyncio.get_running_loop().time())
+        move = self._move = _Move(writers, asyncio.get_running_loop().time(), Lease(id))
         try:
             await move.lease.resources.enter_async_context(quiesce(writers))
         finally:

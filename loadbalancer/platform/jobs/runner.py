@@ -28,6 +28,7 @@ from loadbalancer.config.values.command_line import ASSIGNMENT_PROBLEM, is_assig
 from loadbalancer.errors import BackendError, ConflictError, LoadBalancerError, ShuttingDownError
 from loadbalancer.fleet.api_views import format_timestamp
 from loadbalancer.fleet.model.backend import Backend, FoundJob
+from loadbalancer.fleet.model.freeze_gate import FreezeGate
 from loadbalancer.fleet.model.instance import Instance, Lines, ReplicaIdentity
 from loadbalancer.fleet.model.job_streams import Attachment
 from loadbalancer.fleet.rules import exit_reasons
@@ -215,8 +216,11 @@ class Job:
 class JobRunner:
     """Runs the jobs of one service, and retains the most recent ones."""
 
-    def __init__(self, backend: Backend, wall_clock: WallClock) -> None:
+    def __init__(
+        self, backend: Backend, wall_clock: WallClock, freeze_gate: FreezeGate | None = None
+    ) -> None:
         self._backend = backend
+        self._freeze_gate = freeze_gate or FreezeGate()
         self._wall_clock = wall_clock
         self.can_attach = backend.can_attach
         self._jobs: dict[str, Job] = {}
@@ -232,6 +236,10 @@ class JobRunner:
     def jobs(self) -> list[Job]:
         """The running and the retained jobs, oldest first."""
         return [*self._jobs.values()]
+
+    def list_instances(self) -> list[Instance]:
+        """Return the instances of the running jobs."""
+        return [job.instance for job in self._running]
 
     def find(self, id: str) -> Job | None:
         """Return the job with this ID, or None if it is unknown or no longer retained."""
@@ -373,7 +381,8 @@ class JobRunner:
             return
         if job.request.kind is JobKind.RUN and is_assignment(shlex.split(job.request.command)[0]):
             raise BackendError(f"the command {ASSIGNMENT_PROBLEM}", code=ErrorCode.COMMAND_NOT_EXECUTABLE)
-        await self._backend.start(job.instance)
+        async with self._freeze_gate.admit_change():
+            await self._backend.start(job.instance)
         job.started.set_result(None)
 
     def _get_remaining_seconds(self, job: Job) -> float | None:
@@ -447,7 +456,8 @@ class JobRunner:
         """Stop and remove a job's instance. If the backend fails until shutdown, the next start does it."""
         while True:
             try:
-                await self._backend.stop(instance, instance.grace)
+                async with self._freeze_gate.admit_change():
+                    await self._backend.stop(instance, instance.grace)
             except BackendError as error:
                 log.warning("cannot clean up command", code=LogCode.COMMAND_CLEANUP_FAILED, reason=str(error))
             else:

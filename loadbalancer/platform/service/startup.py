@@ -111,7 +111,7 @@ class ServiceStartup:
         fresh: bool,
     ) -> DesiredFleet | None:
         """Return the saved state merged with the instances found, or None if there is nothing to resume."""
-        found = await self._find_instances(was_watched=bool(serving))
+        found = await self._find_instances()
         options = self._switch.options
         now = to_datetime(self._wall_clock())
         self._was_waiting = False
@@ -175,13 +175,8 @@ class ServiceStartup:
             return reconfiguration.record_refusal(desired, request, str(failure), now), failure
         return reconfiguration.record_without_deployment(desired, request, now), None
 
-    async def _find_instances(self, *, was_watched: bool = False) -> Sequence[Instance]:
-        """Open the backend, and return the instances that the previous load balancer process left behind.
-
-        Args:
-            was_watched: Whether another load balancer managed the instances until now. If not, paused
-                instances are treated as exited.
-        """
+    async def _find_instances(self) -> Sequence[Instance]:
+        """Open the backend, and return the instances that the previous load balancer process left behind."""
         if self.instances is None:
             await self._backend.open()
             try:
@@ -191,9 +186,6 @@ class ServiceStartup:
                 raise
             for job in self._backend.find_jobs():
                 self._jobs.adopt(job)
-        for instance in self.instances:
-            if instance.is_paused and not was_watched:
-                instance.mark_exited("was paused while no load balancer was running")
         return self.instances
 
     async def remove_instances(self) -> None:

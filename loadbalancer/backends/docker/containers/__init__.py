@@ -10,6 +10,7 @@ The modules, in reading order:
 - `health_command`: runs the health command of a worker.
 - `template_config`: container configuration from a container template.
 - `template_readiness`: the protocol check and the `healthcheck` of such a container.
+- `freezer`: pauses containers while their files are copied.
 - `stats`: reads the memory and CPU counters of containers.
 - `log_limits`: default log rotation options.
 - `ulimits`: the resource limits of a container.

@@ -1,0 +1,44 @@
+"""Keeps the starts and stops of a fleet's instances apart from its freezes. See `fleet.freeze`."""
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+
+
+class FreezeGate:
+    """Admits either any number of starts and stops, or one freeze.
+
+    An instance that started during a freeze would write to the data that is being copied. One that was
+    stopped could not handle its signal, and would be killed at the end of its stop timeout.
+    """
+
+    def __init__(self) -> None:
+        self._changes = 0
+        self._is_open = asyncio.Event()
+        self._is_open.set()
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether a freeze may begin."""
+        return self._is_open.is_set() and not self._changes
+
+    @asynccontextmanager
+    async def admit_change(self) -> AsyncIterator[None]:
+        """Wait for the end of a freeze, and admit no other while the block starts or stops an instance."""
+        while not self._is_open.is_set():
+            await self._is_open.wait()
+
+        self._changes += 1
+        try:
+            yield
+        finally:
+            self._changes -= 1
+
+    @contextmanager
+    def close(self) -> Iterator[None]:
+        """Make starts and stops wait until the end of the block. The gate must be idle."""
+        self._is_open.clear()
+        try:
+            yield
+        finally:
+            self._is_open.set()

@@ -1,0 +1,111 @@
+"""What a fleet does while its programs are frozen, on a virtual clock."""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+
+import pytest
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.freeze import MAX_FREEZE_SECONDS, FreezeTimeoutError, freeze
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.platform.jobs.runner import JobKind, JobRequest
+from tests.support.error_assertions import raises_code
+from tests.support.fleet.fakes import (
+    FakeBackend,
+    advance_time,
+    now,
+    running_fleet,
+    running_service,
+    scenario,
+    upstream_names,
+    wait_until,
+)
+
+
+class FreezingBackend(FakeBackend):
+    """A frozen container hangs."""
+
+    @asynccontextmanager
+    async def freeze(self, instances: Sequence[Instance], seconds: float) -> AsyncIterator[None]:
+        ids = {instance.id for instance in instances}
+        self.engine.hung.update(ids)
+        try:
+            yield
+        finally:
+            self.engine.hung.difference_update(ids)
+
+
+@scenario
+async def test_heartbeats_count_only_outside_the_freeze() -> None:
+    database, web = FreezingBackend(), FreezingBackend()
+    async with (
+        running_fleet(database) as (fleet, events),
+        running_fleet(web) as (dependent, dependent_events),
+    ):
+        async with freeze([fleet.freezer], dependents=[dependent.freezer]) as frozen:
+            web.hang("Server-1")
+            await advance_time(25)
+            assert fleet.snapshot.paused
+            assert not dependent.snapshot.paused
+
+        assert frozen.seconds == pytest.approx(25)
+        assert not fleet.snapshot.paused
+        assert not dependent_events.hostnames_for("missed")
+
+        await wait_until(lambda: dependent_events.hostnames_for("down") == ["Server-1"], within=15)
+        assert not events.hostnames_for("missed")
+
+
+@scenario
+async def test_nothing_starts_or_stops_during_a_freeze() -> None:
+    backend = FreezingBackend()
+    async with running_service(backend) as (service, _):
+        fleet = service.fleet
+        async with freeze([fleet.freezer]):
+            backend.started.clear()
+            backend.crash("Server-1")
+            removal = asyncio.ensure_future(fleet.remove(1, ["Server-2"]))
+            job = service.jobs.start(JobRequest(JobKind.RUN, "true"), fleet.version, 0)
+            await advance_time(20)
+            assert not backend.started
+            assert not backend.stops
+
+        await removal
+        await job.started
+        await wait_until(lambda: upstream_names(fleet) == ["Server-1", "Server-3"], within=5)
+
+
+@scenario
+async def test_a_freeze_includes_an_instance_that_was_starting() -> None:
+    backend = FreezingBackend()
+    async with running_fleet(backend) as (fleet, _):
+        backend.crash("Server-1")
+        await wait_until(lambda: len(backend.started) == 4, within=1)
+
+        async with freeze([fleet.freezer]):
+            assert backend.container("Server-1").id in backend.engine.hung
+
+
+@scenario
+async def test_a_start_that_never_ends_fails_the_freeze() -> None:
+    async with running_fleet(FreezingBackend()) as (fleet, _), fleet.replica_set.freeze_gate.admit_change():
+        with raises_code(BackendError, ErrorCode.FREEZE_FAILED):
+            async with freeze([fleet.freezer]):
+                pytest.fail("the fleet is frozen")
+
+
+@scenario
+async def test_a_freeze_ends_in_time_and_keeps_the_pause_of_a_user() -> None:
+    backend = FreezingBackend()
+    async with running_fleet(backend) as (fleet, _):
+        await fleet.pauses.pause(100)
+        started_at = now()
+        with pytest.raises(FreezeTimeoutError):
+            async with freeze([fleet.freezer]):
+                await asyncio.Future()
+
+        assert now() - started_at == pytest.approx(MAX_FREEZE_SECONDS)
+        assert not backend.engine.hung
+        assert fleet.snapshot.paused
