@@ -2,13 +2,15 @@
 
 It runs in a process of its own for persistent paths, and in a container for volumes, because only root can
 read all files of a volume and keep their owners. Its source is passed to that Python, so it uses only the
-standard library.
+standard library and `spool`.
 
 The first line of the input is a request in JSON. Its `roots` are the files or directories to work on, and its
 `command` is one of these:
 
     inspect     tells which roots have data
-    pack        writes the roots as tar members, with the names `data/NUMBER/PATH`
+    pack        begins to write the roots as tar members, with the names `data/NUMBER/PATH`. If the copy is
+                not consistent, `copy-frozen` should follow while the programs are frozen. `finish` writes the
+                remaining members. The next `pack` may follow that.
     unpack      reads `size` bytes of such members into a staging directory for each root. At the next line of
                 input, it copies the present data aside. At the one after that, it puts the new data in place.
 
@@ -19,7 +21,6 @@ left half done if the load balancer is killed.
 
 import errno
 import fnmatch
-import io
 import json
 import os
 import select
@@ -31,11 +32,22 @@ import sys
 import tarfile
 import tempfile
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import dataclass
-from typing import IO, Any, cast
+from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass, field, replace
+from queue import SimpleQueue
+from typing import IO, Any, NoReturn, cast
 from urllib.parse import quote
+
+from loadbalancer.artifacts.backup.spool import (
+    Spool,
+    SpooledFile,
+    check_space,
+    identify,
+    is_recent,
+    is_settled,
+)
 
 FRAME_HEADER = struct.Struct("!iI")
 """The number of the root whose members follow, or `MESSAGE`, and the length of the frame's contents."""
@@ -46,7 +58,14 @@ DATA_DIRECTORY = "data"
 
 STAGING_PREFIX = ".loadbalancer-restoring-"
 
+WHITEOUT = tarfile.CHRTYPE
+"""The type of a member that removes an earlier one, as in OverlayFS. A root's whiteouts precede its
+directories.
+"""
+
 BLOCK_BYTES = 512 * 1024
+
+KEEP_ALIVE_SECONDS = 1.0
 
 LOCK_TIMEOUT_SECONDS = 30.0
 """How long to wait for a program that has locked its SQLite database."""
@@ -60,7 +79,7 @@ _SQLITE_MIN_PAGE_BYTES = 512
 
 _SQLITE_STEP_PAGES = 4096
 
-_DUCKDB_JOURNAL_SUFFIX = ".wal"
+_SCRATCH_PREFIX = ".loadbalancer-copying-"
 
 Message = dict[str, Any]
 
@@ -106,6 +125,7 @@ class Output:
         self._file = file
         self._number = 0
         self._buffer = bytearray()
+        self._keep_alive_at = 0.0
 
     def write(self, number: int, data: bytes) -> None:
         if self._buffer and (number != self._number or len(self._buffer) >= BLOCK_BYTES):
@@ -121,6 +141,10 @@ class Output:
 
     def keep_alive(self) -> None:
         """Write an empty frame, so that no proxy takes the connection for idle. This never waits."""
+        if time.monotonic() < self._keep_alive_at:
+            return
+        self._keep_alive_at = time.monotonic() + KEEP_ALIVE_SECONDS
+
         _, writable, _ = select.select([], [self._file], [], 0)
         if writable:
             self._write_frame(self._number, b"")
@@ -138,84 +162,314 @@ class Output:
 # Packing
 
 
+@dataclass(slots=True)
+class _HeldEntry:
+    """A directory, a link or a file that is sent only at the end, as the last scan has found it.
+
+    Args:
+        target: That of a link.
+        is_settled: Whether its `status` is enough to tell that the copy is still current.
+    """
+
+    root: Root
+    path: str
+    status: os.stat_result
+    target: str = ""
+    copy: SpooledFile = field(default_factory=SpooledFile)
+    is_settled: bool = True
+
+
 class Packer:
-    """Writes the members of roots whose programs may be running."""
+    """Writes the members of some roots as they were at one instant, although their programs may be running.
+
+    The first scan sends the files that are at rest, which thus need no space on the server. It copies the
+    others to a spool. Each later scan brings the spool up to date. If a scan finds no change, or if the
+    programs are frozen while it runs, the copies belong to one instant. The spool is sent after that,
+    with a whiteout for each file that has changed since it was sent.
+    """
 
     def __init__(self, request: Message, roots: list[Root], output: Output) -> None:
         self._roots = roots
         self._output = output
         self._is_live: bool = request["is_live"]
-        self._database_patterns: DatabasePatterns = request["database_patterns"]
-        self._database_suffixes = tuple(request["database_suffixes"])
         self._journal_suffixes: list[str] = request["journal_suffixes"]
-        self._scratch: str | None = request["scratch"]
-        self._reserve: int = request["reserve"]
-        self._sqlite_files: set[tuple[int, str]] = set()
-        """The SQLite databases and journals that have been dealt with, by root and path."""
-        self.findings: list[Message] = []
-        """The files that were left out, or that changed while they were read."""
+        self._scratch: str = request["scratch"] or tempfile.gettempdir()
+        self._all_paths: list[str] = request["all_paths"]
+        self._spool = Spool(self._scratch, request["reserve"], output.keep_alive)
 
-    def pack(self) -> None:
-        # A row may refer to a file, and programs write the file first. The files are therefore listed only
-        # when all databases have been copied.
+        # The keys are the names of members.
+        self._sent: dict[str, int] = {}
+        """The files that have been sent and have not changed since, with the result of `identify`."""
+        self._outdated: set[str] = set()
+        self._held: dict[str, _HeldEntry] = {}
+        self._databases: dict[str, _HeldEntry] = {}
+        """The SQLite databases that the scans leave out, together with their journals."""
+        self._database_copy: IO[bytes] | None = None
+        self._findings: list[Message] = []
+
+    def pack(self) -> bool:
+        """Copy everything while the programs run. Return whether the copy belongs to one instant."""
+        _remove_abandoned_scratch(self._scratch)
+        self._scan(is_first=True)
+
+        # SQLite can copy a database as of one instant. If nothing else changes, that spares the freeze.
+        if len(self._databases) == 1:
+            self._scan()
+            if self._copy_database() and not self._scan():
+                return True
+        self._include_databases()
+
+        # The first scan may have waited long for the client. The second one catches up with that time.
+        return not self._scan() or not self._scan()
+
+    def copy_frozen(self) -> None:
+        """Bring the copy up to date while the programs are frozen. This never waits for the output."""
+        self._include_databases()
+
+        # A write that the kernel had accepted before the freeze may still complete. If files keep changing
+        # after that, their writer is not frozen.
+        for _ in range(MAX_READ_ATTEMPTS):
+            self._scan()
+            changing = [name for name, entry in self._held.items() if _has_changed(entry)]
+            if not changing:
+                return
+        for name in changing:
+            self._report(self._held[name].root, name, "changed")
+
+    def finish(self) -> Message:
+        """Send what has been held back, and return the findings."""
         for root in self._roots:
-            for path, name, status in self._walk(root, root.path, root.name, should_report=False):
-                if is_sqlite(path, status):
-                    self._pack_sqlite(root, path, name, status)
+            self._write_whiteouts(root)
+            self._write_held_entries(root)
+
+        return {"findings": self._findings, "has_whiteouts": bool(self._outdated)}
+
+    def close(self) -> None:
+        self._include_databases()
+        self._spool.close()
+
+    # Scanning
+
+    def _scan(self, *, is_first: bool = False) -> bool:
+        """Copy what has changed since the last scan, and return whether there was anything."""
+        sent, self._sent = self._sent, {}
+        held, self._held = self._held, {}
+        self._findings = []
+        has_changes = False
 
         for root in self._roots:
-            for path, name, status in self._walk(root, root.path, root.name, should_report=True):
-                if (root.number, path) not in self._sqlite_files:
-                    self._pack_entry(root, path, name, status)
+            for path, name, status in self._walk(root, root.path, root.name):
+                self._output.keep_alive()
+                if name in self._sent or name in self._held or self._belongs_to_database(name):
+                    continue
 
-    def _walk(
-        self, root: Root, path: str, name: str, *, should_report: bool
-    ) -> Iterator[tuple[str, str, os.stat_result]]:
-        """Yield the path, the member name and the status of everything at `path`, parents first."""
+                if sent.get(name) == identify(status):
+                    self._sent[name] = sent.pop(name)
+                elif is_first and self._is_active_database(path, status):
+                    self._databases[name] = _HeldEntry(root, path, status)
+                elif not (is_first and self._send_if_at_rest(root, path, name, status)):
+                    has_changes |= self._hold(_HeldEntry(root, path, status), name, held.pop(name, None))
+
+        # The entries that are left have changed, or are gone.
+        self._outdated.update(sent)
+        for entry in held.values():
+            self._spool.resize(entry.copy, 0)
+        return has_changes or bool(sent or held)
+
+    def _walk(self, root: Root, path: str, name: str) -> Iterator[tuple[str, str, os.stat_result]]:
+        """Yield the path, the member name and the status of everything at `path`, parents first. Sockets,
+        pipes and devices hold no data.
+        """
+        is_apart = name == root.name
         try:
             status = os.lstat(path)
             if stat.S_ISLNK(status.st_mode) and _links_to_version_folder(root, path):
                 path = os.path.realpath(path)
                 status = os.lstat(path)
+                is_apart = True
             children = _list_names(path) if stat.S_ISDIR(status.st_mode) else []
-        except FileNotFoundError:  # The application has just deleted it.
+        except (FileNotFoundError, NotADirectoryError):  # The application has just deleted it.
             return
         except OSError as error:
-            if should_report:
-                self._report(root, name, "unreadable", error.strerror)
+            self._report(root, name, "unreadable", error.strerror)
             return
 
-        database, owned = "", set[str]()
-        if children and self._is_live:
-            database, owned = find_database(path, children, self._database_patterns)
-        if database:
-            # If the database shares its directory, the other files are saved, and one of its own is named.
-            is_alone = len(owned) == len(children)
-            if should_report:
-                self._report(root, name if is_alone else f"{name}/{min(owned)}", "database", database)
-            if is_alone:
-                return
+        if stat.S_IFMT(status.st_mode) in (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK):
+            yield path, name, status
+        for child in sorted(children):
+            yield from self._walk(root, f"{path}/{child}", f"{name}/{child}")
 
-        yield path, name, status
-        for child in sorted(set(children) - owned):
-            yield from self._walk(root, f"{path}/{child}", f"{name}/{child}", should_report=should_report)
+        # The directory of this database is not walked, but its latest rows may be in a journal there.
+        if is_apart and is_sqlite(path, status):
+            for suffix in self._journal_suffixes:
+                yield from self._walk(root, path + suffix, name + suffix)
 
-    def _pack_entry(self, root: Root, path: str, name: str, status: os.stat_result) -> None:
-        """Pack one entry, but not its children. Sockets, pipes and devices hold no data."""
-        if stat.S_ISDIR(status.st_mode):
-            self._write_header(root, name, status, tarfile.DIRTYPE)
-        elif stat.S_ISLNK(status.st_mode):
+    def _send_if_at_rest(self, root: Root, path: str, name: str, status: os.stat_result) -> bool:
+        """Send a file that will probably not change, and return whether that has been done. If it changes
+        after all, it is merely sent twice.
+        """
+        if not stat.S_ISREG(status.st_mode):
+            return False
+        if not name.startswith(f"{root.name}/") and (name != root.name or is_sqlite(path, status)):
+            return False  # See `_write_lone_database`.
+        if self._is_live and is_recent(status) and self._spool.has_ample_space(status.st_size):
+            return False
+
+        try:
+            file = _open_file(path)
+        except OSError:
+            return False
+        with file:
+            status = os.fstat(file.fileno())
+            if not stat.S_ISREG(status.st_mode) or not is_settled(file, status):
+                return False
+            self._write_file(root, name, status, file, status.st_size)
+
+        self._sent[name] = identify(status)
+        return True
+
+    def _hold(self, entry: _HeldEntry, name: str, previous: _HeldEntry | None) -> bool:
+        """Keep an entry for the end, and return whether it differs from that of the previous scan."""
+        if previous is not None:
+            entry.copy = previous.copy
+            if previous.is_settled and _identify_entry(previous.status) == _identify_entry(entry.status):
+                self._held[name] = replace(previous, status=entry.status)
+                return False
+
+        try:
+            has_differed = self._read_entry(entry)
+        except OSError as error:
+            if error.filename == self._scratch:
+                raise
+            self._spool.resize(entry.copy, 0)
+            if isinstance(error, FileNotFoundError):  # The application may have renamed it.
+                return True
+            self._report(entry.root, name, "unreadable", error.strerror)
+            return False
+
+        self._held[name] = entry
+        if previous is None or has_differed:
+            return True
+        return _identify_entry(previous.status) != _identify_entry(entry.status)
+
+    def _read_entry(self, entry: _HeldEntry) -> bool:
+        """Complete an entry, and return whether the contents of its copy had to change."""
+        if not stat.S_ISREG(entry.status.st_mode):
+            self._spool.resize(entry.copy, 0)
+            if stat.S_ISLNK(entry.status.st_mode):
+                entry.target = os.readlink(entry.path)
+            return False
+
+        with _open_file(entry.path) as file:
+            entry.status = os.fstat(file.fileno())
+            if not stat.S_ISREG(entry.status.st_mode):
+                raise FileNotFoundError
+            entry.is_settled = is_settled(file, entry.status)
+            return self._spool.update(entry.copy, file, entry.status.st_size)
+
+    # SQLite
+
+    def _is_active_database(self, path: str, status: os.stat_result) -> bool:
+        if not self._is_live or not is_sqlite(path, status):
+            return False
+        return is_recent(status) or any(os.path.lexists(path + end) for end in self._journal_suffixes)
+
+    def _belongs_to_database(self, name: str) -> bool:
+        if not self._databases:
+            return False
+        return any(name.removesuffix(end) in self._databases for end in self._journal_suffixes)
+
+    def _copy_database(self) -> bool:
+        """Copy the only active database through SQLite, and return whether that has worked."""
+        (database,) = self._databases.values()
+        self._spool.check_space(database.status.st_size)
+
+        # The application's writers may wait for the copy, so the copy must never wait for a slow client.
+        self._output.flush()
+        descriptor, path = tempfile.mkstemp(prefix=_SCRATCH_PREFIX, dir=self._scratch)
+        self._database_copy = open(descriptor, "rb")  # noqa: SIM115
+        try:
+            copy_sqlite(database.path, path, "rw", self._output.keep_alive)
+        except (
+            sqlite3.Error
+        ):  # A visitor may have uploaded a broken database, which is a file like any other.
+            return False
+        finally:
             with suppress(FileNotFoundError):
-                self._write_header(root, name, status, tarfile.SYMTYPE, target=os.readlink(path))
-            self._check_link_target(root, path, name)
-        elif is_sqlite(path, status):  # It has been created since the first pass.
-            self._pack_sqlite(root, path, name, status)
-        elif stat.S_ISREG(status.st_mode) and (file := self._try_to_open(root, path, name)):
-            with file:
-                if self._is_live and path.lower().endswith(self._database_suffixes):
-                    self._pack_database_file(root, path, name, file)
-                else:
-                    self._pack_file(root, name, file)
+                os.unlink(path)
+        return True
+
+    def _include_databases(self) -> None:
+        """Let the next scans copy the databases and their journals like any other file."""
+        self._databases.clear()
+        if self._database_copy is not None:
+            self._database_copy.close()
+            self._database_copy = None
+
+    def _write_lone_database(self, root: Root, journals: Sequence[str]) -> None:
+        """Write a root that is a database. The archive has no place for its journals, so they are applied."""
+        entries = {suffix: self._held[root.name + suffix] for suffix in ("", *journals)}
+        self._spool.check_space(sum(entry.copy.size for entry in entries.values()))
+
+        with tempfile.TemporaryDirectory(prefix=_SCRATCH_PREFIX, dir=self._scratch) as directory:
+            path = f"{directory}/database"
+            for suffix, entry in entries.items():
+                with open(path + suffix, "wb") as file:
+                    file.writelines(self._spool.read(entry.copy))
+            try:
+                with closing(sqlite3.connect(path)) as database:
+                    database.executescript("PRAGMA synchronous = OFF; PRAGMA wal_checkpoint(TRUNCATE)")
+            except sqlite3.Error as error:
+                self._report(root, root.name, "unreadable", str(error))
+                return
+            copy = _open_file(path)
+
+        with copy:
+            self._write_file(root, root.name, entries[""].status, copy, os.fstat(copy.fileno()).st_size)
+
+    # Writing members
+
+    def _write_whiteouts(self, root: Root) -> None:
+        whiteouts = set()
+        for name in self._outdated:
+            if not f"{name}/".startswith(f"{root.name}/"):
+                continue
+            if root.name not in self._held:
+                raise FileNotFoundError(errno.ENOENT, "it was removed meanwhile", root.path)
+
+            # The directories that are gone must go too.
+            while name != root.name and not self._is_held_directory(os.path.dirname(name)):
+                name = os.path.dirname(name)
+            whiteouts.add(name)
+
+        for name in sorted(whiteouts):
+            header = tarfile.TarInfo(name)
+            header.type = WHITEOUT
+            self._output.write(root.number, header.tobuf(tarfile.GNU_FORMAT))
+
+    def _is_held_directory(self, name: str) -> bool:
+        return name in self._held and stat.S_ISDIR(self._held[name].status.st_mode)
+
+    def _write_held_entries(self, root: Root) -> None:
+        if journals := [end for end in self._journal_suffixes if root.name + end in self._held]:
+            if root.name in self._held:
+                self._write_lone_database(root, journals)
+            return
+
+        for name, entry in self._held.items():
+            if entry.root is not root:
+                continue
+            if stat.S_ISDIR(entry.status.st_mode):
+                self._write_header(root, name, entry.status, tarfile.DIRTYPE)
+            elif stat.S_ISLNK(entry.status.st_mode):
+                self._write_header(root, name, entry.status, tarfile.SYMTYPE, target=entry.target)
+                self._check_link_target(root, entry.path, name)
+            else:
+                self._write_blocks(root, name, entry.status, self._spool.read(entry.copy), entry.copy.size)
+
+        for name, entry in self._databases.items():
+            if entry.root is root and (copy := self._database_copy) is not None:
+                self._write_file(root, name, entry.status, copy, os.fstat(copy.fileno()).st_size)
 
     def _check_link_target(self, root: Root, path: str, name: str) -> None:
         """Report a link in a persistent path whose target the backup lacks.
@@ -226,82 +480,18 @@ class Packer:
             return
 
         target = os.path.realpath(path)
-        if not any(f"{target}/".startswith(f"{other.path}/") for other in self._roots):
+        if not any(f"{target}/".startswith(f"{other}/") for other in self._all_paths):
             self._report(root, name, "link", os.fsencode(target).decode(errors="replace"))
 
-    def _try_to_open(self, root: Root, path: str, name: str) -> IO[bytes] | None:
-        try:
-            return _open_file(path)
-        except FileNotFoundError:
-            return None
-        except OSError as error:
-            self._report(root, name, "unreadable", error.strerror)
-            return None
-
-    def _pack_file(self, root: Root, name: str, file: IO[bytes]) -> None:
-        status = os.fstat(file.fileno())
-        if status.st_size > BLOCK_BYTES:
-            self._write_file(root, name, status, file, status.st_size)
-            is_whole = _is_unchanged(file, status)
-        else:
-            contents = io.BytesIO()
-            is_whole = copy_unchanged(file, contents)
-            self._write_file(root, name, status, contents, contents.tell())
-
-        if not is_whole:
-            self._report(root, name, "changed")
-
-    def _pack_database_file(self, root: Root, path: str, name: str, file: IO[bytes]) -> None:
-        """Pack a database that SQLite cannot read, if nothing writes to it for as long as a copy takes."""
-        status = os.fstat(file.fileno())
-        with self._make_scratch_file(status.st_size) as copy:
-            if self._has_journal(path) or not copy_unchanged(file, copy) or self._has_journal(path):
-                self._report(root, name, "database")
-            else:
-                self._write_file(root, name, status, copy, copy.tell())
-
-    def _has_journal(self, path: str) -> bool:
-        suffixes = (*self._journal_suffixes, _DUCKDB_JOURNAL_SUFFIX)
-        return any(os.path.lexists(path + suffix) for suffix in suffixes)
-
-    def _pack_sqlite(self, root: Root, path: str, name: str, status: os.stat_result) -> None:
-        self._sqlite_files.update((root.number, path + end) for end in ("", *self._journal_suffixes))
-
-        # The application's writers may wait for the copy, so the copy must never wait for a slow client.
-        self._output.flush()
-        try:
-            with self._make_scratch_file(status.st_size) as copy:
-                copy_sqlite(path, copy.name, "rw", self._output.keep_alive)
-                self._write_file(root, name, status, copy, os.fstat(copy.fileno()).st_size)
-        except sqlite3.Error as error:
-            # A visitor may have uploaded a broken database, which must not make every backup fail.
-            if self._has_journal(path):
-                self._report(root, name, "unreadable", str(error))
-            elif file := self._try_to_open(root, path, name):
-                with file:
-                    self._pack_database_file(root, path, name, file)
-
-    @contextmanager
-    def _make_scratch_file(self, size: int) -> Iterator[IO[bytes]]:
-        _check_space(self._scratch or tempfile.gettempdir(), size + self._reserve)
-        with tempfile.NamedTemporaryFile(dir=self._scratch, prefix=STAGING_PREFIX, delete=False) as file:
-            try:
-                yield file
-            finally:
-                with suppress(FileNotFoundError):
-                    os.unlink(file.name)
-
     def _write_file(self, root: Root, name: str, status: os.stat_result, file: IO[bytes], size: int) -> None:
-        self._write_header(root, name, status, tarfile.REGTYPE, size=size)
+        self._write_blocks(root, name, status, _read_padded(file, size), size)
 
-        # If the file has shrunk, zeros make up for the size that the header has announced.
-        file.seek(0)
-        remaining = size
-        while remaining:
-            count = min(BLOCK_BYTES, remaining)
-            block = file.read(count) or bytes(count)
+    def _write_blocks(
+        self, root: Root, name: str, status: os.stat_result, blocks: Iterator[bytes], size: int
+    ) -> None:
+        self._write_header(root, name, status, tarfile.REGTYPE, size=size)
+        for block in blocks:
             self._output.write(root.number, block)
-            remaining -= len(block)
         self._output.write(root.number, bytes(-size % tarfile.BLOCKSIZE))
 
     def _write_header(
@@ -319,7 +509,62 @@ class Packer:
 
     def _report(self, root: Root, name: str, kind: str, detail: str | None = None) -> None:
         path = os.fsencode(name.removeprefix(root.name).removeprefix("/")).decode(errors="replace")
-        self.findings.append({"number": root.number, "path": path, "kind": kind, "detail": detail or ""})
+        self._findings.append({"number": root.number, "path": path, "kind": kind, "detail": detail or ""})
+
+
+def _identify_entry(status: os.stat_result) -> int | None:
+    """The times of a directory do not count. A scan sees its entries, and a journal comes and goes there."""
+    return None if stat.S_ISDIR(status.st_mode) else identify(status)
+
+
+def _has_changed(entry: _HeldEntry) -> bool:
+    try:
+        return _identify_entry(os.lstat(entry.path)) != _identify_entry(entry.status)
+    except OSError:
+        return True
+
+
+def _read_padded(file: IO[bytes], size: int) -> Iterator[bytes]:
+    """Yield `size` bytes of a file. If it has shrunk, zeros make up for what the header has announced."""
+    while size:
+        count = min(BLOCK_BYTES, size)
+        block = file.read(count) or bytes(count)
+        yield block
+        size -= len(block)
+
+
+def _remove_abandoned_scratch(directory: str) -> None:
+    """Remove the files that SQLite was working on when an earlier tool was killed."""
+    for name in os.listdir(directory):
+        with suppress(FileNotFoundError):
+            if name.startswith(_SCRATCH_PREFIX) and not is_recent(os.lstat(f"{directory}/{name}")):
+                _remove_tree(f"{directory}/{name}")
+
+
+def pack(request: Message, input: IO[bytes], output: Output) -> NoReturn:
+    """Carry out a request to pack, and those that follow it."""
+    # An engine would keep accepting output that nobody receives, so the end of the input must be noticed.
+    requests: SimpleQueue[Message] = SimpleQueue()
+    threading.Thread(target=_read_requests, args=(input, requests), daemon=True).start()
+
+    while True:
+        roots = [Root(**fields) for fields in request["roots"]]
+        with closing(Packer(request, roots, output)) as packer:
+            output.send({"is_consistent": packer.pack()})
+
+            while requests.get()["command"] == "copy-frozen":
+                packer.copy_frozen()
+                output.send({})
+            output.send(packer.finish())
+
+        request = requests.get()
+
+
+def _read_requests(input: IO[bytes], requests: "SimpleQueue[Message]") -> None:
+    with suppress(OSError, ValueError):
+        for line in input:
+            requests.put(json.loads(line))
+    os._exit(0)
 
 
 def copy_sqlite(path: str, destination: str, mode: str, on_progress: Callable[[], None]) -> None:
@@ -408,12 +653,6 @@ def copy_unchanged(file: IO[bytes], copy: IO[bytes]) -> bool:
     return False
 
 
-def _check_space(directory: str, size: int) -> None:
-    shortfall = size - shutil.disk_usage(directory).free
-    if shortfall > 0:
-        raise OSError(errno.ENOSPC, f"the disk lacks {shortfall // 10**6 + 1} MB", directory)
-
-
 # Unpacking
 
 
@@ -464,12 +703,16 @@ class StagedRoot:
 
     def add(self, member: tarfile.TarInfo, parts: list[str], reader: LimitedReader) -> None:
         """Create a member whose path below the root has these `parts`."""
-        if not parts and not (member.isdir() or (member.isreg() and not self.root.is_mount)):
+        is_file = member.isreg() or member.type == WHITEOUT
+        if not parts and not (member.isdir() or (is_file and not self.root.is_mount)):
             raise MalformedArchiveError(member.name)
         if parts:
             self._make_parents(parts[:-1])
         path = "/".join([self._new, *parts])
 
+        if member.type == WHITEOUT:
+            self._remove(path, member)
+            return
         if member.isdir():
             _ensure_directory(path)
             self._directories.append((path, member))
@@ -488,6 +731,13 @@ class StagedRoot:
             raise MalformedArchiveError(member.name)
         _set_attributes(path, member)
 
+    def _remove(self, path: str, whiteout: tarfile.TarInfo) -> None:
+        # A link could otherwise take the place of a directory whose attributes have yet to be set.
+        if self._directories:
+            raise MalformedArchiveError(whiteout.name)
+        _remove_tree(path)
+        self._last_parent = ""
+
     def _make_parents(self, parts: list[str]) -> None:
         """Make sure that each parent is a real directory, so that nothing is written through a link."""
         parent = "/".join([self._new, *parts])
@@ -502,6 +752,8 @@ class StagedRoot:
 
         # Children come first, because their parent may be read-only.
         for path, member in reversed(self._directories):
+            if not self.root.is_mount:
+                _remove_postgres_lock(path)
             _set_attributes(path, member)
 
     def _list_present(self) -> list[str]:
@@ -551,7 +803,7 @@ class StagedRoot:
             with suppress(OSError):
                 os.link(source, destination)
                 return
-            _check_space(os.path.dirname(destination), status.st_size + reserve)
+            check_space(os.path.dirname(destination), status.st_size + reserve)
             shutil.copyfile(source, destination)
         else:
             return
@@ -588,7 +840,7 @@ def unpack(request: Message, roots: list[Root], input: IO[bytes], output: Output
         for staged_root in staged.values():
             disk = os.stat(staged_root.directory).st_dev
             sizes_by_disk[disk] = sizes_by_disk.get(disk, 0) + staged_root.root.size
-            _check_space(staged_root.directory, sizes_by_disk[disk] + request["reserve"])
+            check_space(staged_root.directory, sizes_by_disk[disk] + request["reserve"])
         output.send({})
 
         _extract(LimitedReader(input, sum(root.size for root in roots)), staged)
@@ -628,6 +880,17 @@ def _extract(reader: LimitedReader, staged: dict[str, StagedRoot]) -> None:
         raise MalformedArchiveError("a tar header is invalid")
     for root in staged.values():
         root.finish()
+
+
+def _remove_postgres_lock(directory: str) -> None:
+    """Remove the lock file of the PostgreSQL that was running when a directory was copied.
+
+    PostgreSQL refuses to start while any process of its user has the ID in that file. Outside a container,
+    the ID may by now be that of any other replica.
+    """
+    if os.path.exists(f"{directory}/global/pg_control"):
+        with suppress(FileNotFoundError, IsADirectoryError):
+            os.unlink(f"{directory}/postmaster.pid")
 
 
 def _flush_directory(path: str) -> None:
@@ -709,12 +972,7 @@ def run(input: IO[bytes], output: Output) -> Message:
             return {"has_data": [root.has_data for root in roots]}
         if request["command"] == "unpack":
             return unpack(request, roots, input, output)
-
-        # Packing reads no more input, and an engine would keep accepting output that nobody receives.
-        threading.Thread(target=_exit_at_end_of_input, daemon=True).start()
-        packer = Packer(request, roots, output)
-        packer.pack()
-        return {"findings": packer.findings}
+        pack(request, input, output)
     except MalformedArchiveError as error:
         return {"error": str(error), "errno": errno.EBADMSG, "path": ""}
     except OSError as error:
@@ -734,7 +992,3 @@ def main() -> None:
 
     # When a container exits, its engine discards the output that has not been delivered.
     _exit_at_end_of_input()
-
-
-if __name__ == "__main__":
-    main()

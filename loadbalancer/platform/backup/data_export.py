@@ -2,32 +2,28 @@
 
 The stream consists of the data tool's frames, and ends with a message: a `DataReport`, or an error.
 
+The data of a project is copied as of one instant. See `live_copy`.
+
 For a move, the services are stopped first. They stay stopped only if the client confirms that it has the
 whole file, and start again if it fails, disconnects or stalls.
 """
 
 import asyncio
 from collections.abc import AsyncGenerator, Collection, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, contextmanager, nullcontext
-from dataclasses import dataclass
+from contextlib import AsyncExitStack, aclosing, contextmanager, nullcontext
+from dataclasses import dataclass, field
 
 import structlog
 
 from loadbalancer.api.backup import CopiedData, DataReport, MoveResult
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.artifacts.backup.data_stream import DataTool, Frame
-from loadbalancer.artifacts.backup.data_tool import Message, Root
-from loadbalancer.artifacts.backup.databases import (
-    DATABASE_FILE_SUFFIXES,
-    DATABASE_PATTERNS,
-    explain_live_database,
-)
-from loadbalancer.artifacts.backup.format import ExternalData
+from loadbalancer.artifacts.backup.data_stream import Frame
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.replica_set import MOVED, FleetPhase
-from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes, locate_links, look_up
+from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes, look_up
 from loadbalancer.platform.backup.lease import Lease
+from loadbalancer.platform.backup.live_copy import LiveCopy, Source
 from loadbalancer.platform.backup.quiescing import keep_stopped, quiesce, select_writers
 from loadbalancer.platform.backup.unsaved_data import check_unsaved_data, reject_data_loss
 from loadbalancer.platform.control.service_controller import ServiceController
@@ -38,17 +34,19 @@ MAX_LISTED_FILES = 10
 log = structlog.get_logger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class _Source:
-    """Data to copy, with the first service that uses it."""
+@dataclass(slots=True)
+class _Inventory:
+    """The data of all services.
 
-    service: str
-    controller: ServiceController
-    data: ExternalData
+    Args:
+        sources: What can be copied, by location.
+        projects: Those that have any data.
+        problems: Why other data cannot be copied.
+    """
 
-    def describe(self, path: str = "") -> str:
-        place = f"{path} in " if path else ""
-        return f"{self.service}: {place}{self.data.describe()}"
+    sources: dict[str, Source] = field(default_factory=dict)
+    projects: set[str] = field(default_factory=set)
+    problems: list[str] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -103,23 +101,25 @@ class DataExporter:
         if is_move:
             reject_data_loss(await check_unsaved_data(self._controllers), "the move would lose data")
 
-        sources, projects = await self._list_sources()
-        sources = [source for source in sources if source.data.location not in excluded]
+        inventory = await self._list_data(excluded)
+        if is_move and inventory.problems:
+            raise ConflictError(
+                f"the move would lose data: {'; '.join(inventory.problems)}", code=ErrorCode.INCOMPLETE_BACKUP
+            )
+
+        copy = LiveCopy(list(inventory.sources.values()), self._controllers)
         move = None
-        findings = []
         try:
             async with AsyncExitStack() as stack:
-                # The tool starts first, because its image may have to be pulled.
-                tool = await _start_tool(stack, sources)
+                # The tools start first, because their image may have to be pulled.
+                await copy.start_tools(stack)
                 if is_move:
-                    move = await self._begin_move(projects, move_id)
+                    move = await self._begin_move(inventory.projects, move_id)
 
-                if tool is not None:
-                    await _request_packing(tool, sources, is_live=not is_move)
-                    while not (frame := await tool.read_frame()).is_message:
-                        with move.wait_for_client() if move else nullcontext():
-                            yield frame.encode()
-                    findings = tool.parse_message(frame)["findings"]
+                frames = await stack.enter_async_context(aclosing(copy.read_frames(is_live=not is_move)))
+                async for frame in frames:
+                    with move.wait_for_client() if move else nullcontext():
+                        yield frame.encode()
 
             if move is not None:
                 move.check_stopped()
@@ -129,26 +129,34 @@ class DataExporter:
                 await move.lease.release()
             raise
 
-        report = _build_report(sources, findings, move.lease.id if move else "")
+        report = _build_report(copy, inventory.problems, move.lease.id if move else "")
         yield Frame.from_message(dict(report)).encode()
 
-    async def _list_sources(self) -> tuple[list[_Source], set[str]]:
-        """Return the data that can be copied, and the projects that have any data."""
-        sources: dict[str, _Source] = {}
-        projects = set()
+    async def _list_data(self, excluded: Collection[str]) -> _Inventory:
+        inventory = _Inventory()
         for name, controller in list(self._controllers.items()):
             if not controller.is_open:
                 continue
-            for data in await list_data(controller.backend, controller.service.desired):
-                if data.is_copyable or data.kind == "path":
-                    projects.add(controller.project)
-                if data.is_copyable and (await look_up(controller.backend, data)).exists:
-                    sources.setdefault(data.location, _Source(name, controller, data))
+
+            mounted = await list_data(controller.backend, controller.service.desired)
+            if any(data.is_copyable or data.kind == "path" for data in mounted):
+                inventory.projects.add(controller.project)
 
             # The service does not write to these, so a move need not stop it for them.
-            for data in await list_detached_volumes(controller.backend, controller.service.desired):
-                sources.setdefault(data.location, _Source(name, controller, data))
-        return list(sources.values()), projects
+            detached = await list_detached_volumes(controller.backend, controller.service.desired)
+
+            for data in (*mounted, *detached):
+                if not data.is_copyable or data.location in excluded:
+                    continue
+
+                lookup = await look_up(controller.backend, data)
+                if lookup.exists is None:
+                    problem = lookup.problem or "the load balancer cannot reach it"
+                    inventory.problems.append(f"{name}: {data.describe()} cannot be read: {problem}")
+                elif lookup.exists:
+                    source = Source(name, controller, data, lookup.node, number=len(inventory.sources))
+                    inventory.sources.setdefault(data.location, source).users[name] = controller
+        return inventory
 
     async def _begin_move(self, projects: set[str], id: str) -> _Move:
         previous = self._move
@@ -211,61 +219,32 @@ def _make_resumed_error() -> ConflictError:
     )
 
 
-async def _start_tool(stack: AsyncExitStack, sources: Sequence[_Source]) -> DataTool | None:
-    if not sources:
-        return None
-
-    # All services of a server have the same kind of backend.
-    driver = sources[0].controller.backend.backup_driver()
-    return await stack.enter_async_context(driver.run_data_tool([source.data.location for source in sources]))
-
-
-async def _request_packing(tool: DataTool, sources: Sequence[_Source], *, is_live: bool) -> None:
-    roots = []
-    scratch = None
-    for number, source in enumerate(sources):
-        backend = source.controller.backend
-        if source.data.kind == "persistent path":
-            scratch = str(backend.folders().root.parent)  # The system's temporary directory may be in memory.
-        links = locate_links(backend, source.data)
-        roots.append(Root(number, tool.paths[source.data.location], links=links))
-
-    await tool.request(
-        "pack",
-        roots,
-        is_live=is_live,
-        scratch=scratch,
-        database_patterns=DATABASE_PATTERNS,
-        database_suffixes=DATABASE_FILE_SUFFIXES,
-    )
-
-
-def _build_report(sources: Sequence[_Source], findings: Sequence[Message], move: str) -> DataReport:
-    copied = [CopiedData(location=source.data.location, omitted=[]) for source in sources]
-    databases = []
+def _build_report(copy: LiveCopy, problems: Sequence[str], move: str) -> DataReport:
+    copied = [CopiedData(location=source.data.location, omitted=[]) for source in copy.sources]
     links = []
     unreadable = []
     changed = []
-    for finding in findings:
-        subject = sources[finding["number"]].describe(finding["path"])
-        if finding["kind"] == "changed":
-            changed.append(f"{subject} changed while it was read, so its copy may be incomplete")
-            continue
+    for finding in copy.findings:
+        source = copy.sources[finding["number"]]
+        subject = source.describe(finding["path"])
         if finding["kind"] == "link":
             links.append(f"{subject} is only saved as a link, without its target {finding['detail']}")
-            continue
-
-        copied[finding["number"]]["omitted"].append(finding["path"])
-        if finding["kind"] == "database":
-            databases.append(f"{subject} {explain_live_database(finding['detail'])}")
+        elif finding["kind"] == "changed":
+            changed.append(
+                f"{subject} kept changing while its services were frozen, so its copy may be torn; stop the "
+                f"other program that writes to it, or add `--exclude {source.data.name}`"
+            )
         else:
+            copied[source.number]["omitted"].append(finding["path"])
             unreadable.append(f"{subject} cannot be read: {finding['detail']}")
 
     return DataReport(
         data=copied,
-        left_out=databases + _shorten(links),
-        warnings=_shorten(changed),
-        problems=_shorten(unreadable),
+        left_out=_shorten(links),
+        warnings=[],
+        problems=[*problems, *_shorten(unreadable), *_shorten(changed)],
+        frozen_seconds=copy.frozen_seconds,
+        has_whiteouts=copy.has_whiteouts,
         move=move,
     )
 

@@ -1,20 +1,30 @@
 """The program that packs and unpacks the data of a backup."""
 
+import asyncio
+import errno
 import io
+import mmap
 import os
+import random
+import shutil
 import sqlite3
+import sys
 import tarfile
+import tempfile
+import time
 from contextlib import closing
 from pathlib import Path
+from subprocess import PIPE
 from typing import Any
 
 import pytest
 
-from loadbalancer.artifacts.backup.data_stream import DataTool, run_local_tool
+from loadbalancer.artifacts.backup.data_stream import DataTool, FrameParser, run_local_tool
 from loadbalancer.artifacts.backup.data_tool import Output, Packer, Root
-from loadbalancer.artifacts.backup.databases import DATABASE_FILE_SUFFIXES, DATABASE_PATTERNS
 from loadbalancer.artifacts.backup.format import InvalidBackupError
-from loadbalancer.artifacts.disk import DiskFullError
+from loadbalancer.artifacts.backup.spool import SLOT_BYTES, Spool
+from loadbalancer.artifacts.disk import MIN_FREE_BYTES, DiskFullError
+from loadbalancer.artifacts.folders.file_kinds import JOURNAL_SUFFIXES
 from tests.support.folders import write_files
 
 
@@ -22,11 +32,54 @@ async def pack(*roots: Root) -> tuple[bytes, dict[str, str]]:
     """Return the members, and the kind of each finding by its path."""
     members = b""
     async with run_local_tool([]) as tool:
-        options = {"database_patterns": DATABASE_PATTERNS, "database_suffixes": DATABASE_FILE_SUFFIXES}
-        await tool.request("pack", roots, is_live=True, scratch=None, **options)
-        while not (frame := await tool.read_frame()).is_message:
-            members += frame.contents
+        options = {"is_live": True, "scratch": None, "all_paths": [root.path for root in roots]}
+        for command in ("pack", "finish"):
+            await tool.request(command, roots, **options)
+            while not (frame := await tool.read_frame()).is_message:
+                members += frame.contents
     return members, {one["path"]: one["kind"] for one in tool.parse_message(frame)["findings"]}
+
+
+class LiveRoot:
+    """Packs a root in this process, so that a test can change it between the steps.
+
+    Args:
+        is_live: If false, the first scan sends every file that no program has open.
+    """
+
+    def __init__(self, path: Path, *, is_live: bool = True, reserve: int = 0) -> None:
+        request = {"is_live": is_live, "scratch": str(path.parent), "reserve": reserve, "all_paths": []}
+        request["journal_suffixes"] = JOURNAL_SUFFIXES
+        self._stream = tempfile.TemporaryFile()  # noqa: SIM115
+        self._output = Output(self._stream)
+        self.packer = Packer(request, [Root(0, str(path))], self._output)
+        self.result: dict[str, Any] = {}
+
+    def close(self) -> None:
+        self.packer.close()
+        self._stream.close()
+
+    async def restore(self, path: Path) -> Path:
+        self.result = self.packer.finish()
+        self._output.flush()
+        self._stream.seek(0)
+        members = b"".join(frame.contents for frame in FrameParser().feed(self._stream.read()))
+        self.close()
+
+        async with run_local_tool([]) as tool:
+            await stage(tool, members, path)
+            await advance(tool)
+            await advance(tool)
+        return path
+
+
+def let_clock_tick() -> None:
+    time.sleep(0.06)
+
+
+def count_rows(path: Path) -> int:
+    with closing(sqlite3.connect(path)) as database:
+        return int(database.execute("SELECT count(*) FROM t").fetchone()[0])
 
 
 async def stage(tool: DataTool, members: bytes, path: Path, **fields: Any) -> None:
@@ -39,11 +92,6 @@ async def stage(tool: DataTool, members: bytes, path: Path, **fields: Any) -> No
 async def advance(tool: DataTool) -> None:
     await tool.write(b"\n")
     await tool.read_message()
-
-
-def list_members(members: bytes) -> list[str]:
-    with tarfile.open(fileobj=io.BytesIO(members)) as archive:
-        return archive.getnames()
 
 
 def describe_tree(top: Path) -> dict[str, object]:
@@ -81,24 +129,150 @@ async def test_replaces_data_only_at_the_last_step(tmp_path: Path, is_mount: boo
     assert (aside / "present").read_text() == "old"
 
 
-async def test_sqlite_comes_first_and_no_other_live_database_is_packed(tmp_path: Path) -> None:
-    files = ("photo", "CURRENT", "pg/PG_VERSION", "pg/global/1", "idle.db", "busy.duckdb", "busy.duckdb.wal")
-    media = write_files(tmp_path / "media", dict.fromkeys(files, "text"))
-    (media / "broken").write_bytes(b"SQLite format 3\0".ljust(512, b"x"))
-    with closing(sqlite3.connect(tmp_path / "rows ?", isolation_level=None)) as database:
-        database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (n); INSERT INTO t VALUES (1)")
-        database.executescript("BEGIN; INSERT INTO t VALUES (2)")
-        members, findings = await pack(Root(1, str(media)), Root(0, str(tmp_path / "rows ?")))
+def change_randomly(top: Path, rng: random.Random) -> None:
+    """Create, overwrite, shorten, rename or remove an entry. Any entry may change its type."""
+    path = rng.choice([top, *(path for path in sorted(top.rglob("*")) if path.is_dir())]) / rng.choice("abc")
+    action = rng.choice(["file", "file", "directory", "link", "remove", "write", "write", "rename"])
+    if path.is_file() and action == "write":
+        with path.open("r+b") as file:
+            file.seek(rng.randrange(3 * SLOT_BYTES))
+            file.write(b"changed")
+            file.truncate(rng.choice([0, SLOT_BYTES, path.stat().st_size]))
+    elif path.exists() and action == "rename":
+        path.rename(top / f"renamed-{rng.random()}")
+    else:
+        shutil.rmtree(path, ignore_errors=True)
+        path.unlink(missing_ok=True)
+        if action == "file":
+            path.write_bytes(rng.randbytes(rng.choice([0, 9, SLOT_BYTES, 2 * SLOT_BYTES + 1])))
+        elif action == "directory":
+            write_files(path, {"a": "text"})
+        elif action == "link":
+            path.symlink_to("nowhere")
 
-    assert findings == {"pg": "database", "busy.duckdb": "database"}
-    assert list_members(members)[:3] == ["data/1/broken", "data/0", "data/1"]
-    assert list_members(members)[3:] == [
-        f"data/1/{name}" for name in ("CURRENT", "busy.duckdb.wal", "idle.db", "photo")
-    ]
-    with tarfile.open(fileobj=io.BytesIO(members)) as archive:
-        archive.extract("data/0", tmp_path, filter="data")
-    with closing(sqlite3.connect(tmp_path / "data" / "0")) as copy:
-        assert copy.execute("SELECT n FROM t").fetchall() == [(1,)]
+
+@pytest.mark.parametrize("seed", range(6))
+async def test_the_copy_is_the_tree_of_the_freeze(tmp_path: Path, seed: int) -> None:
+    rng = random.Random(seed)
+    data = write_files(tmp_path / "data", {"a/b/c": "text"})
+
+    def change() -> None:
+        for _ in range(40):
+            change_randomly(data, rng)
+
+    change()
+    let_clock_tick()
+    live = LiveRoot(data, is_live=bool(seed % 2))
+    assert live.packer.pack()
+
+    change()
+    live.packer.copy_frozen()
+    frozen = describe_tree(data)
+    change()
+
+    assert describe_tree(await live.restore(tmp_path / "restored")) == frozen
+    assert live.result == {"findings": [], "has_whiteouts": not seed % 2}
+
+
+async def test_sees_a_write_that_leaves_the_times_alone(tmp_path: Path) -> None:
+    data = write_files(tmp_path / "data", {"mapped": "0"})
+    with (data / "mapped").open("r+b") as file:
+        pages = mmap.mmap(file.fileno(), 0)
+
+    with pages:
+        pages[:] = b"1"
+        let_clock_tick()
+        live = LiveRoot(data)
+        live.packer.pack()
+        pages[:] = b"2"
+        live.packer.copy_frozen()
+
+    assert (await live.restore(tmp_path / "restored") / "mapped").read_text() == "2"
+
+
+async def test_reports_a_writer_that_is_not_frozen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    data = write_files(tmp_path / "data", {"busy": "", "quiet": ""})
+    update = Spool.update
+
+    def update_and_write(*arguments: Any) -> bool:
+        has_differed = update(*arguments)
+        with (data / "busy").open("a") as file:
+            file.write("more")
+        return has_differed
+
+    monkeypatch.setattr(Spool, "update", update_and_write)
+    live = LiveRoot(data)
+    assert not live.packer.pack()
+    live.packer.copy_frozen()
+    await live.restore(tmp_path / "restored")
+    assert [(one["path"], one["kind"]) for one in live.result["findings"]] == [("busy", "changed")]
+
+
+@pytest.mark.parametrize("is_frozen", [False, True])
+@pytest.mark.parametrize("root", ["data", "data/rows ?"])
+async def test_sqlite_has_its_committed_rows(tmp_path: Path, root: str, is_frozen: bool) -> None:
+    data = write_files(tmp_path / "data", {"photo": ""})
+
+    # Closing a file drops all of a process's locks on it, so the writer needs a process of its own.
+    program = "import sqlite3, sys; d = sqlite3.connect(sys.argv[1], isolation_level=None)\n"
+    program += "for line in sys.stdin: d.execute(line).fetchall(); print(flush=True)"
+    command = [sys.executable, "-IS", "-c", program, str(data / "rows ?")]
+    writer = await asyncio.create_subprocess_exec(*command, stdin=PIPE, stdout=PIPE)
+
+    async def execute(*statements: str) -> None:
+        assert writer.stdin
+        assert writer.stdout
+        for statement in statements:
+            writer.stdin.write(f"{statement}\n".encode())
+            assert await writer.stdout.readline()
+
+    insert = "INSERT INTO t VALUES (1)"
+    await execute("PRAGMA journal_mode = WAL", "CREATE TABLE t (n)", insert, "BEGIN", insert)
+    live = LiveRoot(tmp_path / root)
+    assert live.packer.pack()
+
+    await execute("COMMIT", "BEGIN", insert)
+    if is_frozen:
+        live.packer.copy_frozen()
+    restored = await live.restore(tmp_path / "restored")
+    await writer.communicate(b"")
+
+    assert count_rows(restored / "rows ?" if restored.is_dir() else restored) == 1 + is_frozen
+
+
+async def test_file_names_decide_nothing(tmp_path: Path) -> None:
+    names = (
+        "pg/PG_VERSION",
+        "pg/global/pg_control",
+        "postmaster.pid",
+        "a.duckdb",
+        "a.duckdb.wal",
+        "broken-wal",
+    )
+    data = write_files(tmp_path / "data", dict.fromkeys(names, "text"))
+    (data / "broken").write_bytes(b"SQLite format 3\0".ljust(512, b"x"))
+    before = describe_tree(data)
+    write_files(data, {"pg/postmaster.pid": "1"})
+
+    live = LiveRoot(data)
+    assert live.packer.pack()
+    assert describe_tree(await live.restore(tmp_path / "restored")) == before
+
+
+def test_only_a_file_in_use_needs_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    data = write_files(tmp_path / "data", {"large": "x" * 100_000, "small": "x" * 100})
+    usage = shutil.disk_usage(tmp_path)._replace(free=1000)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    let_clock_tick()
+
+    def pack_while_open(name: str) -> bool:
+        with (data / name).open("a"), closing(LiveRoot(data, reserve=MIN_FREE_BYTES)) as live:
+            return live.packer.pack()
+
+    assert pack_while_open("small")
+    with pytest.raises(OSError, match="lacks") as error:
+        pack_while_open("large")
+    assert error.value.errno == errno.ENOSPC
 
 
 async def test_follows_only_the_links_to_data_in_a_version_folder(tmp_path: Path) -> None:
@@ -129,25 +303,8 @@ async def test_follows_only_the_links_to_data_in_a_version_folder(tmp_path: Path
     assert (tmp_path / "aside/data/outside").is_symlink()
 
 
-async def test_uploads_with_the_names_of_markers_take_no_other_upload_with_them(tmp_path: Path) -> None:
-    for kind, (markers, _) in DATABASE_PATTERNS.items():
-        names = [marker.removesuffix("/").replace("*", "1") for marker in markers]
-        write_files(tmp_path / kind, dict.fromkeys([*names, "appendonlydir", "photo"], ""))
-    redis = ("appendonly.aof.manifest", "appendonly.aof.1.base.rdb", "appendonly.aof.1.incr.aof")
-    write_files(tmp_path / "appendonlydir", dict.fromkeys(redis, ""))
-
-    members, findings = await pack(Root(0, str(tmp_path)))
-
-    packed = set(list_members(members))
-    assert packed >= {
-        f"data/0/{kind}/{name}" for kind in DATABASE_PATTERNS for name in ("appendonlydir", "photo")
-    }
-    assert findings["appendonlydir"] == findings["LMDB/data.mdb"] == "database"
-    assert not [name for name in packed if ".aof" in name or ".mdb" in name]
-
-
 def test_no_database_is_locked_while_the_output_may_block(tmp_path: Path) -> None:
-    databases = [tmp_path / f"{number}.db" for number in range(3)]
+    databases = [write_files(tmp_path, {"photo": ""}) / "rows.db"]
     for path in databases:
         with closing(sqlite3.connect(path)) as database:
             database.executescript("PRAGMA synchronous = OFF; CREATE TABLE t (n)")
@@ -167,12 +324,15 @@ def test_no_database_is_locked_while_the_output_may_block(tmp_path: Path) -> Non
             sent.extend(data)
             return len(data)
 
-    request: dict[str, Any] = {"is_live": True, "scratch": None, "reserve": 0, "journal_suffixes": []}
-    request |= {"database_patterns": {}, "database_suffixes": []}
+    request: dict[str, Any] = {"is_live": True, "scratch": None, "reserve": 0, "all_paths": []}
+    request["journal_suffixes"] = JOURNAL_SUFFIXES
     reading, writing = os.pipe()
     with FullPipe(reading) as pipe, open(writing, "wb"):
         output = Output(pipe)
-        Packer(request, [Root(0, str(tmp_path))], output).pack()
+        packer = Packer(request, [Root(0, str(tmp_path))], output)
+        packer.pack()
+        packer.finish()
+        packer.close()
         output.flush()
     assert sent.count(b"SQLite format 3") == len(databases)
 

@@ -11,8 +11,12 @@ from aiodocker.containers import DockerContainer
 from aiodocker.stream import Stream
 
 from loadbalancer.artifacts.backup.data_stream import TOOL_ARGUMENTS, DataTool
-from loadbalancer.backends.docker.client import engine_call, ignore_not_found, remove_container
-from loadbalancer.backends.docker.images.files import ABANDONED_AFTER_SECONDS
+from loadbalancer.backends.docker.client import (
+    CALL_TIMEOUT_SECONDS,
+    engine_call,
+    ignore_not_found,
+    remove_container,
+)
 from loadbalancer.backends.docker.images.resolver import resolve_image
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
@@ -25,6 +29,9 @@ LABEL_DATA_TOOL = "loadbalancer.data-tool"
 
 EXIT_TIMEOUT_SECONDS = 600.0
 """How long the tool may take to remove the files of an abandoned restore."""
+
+ABANDONED_AFTER_SECONDS = 2 * CALL_TIMEOUT_SECONDS
+"""No load balancer takes longer than this from the creation of the tool's container to its start."""
 
 _CLOSED_ERRORS = (OSError, aiohttp.ClientError, AssertionError, RuntimeError)
 """What aiodocker raises for a stream that either side has closed."""
@@ -87,8 +94,8 @@ async def run_container_tool(
             "Binds": [f"{volume}:{path}" for volume, path in paths.items()],
         },
     }
+    await _remove_abandoned(docker)
     async with engine_call("create the container that copies the volumes"):
-        await _remove_abandoned(docker)
         container = await docker.containers.create(config)
 
     stream = container.attach(stdin=True, stdout=True)
@@ -107,6 +114,10 @@ async def run_container_tool(
             await container.start()
         yield tool
 
+    # A container that was too young at the start may be old enough now.
+    with suppress(BackendError):
+        await _remove_abandoned(docker)
+
 
 async def _find_python_image(docker: Docker) -> str:
     try:
@@ -121,7 +132,10 @@ async def _find_python_image(docker: Docker) -> str:
 async def _remove_abandoned(docker: Docker) -> None:
     """Remove the containers that a killed load balancer has created but not started."""
     filters = {"label": [LABEL_DATA_TOOL], "status": ["created"]}
-    for container in await docker.containers.list(all=True, filters=filters):
+    async with engine_call("list the containers that copy volumes"):
+        containers = await docker.containers.list(all=True, filters=filters)
+
+    for container in containers:
         if container["Created"] < wall_time() - ABANDONED_AFTER_SECONDS:
             await remove_container(docker, container.id)
 
