@@ -44,6 +44,7 @@ from loadbalancer.artifacts.backup.spool import (
     Spool,
     SpooledFile,
     check_space,
+    has_no_writer,
     identify,
     is_recent,
     is_settled,
@@ -372,7 +373,13 @@ class Packer:
     def _is_active_database(self, path: str, status: os.stat_result) -> bool:
         if not self._is_live or not is_sqlite(path, status):
             return False
-        return is_recent(status) or any(os.path.lexists(path + end) for end in self._journal_suffixes)
+        if not any(os.path.lexists(path + suffix) for suffix in self._journal_suffixes):
+            return is_recent(status)
+
+        # SQLite would apply or delete the journal of a database that no program uses, such as an upload.
+        with suppress(OSError), _open_file(path) as file:
+            return not has_no_writer(file, status.st_uid)
+        return False
 
     def _belongs_to_database(self, name: str) -> bool:
         if not self._databases:

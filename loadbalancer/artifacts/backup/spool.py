@@ -44,10 +44,10 @@ def is_settled(file: IO[bytes], status: os.stat_result) -> bool:
     tick = _TICK_NS if status.st_ctime_ns % 10**9 else _COARSE_TICK_NS
     if time.time_ns() - status.st_ctime_ns < tick:
         return False
-    return not is_recent(status) or _has_no_writer(file, status.st_uid)
+    return not is_recent(status) or has_no_writer(file, status.st_uid)
 
 
-def _has_no_writer(file: IO[bytes], owner: int) -> bool:
+def has_no_writer(file: IO[bytes], owner: int) -> bool:
     """Return whether it is certain that no process has a file open or mapped for writing.
 
     Linux grants a read lease only then. It is given back at once.
