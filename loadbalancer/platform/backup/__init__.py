@@ -5,6 +5,7 @@ The modules, in reading order:
 - `export`: describes the services for a backup, and streams their code.
 - `inventory`: finds the persistent paths and volumes of a service.
 - `data_export`: streams that data.
+- `live_copy`: copies it as of one instant, with a freeze if need be.
 - `unsaved_data`: finds the data that lies elsewhere.
 - `restore`: restores a backup.
 - `project_restore`: replaces the data of one project.
