@@ -20,7 +20,6 @@ left half done if the load balancer is killed.
 """
 
 import errno
-import fnmatch
 import json
 import os
 import select
@@ -33,7 +32,7 @@ import tarfile
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field, replace
 from queue import SimpleQueue
@@ -71,8 +70,8 @@ KEEP_ALIVE_SECONDS = 1.0
 LOCK_TIMEOUT_SECONDS = 30.0
 """How long to wait for a program that has locked its SQLite database."""
 
-MAX_READ_ATTEMPTS = 3
-"""How often a file is read if it keeps changing meanwhile."""
+MAX_FROZEN_SCANS = 3
+"""How often the files are read during a freeze if they keep changing."""
 
 _SQLITE_HEADER = b"SQLite format 3\0"
 
@@ -83,9 +82,6 @@ _SQLITE_STEP_PAGES = 4096
 _SCRATCH_PREFIX = ".loadbalancer-copying-"
 
 Message = dict[str, Any]
-
-DatabasePatterns = Mapping[str, tuple[Sequence[str], Sequence[str]]]
-"""The `markers` and the `files` of each `databases.DatabaseKind`."""
 
 
 class MalformedArchiveError(Exception):
@@ -229,7 +225,7 @@ class Packer:
 
         # A write that the kernel had accepted before the freeze may still complete. If files keep changing
         # after that, their writer is not frozen.
-        for _ in range(MAX_READ_ATTEMPTS):
+        for _ in range(MAX_FROZEN_SCANS):
             self._scan()
             changing = [name for name, entry in self._held.items() if _has_changed(entry)]
             if not changing:
@@ -597,21 +593,6 @@ def copy_sqlite(path: str, destination: str, mode: str, on_progress: Callable[[]
         source.backup(copy, pages=_SQLITE_STEP_PAGES, progress=lambda *_: on_progress())
 
 
-def find_database(directory: str, names: list[str], patterns: DatabasePatterns) -> tuple[str, set[str]]:
-    """Return the kind of the database in a directory, or an empty string, and which of `names` it owns."""
-    present = set(names)
-
-    def has_marker(marker: str) -> bool:
-        pattern = marker.removesuffix("/")
-        matches = fnmatch.filter(names, pattern) if "*" in pattern else present & {pattern}
-        return any(os.path.isdir(f"{directory}/{name}") == marker.endswith("/") for name in matches)
-
-    for database, (markers, files) in patterns.items():
-        if all(map(has_marker, markers)):
-            return database, {name for pattern in files for name in fnmatch.filter(names, pattern)}
-    return "", set()
-
-
 def _list_names(directory: str) -> list[str]:
     return [name for name in os.listdir(directory) if not name.startswith(STAGING_PREFIX)]
 
@@ -636,27 +617,6 @@ def is_sqlite(path: str, status: os.stat_result) -> bool:
         return False
     with suppress(OSError), _open_file(path) as file:
         return file.read(len(_SQLITE_HEADER)) == _SQLITE_HEADER
-    return False
-
-
-def _is_unchanged(file: IO[bytes], before: os.stat_result) -> bool:
-    after = os.fstat(file.fileno())
-    return (before.st_size, before.st_mtime_ns) == (after.st_size, after.st_mtime_ns)
-
-
-def copy_unchanged(file: IO[bytes], copy: IO[bytes]) -> bool:
-    """Copy a file, and return whether it has stayed the same during one of the attempts."""
-    for _ in range(MAX_READ_ATTEMPTS):
-        status = os.fstat(file.fileno())
-        file.seek(0)
-        copy.seek(0)
-        copy.truncate()
-
-        remaining = status.st_size
-        while remaining and (block := file.read(min(BLOCK_BYTES, remaining))):
-            remaining -= copy.write(block)
-        if _is_unchanged(file, status):
-            return True
     return False
 
 
