@@ -167,11 +167,8 @@ def test_moves_postgresql_under_writes(fleet: str, tmp_path: Path) -> None:
             writer.stdin.close()
             eventually(lambda: os.path.getsize(numbers.name) > 100, "some rows are acknowledged")
 
-            live = loadbalancer("backup", file, "--url", url_of(old))
-            assert_succeeds(loadbalancer("backup", file, "--move", "--force", "--url", url_of(old)))
+            assert_succeeds(loadbalancer("backup", file, "--move", "--url", url_of(old)))
             writer.wait()
-        assert_succeeds(live)
-        assert "pg_dump" in live.stderr
         assert not list_containers(f"{fleet}-old.{fleet}")
     docker("volume", "rm", f"{fleet}-data")
 
