@@ -16,8 +16,8 @@ def test_no_row_is_lost(fleet: str, tmp_path: Path) -> None:
         pytest.skip("the image postgres:17 is missing")
     (tmp_path / "db.env").write_text(f"POSTGRES_PASSWORD={PASSWORD}\nPGPASSWORD={PASSWORD}\n")
     config = read_guide_config("with Docker").replace(".env.db", f"{tmp_path}/db.env")
-    config = config.replace("db-data:", f"{fleet}-data:").replace("db-dumps:", f"{fleet}-dumps:")
-    config = config.replace("[service.db", f"[service.{fleet}").replace('"db"', f'"{fleet}"')
+    config = config.replace("db-data:", f"{fleet}-data:")
+    config = config.replace("[service.db", f"[service.{fleet}")
     (tmp_path / "lb.toml").write_text(f'backend = "docker"\n{config}')
 
     def find_server() -> tuple[str, int]:
@@ -27,7 +27,7 @@ def test_no_row_is_lost(fleet: str, tmp_path: Path) -> None:
 
     try:
         with LoadBalancer("--fleet", fleet, "--config", f"{tmp_path}/lb.toml", replicas=None) as lb:
-            check_database(lb, fleet, Inserter(find_server), fleet, "/dumps")
+            check_database(lb, fleet, Inserter(find_server), fleet, tmp_path)
     finally:
-        docker("volume", "rm", "--force", f"{fleet}-data", f"{fleet}-dumps")
+        docker("volume", "rm", "--force", f"{fleet}-data")
         remove_fleet_state(f"{fleet}.{fleet}")

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import shlex
 import subprocess
 import sys
 import threading
@@ -32,6 +33,12 @@ def read_guide_config(title: str) -> str:
     """Return the guide's configuration with this title, without the application and the timeouts."""
     (text,) = re.findall(rf"```toml\n# lb.toml, {title}\n(.*?)```", GUIDE, re.DOTALL)
     return re.sub(r"(?m)^(start|stop)-timeout = .*\n", "", text.partition("[service.shop]")[0])
+
+
+def read_guide_script() -> str:
+    """Return the script that starts the database as a process."""
+    (script,) = re.findall(r"`db/start.sh`:\n\n```sh\n(.*?)```", GUIDE, re.DOTALL)
+    return str(script)
 
 
 class Inserter:
@@ -83,12 +90,12 @@ class Inserter:
             connection.terminate()
 
 
-def check_database(lb: LoadBalancer, service: str, inserter: Inserter, host: str, dump_folder: str) -> None:
+def check_database(lb: LoadBalancer, service: str, inserter: Inserter, host: str, folder: Path) -> None:
     """Replace the database in every way, and then dump and restore it. No acknowledged row may be lost."""
+    client = [sys.executable, "-m", "loadbalancer", "run", "--url", f"http://127.0.0.1:{lb.port}"]
 
     def query(statement: str) -> list[str]:
         psql = ("psql", "--host", host, "--dbname", "shop", "--no-psqlrc", "-At", "--command", statement)
-        client = [sys.executable, "-m", "loadbalancer", "run", "--url", f"http://127.0.0.1:{lb.port}"]
         return subprocess.check_output([*client, "--no-input", "--", *psql], text=True).splitlines()
 
     lb.wait_for(LogCode.REPLICA_UP)
@@ -116,8 +123,14 @@ def check_database(lb: LoadBalancer, service: str, inserter: Inserter, host: str
     assert "automatic recovery" not in output
     lb.assert_not_logged(LogCode.STOP_TIMEOUT_EXCEEDED, LogCode.REPLICA_DOWN)
 
-    run(lb, "cron", "run", "dump")
-    query("DELETE FROM numbers")
-    (options,) = re.findall(r"pg_restore --host db (.*) /dumps/", GUIDE)
-    run(lb, "run", "--no-input", "--", "sh", "-c", f"pg_restore --host {host} {options} {dump_folder}/*.dump")
+    def run_guide(section: str) -> None:
+        text = GUIDE.partition(f"## {section}")[2].partition("\n## ")[0]
+        for line in re.findall(r"(?m)^loadbalancer run --service db (.*)", text):
+            arguments = line.replace("--host db", f"--host {host}").replace("~", shlex.quote(str(folder)))
+            subprocess.run(f"{shlex.join(client)} {arguments}", shell=True, check=True, input=b"")
+
+    # A later migration has added a foreign key, which `pg_restore --clean` could not get past.
+    run_guide("Take a dump")
+    query("DELETE FROM numbers; CREATE TABLE later (number integer REFERENCES numbers)")
+    run_guide("Restore a dump")
     assert query("SELECT number FROM numbers ORDER BY 1") == rows
