@@ -114,10 +114,14 @@ def test_restores_sqlite_in_a_volume_under_writes(fleet: str, tmp_path: Path) ->
             acknowledged = writes.acknowledged
             assert_succeeds(loadbalancer("backup", file, "--url", url_of(old)))
         assert writes.statuses == {200}
-    docker("volume", "rm", volume)
 
+    # The volume is still there, as after a trial on the new server.
     with run_fleet(f"{fleet}-new") as new:
-        assert_succeeds(loadbalancer("restore", file, "--url", url_of(new)))
+        refused = loadbalancer("restore", file, "--yes", "--url", url_of(new))
+        assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
+        replaced = loadbalancer("restore", file, "--replace-data", "--url", url_of(new))
+        assert_succeeds(replaced)
+        docker("volume", "rm", *re.findall(r"replaced-data-[\w-]+", replaced.stderr))
         count = count_notes(new)
         assert count >= acknowledged
         assert add_note(new) == count + 1

@@ -13,6 +13,7 @@ from tests.support.docker.systemd_server import ACME_OPTIONS, LOGIN, SITE, Syste
 from tests.support.folders import write_files
 from tests.support.harness import eventually
 from tests.support.notes_project import APP
+from tests.support.postgres_scenario import PASSWORD, read_guide_config, read_guide_script
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
@@ -76,9 +77,32 @@ def request(server: SystemdServer, method: str, path: str) -> str:
     return server.shell("python3 -", program)
 
 
+def add_database(old: SystemdServer, new: SystemdServer) -> None:
+    """Install PostgreSQL on both servers, and add the guide's database to the project."""
+    for server in (old, new):
+        server.shell("mkdir -p /etc/postgresql-common")
+        server.shell("cat > /etc/postgresql-common/createcluster.conf", "create_main_cluster = false\n")
+        server.apt("--option Dpkg::Options::=--force-confold install postgresql")
+        server.shell("ln -s /usr/lib/postgresql/*/bin/* /usr/local/bin")
+
+    files = {
+        "lb.toml": TABLE + read_guide_config("without Docker"),
+        "db/start.sh": read_guide_script(),
+        ".env.db": f"PGPASSWORD={PASSWORD}\n",
+    }
+    write_files(old.project, files)
+    old.client("up")
+
+
+def query(server: SystemdServer, statement: str) -> str:
+    return server.shell(f"PGPASSWORD={PASSWORD} psql -qAt -h 127.0.0.1 -U postgres shop", statement)
+
+
 def test_moves_and_backs_up_every_night(servers: tuple[SystemdServer, SystemdServer], tmp_path: Path) -> None:
     old, new = servers
     file = str(tmp_path / "server.tar")
+    add_database(old, new)
+    query(old, "CREATE TABLE numbers AS SELECT generate_series(1, 1000)")
     eventually(lambda: old.get()[0] == 200, "the site has a certificate", 120)
     assert [request(old, "POST", "/") for _ in range(3)] == ["1", "2", "3"]
 
@@ -86,6 +110,7 @@ def test_moves_and_backs_up_every_night(servers: tuple[SystemdServer, SystemdSer
     assert old.get()[0] == 503
     print(new.client("restore", file, "--url", URL))
     assert request(new, "GET", "/check") == '[[1, 2, 3], true, "ok"]'
+    query(new, "INSERT INTO numbers VALUES (1001)")
 
     recipe, restore = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(), re.DOTALL)
     new.shell("cat > /tmp/recipe; bash -e /tmp/recipe", re.sub(r"sftp:\S+", "/srv/restic", recipe))
@@ -94,7 +119,8 @@ def test_moves_and_backs_up_every_night(servers: tuple[SystemdServer, SystemdSer
     # The server now has no services, so the next backup fails. Its snapshot must not be the one to restore.
     new.erase()
     assert new.shell("systemctl start backup || echo failed") == "failed"
-    new.shell("bash -e -o pipefail", f"set -a; . /etc/restic.env\n{restore}")
+    new.shell("bash -e -o pipefail", restore)
+    assert query(new, "SELECT count(*) FROM numbers") == "1001"
     assert request(new, "GET", "/check") == '[[1, 2, 3], true, "ok"]'
 
 

@@ -40,6 +40,9 @@ WITH_BACKUPS = "f959da8e"
 WITH_WHOLE_CHANGES = "3c7e2cc3"
 """1.3.0, the first release in which a change to several services happens whole or not at all."""
 
+WITH_DATA_BACKUPS = "55fbeba0"
+"""1.4.0, the first release whose backups contain data. It leaves running databases out."""
+
 WITH_HOT_RESTART = (WITH_PROJECTS, WITH_BACKUPS, WITH_WHOLE_CHANGES)
 """The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
 

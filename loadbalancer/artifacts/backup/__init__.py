@@ -4,6 +4,8 @@ The modules, in reading order:
 
 - `format`: the manifest of a backup.
 - `file`: writes and verifies a backup file.
+- `selection`: which data `--exclude` names, and which a backup lacks.
+- `shared_layers`: sends each layer of the images only once.
 - `folder_archive`: packs and unpacks a version folder for a backup.
 - `databases`: recognizes the databases in a version folder.
 - `data_tool`: the program that packs and unpacks persistent paths and volumes.

@@ -15,5 +15,6 @@ The modules, in reading order:
 - `resumable_transfer`: chunked uploads that survive connection failures.
 - `run_client`: connects the terminal to a remote command.
 - `backup`: downloads and uploads a backup.
+- `dumps`: finds the dump of a database that a backup lacks.
 - `containers`: finds the load balancer of a Compose project.
 """

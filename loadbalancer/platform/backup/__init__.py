@@ -9,7 +9,8 @@ The modules, in reading order:
 - `unsaved_data`: finds the data that lies elsewhere.
 - `restore`: restores a backup.
 - `project_restore`: replaces the data of one project.
-- `data_import`: receives its data, and puts that in place.
+- `data_plan`: decides what either does with each persistent path and volume.
+- `data_import`: receives the data, and puts that in place.
 - `quiescing`: stops the services whose data is copied or replaced.
 - `lease`: releases what a vanished client has left behind.
 - `certificates`: copies certificates into a backup and back.

@@ -8,7 +8,7 @@ import asyncio
 import json
 import os
 import platform
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Collection, Iterator, Sequence
 
 from loadbalancer import __version__
 from loadbalancer.api.defaults import COMPOSE_PROJECT_PREFIX
@@ -16,6 +16,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import format_note
 from loadbalancer.artifacts.backup.folder_archive import pack_folder
 from loadbalancer.artifacts.backup.format import BACKUP_FORMAT, ExternalData, ServerBackup, ServiceBackup
+from loadbalancer.artifacts.backup.shared_layers import drop_layers
 from loadbalancer.artifacts.disk import run_disk_io
 from loadbalancer.artifacts.folders.manager import FolderManager
 from loadbalancer.artifacts.folders.store import FolderStore
@@ -68,7 +69,7 @@ class BackupExporter:
                 backend, state = started[entry.name]
                 if self.data.is_in_maintenance_for_move(entry.name):
                     state = state.set_maintenance(False)
-                service = await _add_versions(service, backend, state, problems)
+                service = await _add_versions(service, backend, state, problems, notes)
                 if _runs_in_working_directory(state):
                     notes.append(
                         f"{entry.name} has no uploaded code; install its programs and files on the new server"
@@ -94,7 +95,8 @@ class BackupExporter:
             problems=tuple(problems),
         )
 
-    def export(self, service: str, artifact: str) -> AsyncGenerator[bytes]:
+    def export(self, service: str, artifact: str, known_layers: Collection[str]) -> AsyncGenerator[bytes]:
+        """Return the archive of an image or a folder. An image lacks the layers with the given digests."""
         controller = self._manager.controllers.get(service)
         if controller is None or artifact not in controller.service.desired.retained_images:
             raise ConflictError(
@@ -102,7 +104,7 @@ class BackupExporter:
                 code=ErrorCode.INCOMPLETE_BACKUP,
             )
         if any(version.image_id == artifact for version in controller.service.desired.versions):
-            return controller.backend.backup_driver().export_image(artifact)
+            return drop_layers(controller.backend.backup_driver().export_image(artifact), known_layers)
         return _export_folder(controller.backend.folders(), artifact)
 
     async def _list_compose_projects(self, desired: DesiredServices) -> list[str]:
@@ -121,7 +123,6 @@ class BackupExporter:
 
     def _list_notes(self, desired: DesiredServices) -> Iterator[str]:
         settings = self._context.settings
-        yield "the server's own options, as in server.toml, and its admin token are not included"
         if settings.tls_cert:
             yield "the files of --tls-cert and --tls-key are not included"
         if removed := [name for name in desired.retired if name in desired.retired_projects]:
@@ -146,9 +147,12 @@ def _runs_in_working_directory(state: DesiredFleet) -> bool:
 
 
 async def _add_versions(
-    service: ServiceBackup, backend: Backend, state: DesiredFleet, problems: list[str]
+    service: ServiceBackup, backend: Backend, state: DesiredFleet, problems: list[str], notes: list[str]
 ) -> ServiceBackup:
-    """Return `service` with its state, code and data. Code that is gone is added to `problems`."""
+    """Return `service` with its state, code and data.
+
+    Code that is gone is added to `problems`, and a volume that does not exist to `notes`.
+    """
     driver = backend.backup_driver()
     images = set()
     folders = set()
@@ -166,12 +170,15 @@ async def _add_versions(
             if is_serving or version.number in state.served:
                 problems.append(f"{service.name}: {error}")
 
-    # A persistent file that the application has not created yet is not missing on the next server either.
-    data = [
-        needed
-        for needed in await list_data(backend, state)
-        if needed.kind != "persistent path" or (await look_up(backend, needed)).exists is not False
-    ]
+    # What the application has not created yet is not missing on the next server either. Any other persistent
+    # path or volume is listed, and the client fails unless it gets all of it.
+    data = []
+    for needed in await list_data(backend, state):
+        if not needed.is_copyable or (await look_up(backend, needed)).exists is not False:
+            data.append(needed)
+        elif needed.kind == "volume":
+            notes.append(f"{service.name}: {needed.describe()} does not exist, so it has nothing to save")
+
     data += await list_detached_volumes(backend, state)
     if folders:
         store = FolderStore(backend.folders().root)

@@ -1,17 +1,17 @@
 """Replaces the data of one project on a running server. Its code and options stay as they are."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.artifacts.backup.format import BackupManifest, ServiceBackup
+from loadbalancer.artifacts.backup.format import BackupManifest, ExternalData
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.platform.backup.data_import import DataPlan, FoundData, StagedData, plan_replacement
+from loadbalancer.platform.backup.data_import import StagedData, make_aside_name
+from loadbalancer.platform.backup.data_plan import DataPlan, FoundData, plan_replacement
 from loadbalancer.platform.backup.inventory import list_data, locate_links, look_up
 from loadbalancer.platform.backup.quiescing import Controllers, check_stoppable, quiesce, select_writers
 from loadbalancer.platform.backup.unsaved_data import DIVERGED_ADVICE, list_diverged_paths
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.util.clock_and_random import new_token, to_datetime, wall_time
 
 
 class ProjectRestore:
@@ -19,15 +19,19 @@ class ProjectRestore:
 
     Args:
         name: A project of the backup, or a service that belongs to none.
+        exclude: The names of the persistent paths and volumes that stay as they are.
     """
 
-    def __init__(self, controllers: Controllers, manifest: BackupManifest, name: str) -> None:
+    def __init__(
+        self, controllers: Controllers, manifest: BackupManifest, name: str, exclude: Sequence[str]
+    ) -> None:
         self._controllers = controllers
         self._manifest = manifest
         self._name = name
-        self._services = [service for service in manifest.services if _get_owner(service) == name]
+        self._exclude = exclude
+        self._services = [service for service in manifest.services if service.owner == name]
         if not self._services:
-            names = ", ".join(sorted({_get_owner(service) for service in manifest.services}))
+            names = ", ".join(sorted({service.owner for service in manifest.services}))
             raise BadRequestError(
                 f"the backup has no project {name}; choose one of: {names}", code=ErrorCode.UNKNOWN_SERVICE
             )
@@ -48,30 +52,11 @@ class ProjectRestore:
         self._container_warnings: list[str] = []
 
     async def plan(self) -> DataPlan:
-        needed = []
-        unused = []
-        for service in self._services:
-            controller = self._running.get(service.name)
-            present = await list_data(controller.backend, controller.service.desired) if controller else []
-            by_key = {(data.kind, data.name, data.replica): data for data in present}
-
-            for data in service.data:
-                counterpart = by_key.get((data.kind, data.name, data.replica))
-                if controller is not None and counterpart is not None and data.is_copyable:
-                    lookup = await look_up(controller.backend, counterpart)
-                    links = locate_links(controller.backend, counterpart)
-                    needed.append(FoundData(service.name, data, lookup, links))
-                elif data.location in self._manifest.data:
-                    reason = "no longer uses it" if controller else "no longer runs here"
-                    unused.append(
-                        f"{service.name}: {data.describe()} is not restored, because the service {reason}"
-                    )
-
-        aside = f"replaced-data-{to_datetime(wall_time()):%Y%m%d-%H%M%S}-{new_token(2)}"
-        plan = plan_replacement(self._manifest, needed, aside)
-        plan.skip_reasons += unused
+        needed, warnings = await self._find_data()
+        plan = plan_replacement(self._manifest, needed, exclude=self._exclude, aside=make_aside_name())
+        plan.warnings += warnings
         if not plan.destinations:
-            reasons = "".join(f"; {reason}" for reason in plan.skip_reasons)
+            reasons = "".join(f"; {reason}" for reason in plan.warnings)
             raise ConflictError(
                 f"the backup has no data to restore for {self._name}{reasons}",
                 code=ErrorCode.INCOMPLETE_BACKUP,
@@ -82,9 +67,34 @@ class ProjectRestore:
         self._container_warnings = await check_stoppable(self._writers)
         return plan
 
+    async def _find_data(self) -> tuple[list[FoundData], list[str]]:
+        """Return the data that the project uses now, and warnings about what is no part of the restore."""
+        saved = {_make_key(service.name, data): data for service in self._services for data in service.data}
+        needed = []
+        warnings = []
+        for name, controller in self._running.items():
+            for data in await list_data(controller.backend, controller.service.desired):
+                counterpart = saved.pop(_make_key(name, data), None)
+
+                # A replica that was added after the backup has anonymous volumes that nobody has declared.
+                if data.kind == "path" or (data.kind == "anonymous volume" and counterpart is None):
+                    warnings.append(f"{name}: {data.describe()} stays as it is, because the backup lacks it")
+                elif data.is_copyable:
+                    lookup = await look_up(controller.backend, data)
+                    links = locate_links(controller.backend, data)
+                    if counterpart is not None or lookup.exists is not False:
+                        needed.append(FoundData(name, counterpart or data, lookup, links))
+
+        restored = {found.data.location for found in needed}
+        for (name, *_), data in saved.items():
+            if data.location in self._manifest.data and data.location not in restored:
+                reason = "no longer uses it" if name in self._running else "no longer runs here"
+                warnings.append(f"{name}: {data.describe()} is not restored, because the service {reason}")
+        return needed, warnings
+
     async def _check_linked(self, plan: DataPlan) -> None:
         """Raise `ConflictError` if a program would keep reading its own file instead of the restored one."""
-        replaced = {(destination.service, destination.data.name) for destination in plan.destinations}
+        replaced = {(target.found.service, target.found.data.name) for target in plan.destinations}
         for name, controller in self._running.items():
             for path in await list_diverged_paths(controller.service):
                 if (name, str(path)) in replaced:
@@ -95,7 +105,7 @@ class ProjectRestore:
                     )
 
     async def _check_unshared(self, plan: DataPlan) -> None:
-        replaced = {destination.data.location for destination in plan.destinations}
+        replaced = {destination.found.lookup.location for destination in plan.destinations}
         for name, controller in list(self._controllers.items()):
             if name in self._writers or not controller.is_open:
                 continue
@@ -142,8 +152,9 @@ class ProjectRestore:
         return failures
 
 
-def _get_owner(service: ServiceBackup) -> str:
-    return str(service.wanted.get("project") or service.name)
+def _make_key(service: str, data: ExternalData) -> tuple[str, str, str, tuple[str, int] | None]:
+    """Return what identifies data on any server. Its location may differ between them."""
+    return service, data.kind, data.name, data.replica
 
 
 async def _wait_for_replicas(controller: ServiceController, down_counts: dict[Replica, int]) -> str:
