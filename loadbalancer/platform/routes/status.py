@@ -281,6 +281,9 @@ def _find_service_warnings(service: Service, row: ServiceSummary) -> Iterator[St
     if reverted := find_reverted_rollback(desired):
         yield describe_reverted_rollback(name, service.name, reverted)
 
+    for warning in service.backend.list_warnings(service.fleet.running_spec):
+        yield StatusProblem(Severity.WARN, warning.title, warning.problem, warning.remedy, services=(name,))
+
     yield from list_cron_problems(name, service.name, row.cron)
 
     for replica in service.fleet.replica_set.all_replicas:

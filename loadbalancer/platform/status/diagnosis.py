@@ -424,6 +424,11 @@ def _suggest_scale_up(inputs: DiagnosisInputs) -> str:
 
 def _choose_hint(inputs: DiagnosisInputs, message: str, hostname: str = "", output: str = "") -> str:
     reason = Reason.from_source(message)
+
+    # The replica has no output, and an earlier version would wait for the same node.
+    if reason.code is ReasonCode.VOLUME_UNAVAILABLE:
+        return "take one of the steps above; the replica then starts by itself"
+
     third_party_text = f"{reason.detail} {output}"
     matching_hints = (
         text
