@@ -21,12 +21,15 @@ def wait_for_deployment(lb: SwarmLoadBalancer) -> dict[str, Any]:
 def test_data_and_migration_stay_on_their_node(anchor: OverlayNetwork) -> None:
     engines = anchor.engines
     *_, node = engines.nodes
-    label = f"loadbalancer.volumes.{anchor.name}.web-1"
-    engines.update_node("--label-add", label, node)
+    record = f"{anchor.name}-node"
+    node_id = engines.docker("node", "inspect", "--format={{.ID}}", node)
+    engines.docker(
+        "config", "create", f"--label=loadbalancer.volume={anchor.name}", record, "-", stdin=node_id
+    )
     options = ("--volume", f"{anchor.name}:/data", "--update-order", "stop-first", "--stop-timeout", "1")
     with SwarmLoadBalancer(anchor, *options, replicas=1) as lb:
         replica = lb.state()["Server-1"]
-        assert (replica["node"], engines.node_labels(node)[label]) == (node, f'{{"{anchor.name}": "/data"}}')
+        assert replica["node"] == node
         migration = "sh -c 'echo row >/data/rows; echo written; exec sleep 600'"
         assert lb.call("POST", "/lb/deploy", {"before": migration}).status == 202
         lb.wait_for(LogCode.REPLICA_OUTPUT, replica="before", line="written")
@@ -37,7 +40,7 @@ def test_data_and_migration_stay_on_their_node(anchor: OverlayNetwork) -> None:
             assert lb.call("POST", "/lb/deploy", {"before": "true"}).status == 202
             assert_mentions(wait_for_deployment(lb)["reason"], f"--availability drain {node}")
             eventually(
-                lambda: f"--label-rm {label} {node}" in (lb.state()["Server-1"]["reason"] or ""),
+                lambda: f"docker config rm {record}" in (lb.state()["Server-1"]["reason"] or ""),
                 "the replica waits for its node",
                 WAIT_TIMEOUT_SECONDS,
             )

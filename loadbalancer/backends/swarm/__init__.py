@@ -7,15 +7,17 @@ The modules, in reading order:
 - `services`: creates, updates and removes services.
 - `scheduler`: assigns the instances of all services to nodes.
 - `placement`: ranks the nodes for a replica.
-- `volume_claims`: the node labels that keep a replica with its data.
-- `local_volumes`: finds the local mounts, and writes those labels.
+- `volume_records`: the configs that keep the users of a volume on its node.
+- `local_volumes`: finds the local mounts, and writes those records.
+- `legacy_volume_labels`: the node labels that earlier releases wrote instead.
 - `overlaps`: finds the tasks that must end before an instance starts.
 - `rebalancer`: moves replicas when nodes are drained or added.
 - `poller`: polls the tasks and nodes for all services.
 - `task_watcher`: detects task exits.
 - `task_streams`: relays the output of `loadbalancer run`.
 - `peer_engines`: reaches the Docker Engines of the nodes that have a standby.
-- `image_distribution`: keeps uploaded images on those nodes.
+- `freezer`: pauses the containers on those nodes for a backup.
+- `image_distribution`: keeps uploaded images there.
 - `interactive_jobs`: runs the commands that have input or a terminal.
 - `network`: finds the overlay network.
 - `image_and_secret_refs`: resolves images, secrets and configs.
@@ -25,5 +27,5 @@ The modules, in reading order:
 - `state_store`: the configs that hold its revisions.
 - `client`: Engine API calls to a manager.
 - `removal`: lists the parts of a fleet for `loadbalancer destroy`.
-- `backup_driver`: the images, secrets and configs of a backup.
+- `backup_driver`: the images, volumes, secrets and configs of a backup.
 """

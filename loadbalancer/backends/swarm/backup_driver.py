@@ -1,36 +1,46 @@
 """Decides which images of a Swarm service a backup contains, and finds its volumes, secrets and configs."""
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from typing import Any
 
 from aiodocker import Docker
 
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.artifacts.backup.data_stream import DataTool
 from loadbalancer.artifacts.backup.format import ExternalData
 from loadbalancer.backends.docker.backup_driver import EngineBackupDriver
-from loadbalancer.backends.docker.client import ignore_not_found
+from loadbalancer.backends.docker.client import engine_call, ignore_not_found
 from loadbalancer.backends.docker.images.resolver import get_image_id
-from loadbalancer.backends.docker.volumes.data_container import has_volume
+from loadbalancer.backends.docker.volumes.data_container import has_volume, run_container_tool
+from loadbalancer.backends.swarm import volume_records
 from loadbalancer.backends.swarm.client import swarm_call
 from loadbalancer.backends.swarm.image_distribution import ImageDistributor
 from loadbalancer.backends.swarm.local_volumes import LocalVolumes
+from loadbalancer.backends.swarm.peer_engines import DISCONNECTED_MESSAGE, NodeEngines, explain_unreachable
+from loadbalancer.backends.swarm.placement import SwarmNode
+from loadbalancer.backends.swarm.volume_records import VolumeRecord
 from loadbalancer.config.image_record import ImageOrigin
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.config.values.mounts import list_data_mounts
+from loadbalancer.errors import BackendError, EngineUnavailableError
 from loadbalancer.fleet.model.backup_driver import DataLookup
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+
+LABEL_SERVICE_ID = "com.docker.swarm.service.id"
+"""The label in which Swarm stores the service ID on a task's container."""
 
 
 class SwarmBackupDriver(EngineBackupDriver):
-    """The driver of the Swarm backend. It reaches only the volumes on the load balancer's own node."""
+    """The driver of the Swarm backend. It reaches a volume through the engine of the volume's node."""
 
     def __init__(
         self,
-        docker: Docker,
+        engines: NodeEngines,
         images: ImageDistributor,
         volumes: LocalVolumes,
         own_details: dict[str, Any] | None = None,
     ) -> None:
-        super().__init__(docker, own_details)
+        super().__init__(engines.own_docker, own_details)
+        self._engines = engines
         self._images = images
         self._volumes = volumes
 
@@ -60,9 +70,7 @@ class SwarmBackupDriver(EngineBackupDriver):
         if data.kind == "path":  # It belongs to a node that may not be known yet.
             return DataLookup(data.location, exists=None)
         if data.kind == "volume":
-            if await self._volumes.list_nodes(data.location) - {await self._find_own_node()}:
-                return DataLookup(data.location, exists=None)
-            return DataLookup(data.location, await has_volume(self._docker, data.location))
+            return await self._look_up_volume(data.location)
 
         objects = self._docker.secrets if data.kind == "secret" else self._docker.configs
         async with swarm_call(f"find the {data.kind} '{data.name}'"):
@@ -71,22 +79,93 @@ class SwarmBackupDriver(EngineBackupDriver):
                 return DataLookup(data.location, exists=True)
         return DataLookup(data.location, exists=False)
 
+    async def _look_up_volume(self, name: str) -> DataLookup:
+        snapshot = await self._volumes.import_labels()
+        copies = volume_records.select_copies(snapshot.volumes, name)
+        if problem := self._explain_unreadable(copies, snapshot.nodes):
+            return DataLookup(name, exists=None, problem=problem)
+
+        # A volume without a record is shared by all nodes, or no replica has used it yet.
+        node_id = copies[0].node_id if copies else self._engines.own_node_id
+        return DataLookup(name, await has_volume(self._get_engine(node_id), name), node=node_id)
+
+    def _explain_unreadable(self, copies: Sequence[VolumeRecord], nodes: Mapping[str, SwarmNode]) -> str:
+        """Return why the volume with these records cannot be read and what to do, or an empty string."""
+        if not copies:
+            return ""
+        if len(copies) > 1:
+            return "; ".join(volume_records.describe_copies(copies, nodes))
+
+        if copies[0].node_id in self._engines.by_node:
+            return ""
+
+        node = nodes.get(copies[0].node_id)
+        if node is None or node.state == "down" or node.availability == "drain":
+            return volume_records.describe_unavailable(copies, nodes)
+        return f"its node {node.name} is out of reach: {explain_unreachable(node)}"
+
+    async def is_in_use(self, location: str) -> bool:
+        lookup = await self._look_up_volume(location)
+        if not lookup.exists:
+            return False
+        return await EngineBackupDriver(self._get_engine(lookup.node)).is_in_use(location)
+
+    @asynccontextmanager
+    async def run_data_tool(self, locations: Sequence[str]) -> AsyncIterator[DataTool]:
+        """Run the tool on the node of the volumes. Those that it creates are then on that node too."""
+        snapshot = await self._volumes.import_labels()
+        records = volume_records.select_needed(snapshot.volumes, locations, user="")
+        if len({record.node_id for record in records}) > 1:
+            places = volume_records.describe_places(records, snapshot.nodes)
+            raise BackendError(
+                f"cannot copy the data of several nodes at once: {places}",
+                code=ErrorCode.UNSUPPORTED_BY_BACKEND,
+            )
+
+        node_id = records[0].node_id if records else self._engines.own_node_id
+        docker = self._get_engine(node_id)
+        recorded = {record.source for record in records}
+        new = [name for name in locations if name not in recorded and not await has_volume(docker, name)]
+
+        async with run_container_tool(docker, locations, await self._find_own_image(docker)) as tool:
+            # A replica may start as soon as the tool has committed, so the records must exist before that.
+            try:
+                async with swarm_call("record the node of the volumes"):
+                    await self._volumes.record(node_id, dict.fromkeys(new, ""))
+                yield tool
+            finally:
+                if not tool.has_committed:
+                    async with swarm_call("remove the records of the unused volumes"):
+                        await self._volumes.remove_records(node_id, new)
+
     async def prepare_start(self, version: ServiceVersion, data: Sequence[ExternalData]) -> None:
-        """Also lead the first replica to this node, if it has the service's volumes."""
+        """Also lead the replicas to this node, if it has volumes that nothing has recorded yet."""
         await super().prepare_start(version, data)
 
-        targets = {mount.source: mount.target for mount in list_data_mounts(version.spec.volumes)}
-        mounts = {}
         for volume in data:
-            if volume.kind == "volume" and (await self.look_up(volume)).exists:
-                mounts[volume.location] = targets.get(volume.name, volume.name)
+            if volume.kind != "volume":
+                continue
+            lookup = await self._look_up_volume(volume.location)
+            if lookup.exists:
+                async with swarm_call("record the node of the volumes"):
+                    if not await self._volumes.is_shared(volume.location):
+                        await self._volumes.record(lookup.node, {volume.location: ""})
 
-        # The replicas do not exist yet. The first one follows the claim of a job, and then replaces it.
-        if mounts:
-            node = await self._find_own_node()
-            async with swarm_call("record the node of the volumes"):
-                await self._volumes.claim(ReplicaIdentity("", 0), node, mounts)
+    def _get_engine(self, node_id: str) -> Docker:
+        if (docker := self._engines.by_node.get(node_id)) is None:
+            raise EngineUnavailableError(f"cannot reach the node of the volumes: {DISCONNECTED_MESSAGE}")
+        return docker
 
-    async def _find_own_node(self) -> str:
-        async with swarm_call("find the load balancer's node"):
-            return str((await self._docker.system.info())["Swarm"]["NodeID"])
+    async def _find_own_image(self, docker: Docker) -> str:
+        """Return the image of the load balancer on a node, or an empty string if it has none there. Each node
+        may have built its own.
+        """
+        if self._own_details is None:
+            return ""
+        if docker is self._docker:
+            return str(self._own_details["Image"])
+
+        service_id = self._own_details["Config"]["Labels"].get(LABEL_SERVICE_ID, "")
+        async with engine_call("find the load balancer's image"):
+            containers = await docker.containers.list(filters={"label": [f"{LABEL_SERVICE_ID}={service_id}"]})
+        return str(containers[0]["ImageID"]) if containers else ""

@@ -4,7 +4,7 @@
 """
 
 import re
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -23,7 +23,7 @@ OUT_OF_SEQUENCE = "out of sequence"
 """Text in the error that Swarm returns if an object was changed between reading and updating it."""
 
 MAX_UPDATE_ATTEMPTS = 10
-"""Maximum attempts to update a service or a node when concurrent updates conflict."""
+"""Maximum attempts to update a service, a node or a config when concurrent updates conflict."""
 
 _NO_LEADER_PATTERN = re.compile(
     r"does not have a leader|deadline ?exceeded|context canceled|raft:", re.IGNORECASE
@@ -126,13 +126,23 @@ async def update_service(
     raise AssertionError  # Unreachable: the last attempt returns or raises.
 
 
-async def update_node(docker: Docker, node_id: str, mutate: Callable[[dict[str, Any]], None]) -> None:
-    """Read a node's spec, modify it and write it back. See `update_service`."""
+async def update_labels(docker: Docker, path: str, changes: Mapping[str, str | None]) -> None:
+    """Set labels of the node or the config at an API path, or remove those whose value is None.
+
+    Concurrent updates are handled as in `update_service`.
+    """
     for attempt in range(1, MAX_UPDATE_ATTEMPTS + 1):
-        node = await docker._query_json(f"nodes/{node_id}")
-        mutate(node["Spec"])
+        details = await docker._query_json(path)
+        merged = {**(details["Spec"].get("Labels") or {}), **changes}
+        labels = {name: value for name, value in merged.items() if value is not None}
+
         try:
-            await docker.nodes.update(node_id=node_id, version=node["Version"]["Index"], spec=node["Spec"])
+            await docker._query_json(
+                f"{path}/update",
+                "POST",
+                params={"version": details["Version"]["Index"]},
+                data={**details["Spec"], "Labels": labels},
+            )
         except DockerError as error:
             if OUT_OF_SEQUENCE not in str(error.message) or attempt == MAX_UPDATE_ATTEMPTS:
                 raise

@@ -65,6 +65,7 @@ class InteractiveJobs:
         self._service = service
         self._engines = engines
         self._containers: dict[Instance, DockerContainer] = {}
+        self._node_ids: dict[Instance, str] = {}
         self._labels: dict[Instance, str] = {}
         """The value of `LABEL_INTERACTIVE` of each job that is starting or has not been stopped."""
         self._abandoned = WakeupEvent()
@@ -73,6 +74,9 @@ class InteractiveJobs:
 
     def __contains__(self, instance: Instance) -> bool:
         return instance in self._containers
+
+    def get_node_id(self, instance: Instance) -> str:
+        return self._node_ids[instance]
 
     def open(self) -> None:
         """Start removing the containers that an earlier leader, or a lost connection, has left on a node."""
@@ -149,6 +153,7 @@ class InteractiveJobs:
             raise
 
         self._containers[instance] = container
+        self._node_ids[instance] = node_id
         instance.mark_started(container.id, "", 0)
         self._watchers.start(self._report_exit(instance, attachment, container), "interactive job")
 
@@ -203,6 +208,7 @@ class InteractiveJobs:
             self._abandon(instance)
         self._labels.pop(instance, None)
         self._containers.pop(instance, None)
+        self._node_ids.pop(instance, None)
         instance.mark_exited("stopped")
 
     def _abandon(self, instance: Instance) -> None:

@@ -1,42 +1,56 @@
-"""Finds the mounts whose data is local to a node, and writes the node labels of `volume_claims`."""
+"""Finds the mounts whose data is local to a node, and writes the records of `volume_records`."""
 
-import json
+import asyncio
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 from aiodocker import Docker
+from aiodocker.exceptions import DockerError
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker import compose_labels
-from loadbalancer.backends.docker.client import ignore_not_found
+from loadbalancer.backends.docker.client import CONFLICT, ignore_not_found
 from loadbalancer.backends.docker.volumes.compose_names import LABEL_PROJECT
-from loadbalancer.backends.swarm import volume_claims
-from loadbalancer.backends.swarm.client import update_node
-from loadbalancer.backends.swarm.poller import SwarmPoller
+from loadbalancer.backends.swarm import legacy_volume_labels, volume_records
+from loadbalancer.backends.swarm.client import swarm_call, update_labels
+from loadbalancer.backends.swarm.legacy_volume_labels import LegacyLabel, list_legacy_labels
+from loadbalancer.backends.swarm.poller import ClusterSnapshot, SwarmPoller
 from loadbalancer.backends.swarm.service_spec import is_named_anonymous_volume, select_anonymous_volumes
-from loadbalancer.backends.swarm.volume_claims import LocalMounts, VolumeClaim
+from loadbalancer.backends.swarm.volume_records import LocalMounts, VolumeRecord
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 
-_ANY_JOB = ReplicaIdentity("", 0)
-
 
 class LocalVolumes:
-    """Keeps track of the nodes that have a fleet's data. All coroutines may raise `DockerError`."""
+    """Keeps track of the nodes that have a fleet's data. All coroutines may raise `DockerError`.
 
-    def __init__(self, docker: Docker, fleet: str, poller: SwarmPoller) -> None:
+    Args:
+        service: The name of the service, or an empty string for the unnamed one.
+        lock: All services of the load balancer share it, because they may write the same records.
+    """
+
+    def __init__(
+        self, docker: Docker, fleet: str, service: str, poller: SwarmPoller, lock: asyncio.Lock
+    ) -> None:
         self._docker = docker
         self._fleet = fleet
+        self._server_fleet = fleet.removesuffix(f".{service}") if service else fleet
         self._poller = poller
+        self._lock = lock
 
     async def find_local(self, mounts: Iterable[Mapping[str, Any]]) -> LocalMounts:
-        """Return the writable mounts, except the volumes that this manager knows to be shared."""
-        local = volume_claims.select_writable(mounts)
+        """Return the mounts with data, except the volumes that this manager knows to be shared."""
+        local = volume_records.select_data_mounts(mounts)
         for name in [source for source in local if not source.startswith("/")]:
-            with ignore_not_found():
-                if volume_claims.is_shared_volume(await self._docker._query_json(f"volumes/{name}")):
-                    del local[name]
+            if await self.is_shared(name):
+                del local[name]
         return local
+
+    async def is_shared(self, volume: str) -> bool:
+        """Return whether this manager knows that a volume has the same contents on every node."""
+        with ignore_not_found():
+            return volume_records.is_shared_volume(await self._docker._query_json(f"volumes/{volume}"))
+        return False
 
     async def check_names(self, mounts: LocalMounts) -> None:
         """Raise `BackendError` if a new, empty volume would take the place of one from before the Swarm.
@@ -45,10 +59,10 @@ class LocalVolumes:
         prefix could replace an existing volume with an empty one, and a manager cannot see the volumes of
         other nodes to rule that out.
         """
-        claims = volume_claims.list_claims(self._poller.latest.nodes.values())
-        claimed = {source for claim in claims for source in claim.mounts}
-        if not (names := {source for source in mounts if not source.startswith("/")} - claimed):
+        recorded = {record.source for record in self._poller.latest.volumes}
+        if not (names := {source for source in mounts if not source.startswith("/")} - recorded):
             return
+
         volumes = (await self._docker._query_json("volumes"))["Volumes"] or ()
         names -= {volume["Name"] for volume in volumes}
         for volume in volumes:
@@ -61,47 +75,95 @@ class LocalVolumes:
                     code=ErrorCode.INVALID_VOLUME,
                 )
 
-    def list_anonymous_targets(self, replica: ReplicaIdentity) -> list[str]:
-        """Return the mount points at which a replica has had volumes from `name_anonymous_volumes`."""
-        return [
-            target
-            for claim in self._list_claims(replica)
-            for source, target in claim.mounts.items()
-            if is_named_anonymous_volume(source)
-        ]
-
     async def list_anonymous_volumes(self) -> list[str]:
         """Return the names that the replicas' anonymous volumes have. May raise `BackendError`."""
-        snapshot = await self._poller.fetch_snapshot(self._docker)
-        claims = volume_claims.list_claims(snapshot.nodes.values())
-        return select_anonymous_volumes((name for claim in claims for name in claim.mounts), self._fleet)
+        snapshot = await self.import_labels()
+        return select_anonymous_volumes((record.source for record in snapshot.volumes), self._fleet)
 
-    async def list_nodes(self, volume: str) -> set[str]:
-        """Return the IDs of the nodes on which a volume has data. May raise `BackendError`."""
-        snapshot = await self._poller.fetch_snapshot(self._docker)
-        claims = volume_claims.list_claims(snapshot.nodes.values())
-        return {claim.node_id for claim in claims if volume in claim.mounts}
+    def list_anonymous_targets(self, replica: ReplicaIdentity) -> list[str]:
+        """Return the mount points at which a replica has had volumes from `name_anonymous_volumes`."""
+        user = volume_records.format_user(self._fleet, replica)
+        targets = (
+            record.target
+            for record in self._poller.latest.volumes
+            if user in record.users and is_named_anonymous_volume(record.source)
+        )
+        return list(dict.fromkeys(targets))
 
-    def has_claim(self, replica: ReplicaIdentity) -> bool:
-        return bool(self._list_claims(replica))
+    async def record(self, node_id: str, mounts: LocalMounts, replica: ReplicaIdentity | None = None) -> None:
+        """Record that a node has the data of `mounts`. The poller's latest snapshot then shows that."""
+        user = volume_records.format_user(self._fleet, replica) if replica else ""
+        async with self._lock:
+            await self._write(node_id, mounts, user)
 
-    async def claim(self, replica: ReplicaIdentity, node_id: str, mounts: LocalMounts) -> None:
-        """Record that a node has a replica's data. The poller's latest snapshot then shows the claim."""
-        label = volume_claims.format_label(self._fleet, replica)
-        known = next((claim.mounts for claim in self._list_claims(replica) if claim.node_id == node_id), {})
-        if mounts.items() <= known.items():
-            return
+    async def remove_records(self, node_id: str, sources: Iterable[str]) -> None:
+        """Undo `record` for volumes that have got no data."""
+        for source in sources:
+            with ignore_not_found():
+                await self._docker.configs.delete(VolumeRecord.create(source, node_id, "").config_name)
 
-        def mutate(spec: dict[str, Any]) -> None:
-            labels = spec["Labels"] = spec.get("Labels") or {}
-            # The claim of a job only has to lead the first replica to the data of a release command.
-            labels.pop(volume_claims.format_label(self._fleet, _ANY_JOB), None)
-            labels[label] = json.dumps({**known, **mounts})
+    async def import_labels(self) -> ClusterSnapshot:
+        """Replace the node labels of an earlier release with records, and return a snapshot that has them.
+        May raise `BackendError`.
 
-        await update_node(self._docker, node_id, mutate)
-        await self._poller.fetch_snapshot(self._docker)
+        This covers all services at once. One that is down or not open yet may share a volume with this one.
+        """
+        snapshot = await self._fetch_snapshot()
+        if not list_legacy_labels(snapshot.nodes.values(), self._server_fleet):
+            return snapshot
 
-    def _list_claims(self, replica: ReplicaIdentity) -> list[VolumeClaim]:
-        label = volume_claims.format_label(self._fleet, replica)
-        claims = volume_claims.list_claims(self._poller.latest.nodes.values())
-        return [claim for claim in claims if claim.label == label]
+        async with self._lock:
+            for label in list_legacy_labels(self._poller.latest.nodes.values(), self._server_fleet):
+                if label.mounts:
+                    async with swarm_call("record the nodes of the volumes"):
+                        await self._replace_label(label)
+        return self._poller.latest
+
+    async def import_bare_label(self, replica: ReplicaIdentity, mounts: LocalMounts) -> None:
+        """Replace a label that the operator has set for a replica. It does not name the replica's volumes."""
+        user = volume_records.format_user(self._fleet, replica)
+        for label in list_legacy_labels(self._poller.latest.nodes.values(), self._fleet):
+            if mounts and label.user == user:
+                async with self._lock:
+                    await self._replace_label(label._replace(mounts=mounts))
+
+    async def _replace_label(self, label: LegacyLabel) -> None:
+        await self._write(label.node_id, label.mounts, label.user)
+
+        # A label that stayed would bring a record back after the operator has removed it.
+        name = legacy_volume_labels.LABEL_PREFIX + label.user
+        await update_labels(self._docker, f"nodes/{label.node_id}", {name: None})
+        await self._fetch_snapshot()
+
+    async def _write(self, node_id: str, mounts: LocalMounts, user: str) -> None:
+        for source, target in mounts.items():
+            snapshot = self._poller.latest
+            copies = volume_records.select_copies(snapshot.volumes, source)
+            record = next((copy for copy in copies if copy.node_id == node_id), None)
+            if record is not None and (not user or user in record.users):
+                continue
+
+            labels = {volume_records.LABEL_SOURCE: source, volume_records.LABEL_TARGET: target}
+            if user:
+                labels[volume_records.USER_LABEL_PREFIX + user] = ""
+
+            if record is None:
+                node = snapshot.nodes.get(node_id)
+                await self._create(VolumeRecord.create(source, node_id, node.name if node else ""), labels)
+            else:
+                await update_labels(self._docker, f"configs/{record.config_name}", labels)
+            await self._fetch_snapshot()
+
+    async def _create(self, record: VolumeRecord, labels: dict[str, str]) -> None:
+        content = f"{record.node_id} {record.node_name}"
+        try:
+            await self._docker.configs.create(record.config_name, content, labels=labels)
+        except DockerError as error:
+            if error.status != CONFLICT:
+                raise
+
+            # Another load balancer, or a call that was cancelled, has created it since the last poll.
+            await update_labels(self._docker, f"configs/{record.config_name}", labels)
+
+    async def _fetch_snapshot(self) -> ClusterSnapshot:
+        return await self._poller.fetch_snapshot(self._docker)

@@ -1,12 +1,13 @@
-"""Polls the tasks and nodes of a Swarm, because Swarm emits no task events.
+"""Polls the tasks, nodes and volume records of a Swarm, because Swarm emits no task events.
 
 All services of a load balancer share one poller, so the number of Engine calls does not grow with them.
 """
 
 import asyncio
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Any, TypeVar
 
 from aiodocker import Docker
@@ -15,6 +16,7 @@ from loadbalancer.backends.docker.client import EngineConnectivity, connect
 from loadbalancer.backends.docker.containers.config import LABEL_FLEET
 from loadbalancer.backends.swarm.client import swarm_call
 from loadbalancer.backends.swarm.placement import SwarmNode
+from loadbalancer.backends.swarm.volume_records import LABEL_SOURCE, VolumeRecord
 from loadbalancer.errors import BackendError
 from loadbalancer.util.tasks import SupervisedTask
 from loadbalancer.util.waiting import wait_for_first
@@ -47,11 +49,13 @@ class ClusterSnapshot:
         tasks: The tasks of all fleets by ID, including exited ones. A label filter cannot match a prefix, so
             it cannot select just the services of one load balancer.
         nodes: All nodes by ID.
+        volumes: The records of all local volumes, oldest first.
     """
 
     polled_at: float
     tasks: Mapping[str, dict[str, Any]]
     nodes: Mapping[str, SwarmNode]
+    volumes: Sequence[VolumeRecord] = ()
 
 
 SnapshotListener = Callable[[ClusterSnapshot], None]
@@ -112,16 +116,20 @@ class SwarmPoller:
             self._waiter_count -= 1
 
     async def fetch_snapshot(self, docker: Docker) -> ClusterSnapshot:
-        """Fetch all tasks and nodes now. May raise `BackendError`."""
+        """Fetch a snapshot now. May raise `BackendError`."""
         requested_at = asyncio.get_running_loop().time()
         async with swarm_call("list the replicas", POLL_TIMEOUT_SECONDS):
             tasks = await docker.tasks.list(filters={"label": LABEL_FLEET})
             nodes = await docker.nodes.list()
+            configs = await docker.configs.list(filters={"label": LABEL_SOURCE})
+
+        configs.sort(key=lambda config: datetime.fromisoformat(config["CreatedAt"]))
         if requested_at >= self.latest.polled_at:  # A concurrent call may have overtaken this one.
             self.latest = ClusterSnapshot(
                 requested_at,
                 {task["ID"]: dict(task) for task in tasks},
                 {node["ID"]: SwarmNode.from_inspection(dict(node)) for node in nodes},
+                [VolumeRecord.from_inspection(config) for config in configs],
             )
         return self.latest
 

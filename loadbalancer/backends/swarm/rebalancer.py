@@ -2,14 +2,14 @@
 
 Swarm never rebalances tasks, so a node that returns to service would otherwise stay empty. A replica is moved
 by restarting it: the new instance starts serving before the old one stops. A replica with data on its node
-never moves.
+moves only after the operator has given that data up for a copy on another node.
 
 A restart loses the replica's state in memory, so replicas are spread only when the nodes or the leader
 change. `/rm` and scaling move none, even if they leave the nodes unevenly loaded.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import structlog
 
@@ -17,6 +17,12 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.swarm.placement import SwarmNode, exclude_nodes, plan_next_move
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.service_spec import SwarmService
+from loadbalancer.backends.swarm.volume_records import (
+    VolumeRecord,
+    describe_places,
+    format_user,
+    select_needed,
+)
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import RestartReplica
@@ -55,7 +61,9 @@ class SwarmRebalancer:
         get_suspect_nodes: Callable[[], Collection[str]],
         is_starting: Callable[[], bool],
         find_excluded: Callable[[ServiceVersion], Collection[str]] = lambda version: (),
+        fleet: str = "",
     ) -> None:
+        self._fleet = fleet
         self._restart = restart
         self._services = services
         self._poller = poller
@@ -65,6 +73,7 @@ class SwarmRebalancer:
         self._get_suspect_nodes = get_suspect_nodes
         self._clock = asyncio.get_running_loop().time
         self._nodes: Mapping[str, SwarmNode] = {}
+        self._volumes: Sequence[VolumeRecord] = ()
         self._rebalance_at: float | None = None
         """The event loop time at which to start evening out the distribution of replicas, or None if that has
         been done since the nodes last changed.
@@ -75,7 +84,10 @@ class SwarmRebalancer:
     async def run(self) -> None:
         """After each poll of the Swarm, move replicas if needed. Runs until cancelled."""
         while True:
-            nodes, now = (await self._poller.wait_for_snapshot()).nodes, self._clock()
+            snapshot = await self._poller.wait_for_snapshot()
+            nodes, now = snapshot.nodes, self._clock()
+            self._volumes = snapshot.volumes
+
             versions = {instance.version.number: instance.version for instance in self._services}
             excluded = {node for version in versions.values() for node in self._find_excluded(version)}
             if nodes != self._nodes or excluded != self._excluded:
@@ -98,7 +110,7 @@ class SwarmRebalancer:
                 *(
                     self._move(instance, f"its node {node.name} is being drained")
                     for instance, node in node_by_instance.items()
-                    if not self._services[instance].has_local_data
+                    if not self._services[instance].local_mounts
                 )
             )
             return
@@ -136,8 +148,9 @@ class SwarmRebalancer:
         self, node_by_instance: Mapping[Instance, SwarmNode], *, should_spread: bool
     ) -> tuple[Instance, Reason] | None:
         """Return the instance to move among those of one process type, and why."""
-        if any(self._services[instance].has_local_data for instance in node_by_instance):
-            return None
+        if any(self._services[instance].local_mounts for instance in node_by_instance):
+            return self._find_misplaced(node_by_instance)
+
         placement = [*next(iter(node_by_instance)).version.spec.placement, *exclude_nodes(self._excluded)]
         used = [node.id for node in node_by_instance.values()]
         move = plan_next_move(self._nodes, placement, used, should_spread=should_spread)
@@ -150,6 +163,18 @@ class SwarmRebalancer:
             else Reason(f"the node {target.name} has fewer replicas", ReasonCode.REBALANCED)
         )
         return next(instance for instance, node in node_by_instance.items() if node is source), reason
+
+    def _find_misplaced(
+        self, node_by_instance: Mapping[Instance, SwarmNode]
+    ) -> tuple[Instance, Reason] | None:
+        """Return an instance that still uses a copy of a volume that the operator has given up, and why."""
+        for instance, node in node_by_instance.items():
+            user = format_user(self._fleet, instance.identity)
+            for record in select_needed(self._volumes, self._services[instance].local_mounts, user):
+                if record.node_id != node.id:
+                    reason = describe_places([record], self._nodes)
+                    return instance, Reason(reason, ReasonCode.VOLUME_MOVED)
+        return None
 
     def _map_instances_to_nodes(self) -> dict[Instance, SwarmNode]:
         """Return the node of each serving instance."""

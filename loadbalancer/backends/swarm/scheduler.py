@@ -1,22 +1,25 @@
 """Assigns instances to nodes, taking all services of a load balancer into account. No I/O."""
 
+import asyncio
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from loadbalancer.backends.swarm import volume_claims
+from loadbalancer.backends.swarm import volume_records
 from loadbalancer.backends.swarm.placement import (
     Platform,
     SwarmNode,
     choose_node,
     exclude_nodes,
-    satisfies_placement,
     supports_any,
 )
+from loadbalancer.backends.swarm.poller import ClusterSnapshot
 from loadbalancer.backends.swarm.services import SwarmServiceManager
 from loadbalancer.backends.swarm.task_watcher import NoEligibleNodeError
-from loadbalancer.backends.swarm.volume_claims import LocalMounts, VolumeClaim
+from loadbalancer.backends.swarm.volume_records import LocalMounts, VolumeRecord
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 
 SUSPECT_NODE_SECONDS = 30.0
 """How long a node is avoided after it rejects a task, or after a replica on it stops responding. The managers
@@ -30,14 +33,12 @@ class Reservation:
 
     Args:
         node_id: An empty string lets Swarm choose, because no known node is eligible.
-        is_required: Whether the node has data that the instance needs.
     """
 
     fleet: str
     replica: ReplicaIdentity
     node_id: str
     mounts: LocalMounts
-    is_required: bool
 
 
 class SuspectNodes:
@@ -59,6 +60,8 @@ class SwarmScheduler:
     def __init__(self) -> None:
         self.fleets: dict[str, SwarmServiceManager] = {}
         """The Swarm services of each open backend, by fleet name."""
+        self.records_lock = asyncio.Lock()
+        """Orders the services' changes to the records of volumes."""
         self._reservations: dict[Instance, Reservation] = {}
 
     def is_starting(self, fleet: str) -> bool:
@@ -73,7 +76,7 @@ class SwarmScheduler:
         self,
         fleet: str,
         instance: Instance,
-        nodes: Mapping[str, SwarmNode],
+        snapshot: ClusterSnapshot,
         mounts: LocalMounts,
         suspect: Collection[str],
         platforms: Sequence[Platform] = (),
@@ -99,19 +102,19 @@ class SwarmScheduler:
             if (other_fleet, other.process) == (fleet, replica.process) and not replica.is_job
         ]
 
-        # A replica must return to the node that has its local volumes.
-        claims = self._list_claims(nodes) if mounts else []
-        label = volume_claims.format_label(fleet, replica)
-        required = [claim for claim in claims if claim.label == label and not replica.is_job]
+        nodes = snapshot.nodes
+        user = volume_records.format_user(fleet, replica)
+        needed = volume_records.select_needed(self._list_records(snapshot), mounts, user)
+        if len({record.node_id for record in needed}) > 1:
+            raise _make_volume_error(replica, volume_records.describe_scattered(needed, nodes))
 
-        # Further replicas of a process type are spread, and each node then has its own copy of the volume.
-        if not required and not siblings:
-            related = volume_claims.select_related(claims, fleet, mounts)
-            required = [claim for claim in related if satisfies_placement(nodes[claim.node_id], placement)]
+        if needed:
+            candidates = [node for node in nodes.values() if node.id == needed[0].node_id]
+        else:
+            candidates = [node for node in nodes.values() if supports_any(node, platforms)]
+            if mounts:
+                candidates = _select_for_all_processes(candidates, instance.version.spec) or candidates
 
-        candidates = [nodes[claim.node_id] for claim in required] or [
-            node for node in nodes.values() if supports_any(node, platforms)
-        ]
         node_id = choose_node(candidates, placement, siblings, suspect, list(others.values()))
         if obstacles and node_id is not None and node_id in obstacles:
             obstacle = obstacles[node_id]
@@ -120,11 +123,10 @@ class SwarmScheduler:
             if node_id is None:
                 raise NoEligibleNodeError(f"cannot start {replica.hostname}: {obstacle}")
 
-        if required and node_id is None:
-            problem = volume_claims.describe_unavailable(candidates[0], claims, label, mounts)
-            raise NoEligibleNodeError(f"cannot start {replica.hostname}: {problem}")
+        if needed and node_id is None:
+            raise _make_volume_error(replica, volume_records.describe_unavailable(needed, nodes))
 
-        self._reservations[instance] = Reservation(fleet, replica, node_id or "", mounts, bool(required))
+        self._reservations[instance] = Reservation(fleet, replica, node_id or "", mounts)
         try:
             yield self._reservations[instance]
         finally:
@@ -143,15 +145,21 @@ class SwarmScheduler:
         }
         return {key: node for key, node in places.items() if node and not key[1].is_job}
 
-    def _list_claims(self, nodes: Mapping[str, SwarmNode]) -> list[VolumeClaim]:
-        """Return the recorded claims, and those that the starts in progress are about to record."""
-        pending = [
-            VolumeClaim(
-                volume_claims.format_label(reservation.fleet, reservation.replica),
-                reservation.node_id,
-                reservation.mounts,
-            )
-            for reservation in self._reservations.values()
-            if reservation.mounts and reservation.node_id in nodes
-        ]
-        return volume_claims.list_claims(nodes.values()) + pending
+    def _list_records(self, snapshot: ClusterSnapshot) -> list[VolumeRecord]:
+        """Return the stored records, followed by those that the starts in progress are about to write."""
+        records = list(snapshot.volumes)
+        for reservation in self._reservations.values():
+            if (node := snapshot.nodes.get(reservation.node_id)) is not None:
+                records += (VolumeRecord.create(source, node.id, node.name) for source in reservation.mounts)
+        return records
+
+
+def _select_for_all_processes(nodes: Sequence[SwarmNode], spec: ServiceSpec) -> list[SwarmNode]:
+    """Return the available nodes that suit all process types, which must follow the service's volumes."""
+    placement = [*spec.placement, *(rule for process in spec.processes for rule in process.placement or ())]
+    return [node for node in nodes if choose_node([node], placement, ()) is not None]
+
+
+def _make_volume_error(replica: ReplicaIdentity, problem: str) -> NoEligibleNodeError:
+    reason = Reason(f"cannot start {replica.hostname}: {problem}", ReasonCode.VOLUME_UNAVAILABLE)
+    return NoEligibleNodeError(reason)

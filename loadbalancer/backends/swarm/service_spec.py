@@ -3,7 +3,7 @@
 import hashlib
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from loadbalancer.api.error_codes import ErrorCode
@@ -21,6 +21,7 @@ from loadbalancer.backends.docker.containers.log_limits import build_log_options
 from loadbalancer.backends.docker.containers.ulimits import build_ulimits
 from loadbalancer.backends.replica_env import build_replica_env
 from loadbalancer.backends.swarm.placement import get_constraints
+from loadbalancer.backends.swarm.volume_records import LocalMounts
 from loadbalancer.config.service_spec import HEALTH_COMMAND_RETRIES, ServiceSpec, ServiceVersion
 from loadbalancer.config.values.validators import parse_size
 from loadbalancer.errors import BackendError
@@ -62,7 +63,7 @@ class SwarmService:
         task_id: The task ID, or an empty string until the task's container exists.
         sequence: The value of `LABEL_SEQUENCE`, or 0 while this service is waiting to replace the replica's
             previous one.
-        has_local_data: Whether the task writes to a mount that only its node has.
+        local_mounts: The task's mounts whose data only its node has.
     """
 
     id: str
@@ -71,7 +72,7 @@ class SwarmService:
     force_update: int = 0
     task_id: str = ""
     sequence: int = 0
-    has_local_data: bool = False
+    local_mounts: LocalMounts = field(default_factory=dict)
 
 
 ObjectReferences = list[dict[str, Any]]

@@ -7,9 +7,9 @@ import subprocess
 import threading
 import time
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
@@ -111,6 +111,10 @@ class SwarmCluster:
     def node_labels(self, node: str) -> dict[str, str]:
         return json.loads(self.docker("node", "inspect", node, "--format", "{{json .Spec.Labels}}")) or {}
 
+    def list_volume_records(self) -> list[str]:
+        """Return the names of the configs that say on which node a volume is."""
+        return self.docker("config", "ls", "--filter=label=loadbalancer.volume", "--format={{.Name}}").split()
+
     def state(self, node: str) -> str:
         """Return what the manager says of a node: `ready` or `down`."""
         return self.docker("node", "inspect", node, "--format", "{{.Status.State}}")
@@ -118,6 +122,34 @@ class SwarmCluster:
     def wait_until(self, node: str, state: str) -> None:
         """Wait until the manager says something of a node."""
         eventually(lambda: self.state(node) == state, f"{node} is {state}", WAIT_TIMEOUT_SECONDS)
+
+
+@contextmanager
+def promote(engines: SwarmCluster, node: str) -> Iterator[None]:
+    """Make a node a manager for the duration of the block, unless it is one already."""
+
+    def is_manager() -> bool:
+        return engines.docker("info", "--format", "{{.Swarm.ControlAvailable}}", node=node) == "true"
+
+    def responds(manager: str) -> bool:
+        with suppress(AssertionError):
+            return bool(engines.docker("node", "ls", "--quiet", node=manager))
+        return False
+
+    if is_manager():
+        yield
+        return
+    engines.docker("node", "promote", node)
+    try:
+        eventually(lambda: responds(node), f"{node} is a manager", WAIT_TIMEOUT_SECONDS)
+        yield
+    finally:
+        engines.docker("node", "demote", node)
+        eventually(
+            lambda: not is_manager() and responds(engines.manager) and engines.state(node) == "ready",
+            f"{node} is a worker again",
+            WAIT_TIMEOUT_SECONDS,
+        )
 
 
 @dataclass
@@ -151,8 +183,9 @@ class OverlayNetwork:
         documents = docker(
             "config", "ls", "--quiet", "--filter", f"name=loadbalancer-{self.name}"
         ).split()  # also those of its further services
-        if configs or documents:
-            docker("config", "rm", *{*configs, *documents})
+        records = [name for name in self.engines.list_volume_records() if self.name in name]
+        if configs or documents or records:
+            docker("config", "rm", *{*configs, *documents, *records})
         docker("rm", "--force", self.name)
         for node in self.engines.nodes:
             for label in self.engines.node_labels(node):

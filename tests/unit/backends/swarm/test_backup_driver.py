@@ -1,46 +1,68 @@
 """Which volumes of a Swarm service a backup lists, and can reach."""
 
-import json
-from dataclasses import replace
+import asyncio
+from collections.abc import Sequence
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import AsyncMock, Mock
+
+import pytest
 
 from loadbalancer.artifacts.backup.format import ExternalData
 from loadbalancer.backends.swarm.backup_driver import SwarmBackupDriver
 from loadbalancer.backends.swarm.local_volumes import LocalVolumes
+from loadbalancer.backends.swarm.poller import ClusterSnapshot
 from loadbalancer.backends.swarm.service_spec import name_anonymous_volumes
-from loadbalancer.backends.swarm.volume_claims import format_label
+from loadbalancer.backends.swarm.volume_records import VolumeRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.instance import ReplicaIdentity
+from tests.support.error_assertions import assert_mentions
 from tests.support.swarm.nodes import make_node
+
+ROWS = ExternalData(kind="volume", name="rows", location="rows")
+
+
+def make_driver(records: Sequence[VolumeRecord]) -> SwarmBackupDriver:
+    """Return a driver that reaches the engines of the nodes `own` and `peer`."""
+    nodes = {name: make_node(name) for name in ("own", "peer", "worker")}
+    nodes["crashed"] = make_node("crashed", state="down")
+    poller = Mock(fetch_snapshot=AsyncMock(return_value=ClusterSnapshot(0, {}, nodes, records)))
+
+    by_node = {"own": AsyncMock(), "peer": AsyncMock()}
+    engines: Any = SimpleNamespace(own_node_id="own", own_docker=by_node["own"], by_node=by_node)
+    return SwarmBackupDriver(engines, Mock(), LocalVolumes(Mock(), "shop", "", poller, asyncio.Lock()))
 
 
 async def test_a_backup_lists_the_anonymous_volumes_of_its_own_replicas() -> None:
     spec = ServiceSpec(volumes=("rows:/data", "/uploads"))
-    labels = {}
+    records: list[VolumeRecord] = []
     for fleet, number in (("shop", 1), ("shop", 2), ("staging.shop", 1)):
         replica = ReplicaIdentity(f"web-{number}", number, "web")
         volumes = name_anonymous_volumes(spec, ["/uploads"], replica, fleet).volumes
-        mounts = dict(volume.split(":") for volume in volumes)
-        labels[f"node.labels.{format_label(fleet, replica)}"] = json.dumps(mounts)
-    snapshot = SimpleNamespace(nodes={"a": replace(make_node("a"), attributes=labels)})
-    poller = Mock(fetch_snapshot=AsyncMock(return_value=snapshot))
+        records += (VolumeRecord.create(volume.partition(":")[0], "own", "own") for volume in volumes)
 
-    driver = SwarmBackupDriver(Mock(), Mock(), LocalVolumes(Mock(), "shop", poller))
-    named, *anonymous = [data.location for data in await driver.list_data(spec)]
+    named, *anonymous = [data.location for data in await make_driver(records).list_data(spec)]
 
     assert named == "rows"
     assert [name.rpartition("web-")[2] for name in anonymous] == ["1.shop", "2.shop"]
 
 
-async def test_a_volume_that_another_node_has_is_out_of_reach() -> None:
-    label = f"node.labels.{format_label('shop', ReplicaIdentity('web-1', 1, 'web'))}"
-    node = replace(make_node("a"), attributes={label: json.dumps({"rows": "/data"})})
-    poller = Mock(fetch_snapshot=AsyncMock(return_value=SimpleNamespace(nodes={"a": node})))
-    volume = ExternalData(kind="volume", name="rows", location="rows")
+@pytest.mark.parametrize("node", ["own", "peer"])
+async def test_finds_a_volume_on_its_node(node: str) -> None:
+    lookup = await make_driver([VolumeRecord.create("rows", node, node)]).look_up(ROWS)
+    assert (lookup.exists, lookup.node) == (True, node)
 
-    for own_node, exists in ((node.id, True), ("another", None)):
-        docker = AsyncMock()
-        docker.system.info.return_value = {"Swarm": {"NodeID": own_node}}
-        driver = SwarmBackupDriver(docker, Mock(), LocalVolumes(docker, "shop", poller))
-        assert (await driver.look_up(volume)).exists is exists
+
+@pytest.mark.parametrize(
+    ("nodes", "advice"),
+    [
+        (["worker"], "docker node promote worker"),
+        (["crashed"], "bring it back"),
+        (["removed"], "has left the Swarm"),
+        (["own", "peer"], "separate copies"),
+    ],
+)
+async def test_says_why_it_cannot_read_a_volume(nodes: list[str], advice: str) -> None:
+    lookup = await make_driver([VolumeRecord.create("rows", node, node) for node in nodes]).look_up(ROWS)
+    assert lookup.exists is None
+    assert_mentions(lookup.problem, advice)

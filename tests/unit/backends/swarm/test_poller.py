@@ -20,7 +20,7 @@ def record_poll_times(monkeypatch: pytest.MonkeyPatch, services: int, first_dura
         await asyncio.sleep(first_duration if len(times) == 1 else 0)
         return []
 
-    async def list_nodes() -> list[object]:
+    async def list_nothing(**_: object) -> list[object]:
         return []
 
     async def run() -> None:
@@ -34,7 +34,8 @@ def record_poll_times(monkeypatch: pytest.MonkeyPatch, services: int, first_dura
         await asyncio.sleep(30)
         assert all(len(snapshots) >= len(times) - 1 for snapshots in seen)
 
-    docker = SimpleNamespace(tasks=SimpleNamespace(list=list_tasks), nodes=SimpleNamespace(list=list_nodes))
+    empty = SimpleNamespace(list=list_nothing)
+    docker = SimpleNamespace(tasks=SimpleNamespace(list=list_tasks), nodes=empty, configs=empty)
     monkeypatch.setattr(poller, "connect", lambda: nullcontext(docker))
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
         runner.run(run())

@@ -11,6 +11,7 @@ from analysis.simulation.loop import VirtualTimeLoop
 from loadbalancer.backends.swarm.poller import ClusterSnapshot
 from loadbalancer.backends.swarm.rebalancer import SwarmRebalancer
 from loadbalancer.backends.swarm.service_spec import SwarmService
+from loadbalancer.backends.swarm.volume_records import VolumeRecord
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
 from tests.support.swarm.nodes import make_node
@@ -23,15 +24,17 @@ async def record_move_times(situation: str, outcome: str) -> list[int]:
     specs = [ReplicaIdentity(f"S{number}", number) for number in (1, 2)]
     if situation == "two types":
         specs[1] = ReplicaIdentity("worker-1", 1, "worker")
-    has_data = situation == "local data"
+    nodes_with_data = {"local data": "a", "data elsewhere": "b", "data given up": ""}
+    mounts = {"data": "/data"} if situation in nodes_with_data else {}
+    records = [VolumeRecord.create("data", node, node) for node in nodes_with_data.get(situation, "")]
     services = {
-        Instance(spec, phase=InstancePhase.SERVING): SwarmService("", spec, "a", has_local_data=has_data)
+        Instance(spec, phase=InstancePhase.SERVING): SwarmService("", spec, "a", local_mounts=mounts)
         for spec in specs
     }
 
     async def wait_for_snapshot() -> ClusterSnapshot:
         await asyncio.sleep(1)
-        return ClusterSnapshot(clock(), {}, {name: make_node(name) for name in "ab"})
+        return ClusterSnapshot(clock(), {}, {name: make_node(name) for name in "ab"}, records)
 
     async def restart(hostname: str) -> None:
         times.append(round(clock() - started_at))
@@ -52,6 +55,8 @@ async def record_move_times(situation: str, outcome: str) -> list[int]:
     [
         ("uneven", "moves", [11]),
         ("local data", "moves", []),
+        ("data given up", "moves", []),
+        ("data elsewhere", "moves", [1, 2]),
         ("pulling", "moves", []),
         ("two types", "moves", []),
         ("uneven", "fails", [11, 41, 101, 221]),

@@ -1,6 +1,5 @@
 """The choice of nodes across services, and for replicas that have data on a node."""
 
-import json
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
@@ -8,17 +7,24 @@ from dataclasses import replace
 
 import pytest
 
+from loadbalancer.backends.swarm.legacy_volume_labels import list_legacy_labels
 from loadbalancer.backends.swarm.placement import LABEL_DRAIN, Platform
+from loadbalancer.backends.swarm.poller import ClusterSnapshot
 from loadbalancer.backends.swarm.scheduler import SwarmScheduler
 from loadbalancer.backends.swarm.task_watcher import NoEligibleNodeError
-from loadbalancer.backends.swarm.volume_claims import LocalMounts, is_shared_volume, select_writable
+from loadbalancer.backends.swarm.volume_records import (
+    LocalMounts,
+    VolumeRecord,
+    is_shared_volume,
+    select_data_mounts,
+)
 from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.error_assertions import assert_mentions
 from tests.support.swarm.nodes import make_node
 
 DATA = {"data": "/data"}
-WEB_LABEL = "loadbalancer.volumes.shop.web-1"
 
 
 class Swarm:
@@ -28,6 +34,7 @@ class Swarm:
         self._stack = stack
         self.scheduler = SwarmScheduler()
         self.nodes = {name: make_node(name) for name in "abc"}
+        self.records: list[VolumeRecord] = []
         self.spec = ServiceSpec()
         self.suspect: set[str] = set()
         self.obstacles: dict[str, str] = {}
@@ -35,8 +42,9 @@ class Swarm:
     def set_attribute(self, node: str, name: str, value: str) -> None:
         self.nodes[node] = replace(self.nodes[node], attributes={**self.nodes[node].attributes, name: value})
 
-    def claim(self, node: str, label: str = WEB_LABEL) -> None:
-        self.set_attribute(node, f"node.labels.{label}", json.dumps(DATA))
+    def record(self, node: str, *users: str, source: str = "data") -> str:
+        self.records.append(replace(VolumeRecord.create(source, node, node), users=frozenset(users)))
+        return self.records[-1].config_name
 
     def place(
         self,
@@ -48,8 +56,9 @@ class Swarm:
     ) -> str:
         replica = ReplicaIdentity(f"{process}-{number}", number, process)
         instance = Instance(replica, ServiceVersion(spec=self.spec).for_process(process))
+        snapshot = ClusterSnapshot(0, {}, self.nodes, self.records)
         reserve = self.scheduler.reserve(
-            fleet, instance, self.nodes, mounts or {}, self.suspect, platforms, self.obstacles
+            fleet, instance, snapshot, mounts or {}, self.suspect, platforms, self.obstacles
         )
         return self._stack.enter_context(reserve).node_id
 
@@ -89,55 +98,102 @@ async def test_skips_nodes_of_other_platforms(swarm: Swarm) -> None:
     assert {swarm.place(number, platforms=platforms) for number in (1, 2)} == {"b"}
 
 
-@pytest.mark.parametrize("value", [json.dumps(DATA), "", "1"])
-async def test_replica_stays_with_its_data(swarm: Swarm, value: str) -> None:
-    swarm.set_attribute("c", f"node.labels.{WEB_LABEL}", value)
+async def test_all_users_of_a_volume_run_on_its_node(swarm: Swarm) -> None:
+    swarm.record("c")
     swarm.set_attribute("c", LABEL_DRAIN, "")
     swarm.suspect = {"c"}
-    assert swarm.place(mounts=DATA) == "c"
-    assert swarm.place(2, mounts=DATA) == "a"
 
-
-@pytest.mark.parametrize("label", [WEB_LABEL, "loadbalancer.volumes.shop.jobs"])
-async def test_other_users_of_a_volume_join_it(swarm: Swarm, label: str) -> None:
-    swarm.claim("c", label)
-    assert swarm.place(0, mounts=DATA) == "c"
-    assert swarm.place(mounts=DATA) == "c"
+    assert [swarm.place(number, mounts=DATA) for number in (0, 1, 2, 3)] == ["c"] * 4
     assert swarm.place(process="mail", mounts=DATA) == "c"
     assert swarm.place(fleet="shop.backup", mounts=DATA) == "c"
     assert swarm.place(fleet="shop.db", mounts={"rows": "/data"}) == "a"
 
 
 async def test_concurrent_first_starts_share_a_node(swarm: Swarm) -> None:
-    assert swarm.place(mounts=DATA) == swarm.place(process="mail", mounts=DATA)
+    users = [(1, "web"), (2, "web"), (1, "mail")]
+    assert len({swarm.place(number, process, mounts=DATA) for number, process in users}) == 1
+
+
+async def test_new_volume_gets_a_node_that_suits_the_workers(swarm: Swarm) -> None:
+    swarm.spec = ServiceSpec(processes=(ProcessSpec(name="pdf", placement=("node.id==b",)),))
+    assert [swarm.place(process=process, mounts=DATA) for process in ("web", "pdf")] == ["b", "b"]
+
+
+async def test_replicas_keep_the_separate_copies_of_an_earlier_release(swarm: Swarm) -> None:
+    swarm.record("c", "shop.web-1")
+    swarm.record("b", "shop.web-2")
+    assert [swarm.place(number, mounts=DATA) for number in (2, 1, 3, 0)] == ["b", "c", "c", "c"]
 
 
 @pytest.mark.parametrize("number", [0, 1])
-@pytest.mark.parametrize("problem", ["down", "drain", "--placement"])
-async def test_waits_for_the_node_with_the_data(swarm: Swarm, number: int, problem: str) -> None:
-    if problem == "--placement":
+@pytest.mark.parametrize(
+    ("situation", "remedy"),
+    [
+        ("down", "bring it back"),
+        ("drain", "docker node update --availability active c"),
+        ("--placement", "change --placement"),
+        ("left", "join again"),
+        ("new node", "echo c2 c | docker config create -l loadbalancer.volume=data"),
+    ],
+)
+async def test_waits_for_the_node_with_the_data(
+    swarm: Swarm, number: int, situation: str, remedy: str
+) -> None:
+    record = swarm.record("c")
+    node = swarm.nodes.pop("c")
+    if situation == "--placement":
+        swarm.nodes["c"] = node
         swarm.spec = ServiceSpec(placement=("node.id!=c",))
-    else:
-        swarm.nodes["c"] = make_node("c", **{"state" if problem == "down" else "availability": problem})
-    swarm.claim("c")
-    if (number, problem) == (0, "--placement"):  # The user keeps this job away from the data.
-        assert swarm.place(number, mounts=DATA) == "a"
-        return
+    elif situation == "down":
+        swarm.nodes["c"] = replace(node, state="down")
+    elif situation == "drain":
+        swarm.nodes["c"] = replace(node, availability="drain")
+    elif situation == "new node":
+        swarm.nodes["c2"] = replace(node, id="c2")
+
     with pytest.raises(NoEligibleNodeError) as raised:
         swarm.place(number, mounts=DATA)
-    assert_mentions(str(raised.value), "/data", problem, f"docker node update --label-rm {WEB_LABEL} c")
+
+    assert Reason.from_source(raised.value).code is ReasonCode.VOLUME_UNAVAILABLE
+    assert_mentions(str(raised.value), "'data'", "node c", situation, remedy, f"docker config rm {record}")
 
 
-def test_only_local_writable_mounts_hold_data() -> None:
+async def test_refuses_a_replica_whose_volumes_are_on_two_nodes(swarm: Swarm) -> None:
+    records = swarm.record("a"), swarm.record("b", source="/srv")
+    with pytest.raises(NoEligibleNodeError) as raised:
+        swarm.place(mounts={**DATA, "/srv": "/srv"})
+    assert_mentions(str(raised.value), "node a", "node b", *records)
+
+
+def test_reads_the_labels_of_its_own_services_with_the_first_web_replica_first(swarm: Swarm) -> None:
+    for node, user in (
+        ("a", "shop.db.jobs"),
+        ("a", "shop.web-10"),
+        ("b", "shop.web-2"),
+        ("c", "shops.web-1"),
+    ):
+        swarm.set_attribute(node, f"node.labels.loadbalancer.volumes.{user}", '{"data": "/data"}')
+    swarm.set_attribute("c", "node.labels.loadbalancer.volumes.shop.web-3", "")
+
+    assert list_legacy_labels(swarm.nodes.values(), "shop") == [
+        ("b", "shop.web-2", DATA),
+        ("c", "shop.web-3", {}),
+        ("a", "shop.web-10", DATA),
+        ("a", "shop.db.jobs", DATA),
+    ]
+
+
+def test_only_local_volumes_and_writable_paths_hold_data() -> None:
     mounts: list[dict[str, object]] = [
         {"Type": "volume", "Source": "data", "Target": "/data"},
         {"Type": "bind", "Source": "/srv", "Target": "/srv"},
         {"Type": "volume", "Source": "fonts", "Target": "/fonts", "ReadOnly": True},
+        {"Type": "bind", "Source": "/etc/localtime", "Target": "/etc/localtime", "ReadOnly": True},
         {"Type": "bind", "Source": "/run/app.sock", "Target": "/run/app.sock"},
         {"Type": "volume", "Target": "/scratch"},
         {"Type": "tmpfs", "Target": "/tmp"},
     ]
-    assert select_writable(mounts) == {"data": "/data", "/srv": "/srv"}
+    assert select_data_mounts(mounts) == {"data": "/data", "/srv": "/srv", "fonts": "/fonts"}
     assert not is_shared_volume({"Driver": "local", "Options": None})
     assert is_shared_volume({"Driver": "local", "Options": {"type": "nfs"}})
     assert is_shared_volume({"Driver": "rclone"})
@@ -149,7 +205,7 @@ async def test_avoids_nodes_with_an_obstacle(swarm: Swarm) -> None:
 
 
 async def test_obstacle_does_not_separate_a_replica_from_its_data(swarm: Swarm) -> None:
-    swarm.claim("b")
+    swarm.record("b")
     swarm.obstacles = {"b": "b lacks the image"}
     with pytest.raises(NoEligibleNodeError) as raised:
         swarm.place(mounts=DATA)
