@@ -6,11 +6,8 @@ from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import url_of
 from tests.support.error_assertions import assert_mentions
 from tests.support.harness import CommandResult, loadbalancer
-from tests.support.releases import Installation
+from tests.support.releases import WITH_DATA_BACKUPS, Installation
 from tests.support.swarm.engines import OverlayNetwork, SwarmLoadBalancer
-
-WITH_NODE_LABELS = "55fbeba0"
-"""1.4.0, the last release that gave each replica a volume on its own node."""
 
 
 def run(lb: SwarmLoadBalancer, *arguments: str) -> CommandResult:
@@ -28,7 +25,7 @@ def read_rows(lb: SwarmLoadBalancer) -> list[str]:
 
 def test_upgrade_keeps_separate_copies_until_one_is_given_up(anchor: OverlayNetwork, tmp_path: Path) -> None:
     engines = anchor.engines
-    installation = Installation(WITH_NODE_LABELS, tmp_path)
+    installation = Installation(WITH_DATA_BACKUPS, tmp_path)
     lb = SwarmLoadBalancer(anchor, "--volume", f"{anchor.name}:/data", "--stop-timeout", "1", replicas=2)
     lb.wrap("env", *(f"{name}={value}" for name, value in installation.env.items()))
 
