@@ -33,3 +33,8 @@ def list_data_mounts(volumes: Iterable[str]) -> list[Mount]:
         for mount in map(parse_mount, volumes)
         if not any(map(PurePosixPath(mount.source).is_relative_to, _SYSTEM_DIRECTORIES))
     ]
+
+
+def list_writable_targets(mounts: Iterable[Mount]) -> list[str]:
+    """Return where named volumes and directories of the host are mounted for writing."""
+    return [mount.target for mount in mounts if mount.source and mount.is_writable]

@@ -90,7 +90,7 @@ class DataInspector:
         try:
             return ServiceData(
                 seeded=await seeder.list_seeded_volumes(running),
-                to_seed=await seeder.list_volumes_to_seed(added, entry.options.get("disposable", ())),
+                to_seed=[volume.mount.source for volume in await seeder.list_volumes_to_seed(added)],
             )
         except BackendError:  # A deployment needs the same calls, and reports their failure.
             return ServiceData()
@@ -145,5 +145,5 @@ async def check_switch(service: Service, running: ServiceSpec, version: ServiceV
             message = f"cannot check whether files are left behind: {error}"
             notes.append(PlanNote(service="", code="leaves_files", message=message))
         else:
-            notes += data_notes.check_new_folder("", options.settings.persist, data)
+            notes += data_notes.check_new_folder("", rules.persist, rules.disposable, data)
     return notes

@@ -183,7 +183,7 @@ class VersionPreparation:
         if rebuild_note:
             log.warning("command skipped", code=LogCode.CONFIG_WARNING, reason=rebuild_note)
             self._add_note(rebuild_note)
-        if seeding_note := await seed_volumes(self._backend, options, new.spec, self._restart_guard):
+        if seeding_note := await seed_volumes(self._backend, new.spec, self._restart_guard):
             self._add_note(seeding_note)
         prepared = {desired.current, base and base.number, *desired.served}
         built = {version.spec.files for version in desired.versions if version.number in prepared}

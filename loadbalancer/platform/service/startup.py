@@ -14,6 +14,7 @@ from loadbalancer.fleet.replica_count import check_capacity, compute_replica_cou
 from loadbalancer.fleet.rules.exit_reasons import NOT_STARTED_REASON, strip_log_tail
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.state.adoption import restore_process_types
+from loadbalancer.platform.deploy.new_volumes import recover_volumes
 from loadbalancer.platform.deploy.preparation import VersionPreparation
 from loadbalancer.platform.deploy.static_files import MISSING_STATIC_FILES_ERRORS
 from loadbalancer.platform.deploy.switch import SettingsSwitch
@@ -180,6 +181,7 @@ class ServiceStartup:
         if self.instances is None:
             await self._backend.open()
             try:
+                await recover_volumes(self._backend)
                 self.instances = await self._backend.find_instances()
             except BackendError:
                 await self._backend.close()

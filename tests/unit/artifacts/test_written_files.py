@@ -16,7 +16,7 @@ CODE = {"static/site.css": "", "static/uploads/sample.png": "", "static/img/logo
     [
         ("db.sqlite3", "db.sqlite3"),
         ("seed.db", "seed.db"),
-        ("todos.json", "todos.json"),
+        ("db.json", "db.json"),
         ("instance/app.db", "instance/"),
         ("media/2026/notes.log", "media/"),
         ("static/uploads/7/page.html", "static/uploads/7/"),
@@ -49,6 +49,23 @@ async def test_other_files_are_unknown_unless_they_hold_a_database(tmp_path: Pat
     running = await folders.serve({"notes.txt": "", "COUNT": "", "store": "SQLite format 3\0"})
     data = await folders.compare(running, [])
     assert (data.written, data.unknown) == (("file:store",), ("file:COUNT", "notes.txt"))
+
+
+async def test_settings_templates_and_collected_assets_are_no_data(tmp_path: Path) -> None:
+    files = """
+        env.json data/report.csv storage/framework/views/0a1b.php static/admin/css/base.css
+        static/shop/logo.png static/uploads/7.png
+        static/editor/plugins/uploadimage/icon.png webapps/ROOT/site.css webapps/ROOT/logo.gif
+    """
+    folders = VersionFolders(tmp_path)
+    running = await folders.serve(dict.fromkeys(files.split(), "written"), CODE)
+    assert (await folders.compare(running, [])).written == ("static/uploads/",)
+
+
+async def test_upload_without_a_suffix_is_known_by_its_header(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    running = await folders.serve({"storage/ab/cd/abcd0123": "%PDF-1.7"})
+    assert (await folders.compare(running, [])).written == ("storage/",)
 
 
 async def test_static_directory_holds_generated_files_but_may_hold_uploads(tmp_path: Path) -> None:

@@ -7,6 +7,9 @@ The modules, in reading order:
 - `copy`: copies anonymous volumes to the container that replaces the load balancer.
 - `writable_layer`: copies a replica's other files to that container.
 - `written_files`: finds the data that a container has written outside its named volumes.
-- `seeding`: starts a new named volume with that data.
+- `named`: creates, finds and removes named volumes.
+- `directories`: copies whole directories of containers into a volume.
+- `seeding`: starts a new named volume with the replicas' files.
+- `salvage`: completes an interrupted copy whose replicas are gone.
 - `data_container`: runs the program that copies volumes for a backup.
 """

@@ -86,9 +86,10 @@ class EngineReader(ContainerReader):
 async def inspect_container(
     docker: Docker, container_id: str, name: str, rules: ContainerRules
 ) -> ContainerData:
-    """Return what a container has written. A failure is reported in the result, and a container that is gone
-    has no files.
+    """Return what a container has written. A failure is reported in the result, together with the files that
+    had been found by then. A container that is gone has no files.
     """
+    written = None
     try:
         async with engine_call(f"read the files of {name}", INSPECTION_TIMEOUT_SECONDS):
             with ignore_not_found():
@@ -96,7 +97,7 @@ async def inspect_container(
                 written = WrittenContainerFiles(EngineReader(docker, container_id), details, rules)
                 return await written.inspect(name, await _date_volumes(docker, details, rules.anonymous))
     except BackendError as error:
-        return ContainerData(name, problem=str(error))
+        return written.summarize(name, str(error)) if written else ContainerData(name, problem=str(error))
     return ContainerData(name)
 
 
@@ -131,92 +132,119 @@ class WrittenContainerFiles:
         self._rules = rules
         self._mount_points = {PurePath(mount["Destination"]) for mount in details["Mounts"]}
         self._home = PurePath(details["Config"].get("WorkingDir") or "/")
+
+        # A volume that the container already mounts hides nothing. An anonymous one gives way to a named one.
+        staying = self._mount_points - set(map(PurePath, rules.anonymous))
+        self._new_mounts = set(map(PurePath, rules.mounts)) - staying
+
         self._changed: set[PurePath] = set()
         """Every path that differs from the image, including generated files."""
         self._added: set[PurePath] = set()
+        self._kinds: dict[PurePath, FileKind] = {}
         self._has_code: dict[PurePath, bool] = {PurePath("/"): True}
 
     async def inspect(self, name: str, volumes: Mapping[PurePath, float]) -> ContainerData:
-        """Return the container's data.
+        """Return the container's data. If this is interrupted, `summarize` returns what has been found.
 
         Args:
             volumes: The mount points to look into, each with the Unix time after which a file is written.
         """
         # Listing the changes is slow, and this pattern would cover all of them.
-        if "*" in self._rules.disposable:
+        if "*" in self._rules.disposable and not self._new_mounts:
             return ContainerData(name)
 
-        kinds = await self._inspect_layer()
-
+        # The steps that find files come before those that only correct the list or improve the advice.
+        listed = await self._list_layer()
         for target, since in volumes.items():
-            if not self._is_cache(target):
-                kinds |= await self._inspect_volume(target, since)
+            await self._list_volume(target, since)
+        await self._read_headers(listed)
 
-        files = []
-        for path, kind in sorted(kinds.items()):
-            files.append(WrittenFile(path, kind, await self._choose_directory(path)))
-        return ContainerData(name, files)
+        for directory in self._rules.seeded:
+            await self._check_for_code(directory)
+        for path in sorted(self._kinds):
+            for directory in self._list_candidates(path):
+                if not await self._check_for_code(directory):
+                    break
 
-    async def _inspect_layer(self) -> dict[PurePath, FileKind]:
+        return self.summarize(name)
+
+    def summarize(self, name: str, problem: str = "") -> ContainerData:
+        """Return what the inspection has found so far."""
+        kinds = sorted(self._kinds.items())
+        files = [WrittenFile(path, kind, self._choose_directory(path)) for path, kind in kinds]
+        code = [directory for directory in self._rules.seeded if self._has_code.get(directory)]
+        return ContainerData(name, files, problem, code, str(self._home))
+
+    async def _list_layer(self) -> set[PurePath]:
+        """Classify the changes of the writable layer by their names, and return those that count."""
         changes = {PurePath(path): kind for path, kind in (await self._reader.list_changes()).items()}
         self._changed.update(changes)
         self._added.update(path for path, kind in changes.items() if kind is ChangeKind.ADDED)
 
         # The list also has the parents of each change, and the mount points that the engine has created.
         directories = {path.parent for path in changes} | self._mount_points
-        kinds = await asyncio.to_thread(
+        self._kinds |= await asyncio.to_thread(
             self._classify_all,
             [path for path, kind in changes.items() if kind is not ChangeKind.DELETED],
             directories,
         )
+        return self._kinds.keys() & changes.keys()
 
-        # It does not say which of the remaining paths are empty directories, sockets or links. Short paths
-        # come first, because a deep one most likely belongs to a directory that is known to hold data.
-        listed = kinds.keys() & changes.keys()
-        for path in sorted(listed, key=lambda path: (len(path.parts), path))[:MAX_READ_FILES]:
+    async def _read_headers(self, paths: Collection[PurePath]) -> None:
+        """Drop the paths that are empty directories, sockets or links, and correct the kinds of the files."""
+        # Short paths come first, because a deep one most likely belongs to a directory that holds data.
+        for path in sorted(paths, key=lambda path: (len(path.parts), path))[:MAX_READ_FILES]:
             archive = await self._reader.read_archive(path, FILE_ARCHIVE_BYTES)
             if archive is None:
                 continue
 
-            member = next(_list_members(archive), None)
+            member = next(list_members(archive), None)
             if member is None or not member.isfile():
-                del kinds[path]
-            elif _has_database_header(archive, member):
-                kinds[path] = FileKind.DATABASE
-        return kinds
+                del self._kinds[path]
+            else:
+                self._apply_header(path, archive, member)
 
-    async def _inspect_volume(self, target: PurePath, since: float) -> dict[PurePath, FileKind]:
+    async def _list_volume(self, target: PurePath, since: float) -> None:
+        anything = self._classify_all([target / "*"], ())
+        if not anything and not any(mount.is_relative_to(target) for mount in self._new_mounts):
+            return
+
         archive = await self._reader.read_archive(target, DIRECTORY_ARCHIVE_BYTES)
-        unknown = dict.fromkeys(self._classify_all([target / "*"], ()), FileKind.UNKNOWN)
         if archive is None:
-            return unknown
+            self._kinds |= anything
+            return
 
         members = {
             target.parent / member.name: member
-            for member in _list_members(archive)
+            for member in list_members(archive)
             if member.isfile() and member.mtime > since
         }
         self._changed.update(members)
-        self._has_code[target] = False  # The image declares it as a place for data.
 
         kinds = self._classify_all(members, ())
+        self._kinds |= kinds
         for path in kinds.keys() & members.keys():
-            if _has_database_header(archive, members[path]):
-                kinds[path] = FileKind.DATABASE
+            self._apply_header(path, archive, members[path])
 
         # The part that was not read may have data.
         if not kinds and len(archive) == DIRECTORY_ARCHIVE_BYTES:
-            return unknown
-        return kinds
+            self._kinds |= anything
+
+    def _apply_header(self, path: PurePath, archive: bytes, member: tarfile.TarInfo) -> None:
+        header = archive[member.offset_data : member.offset_data + file_kinds.HEADER_BYTES]
+        if self._kinds[path] is FileKind.UNKNOWN:
+            self._kinds[path] = file_kinds.classify_header(path, header)
 
     def _classify_all(
         self, paths: Collection[PurePath], skipped: Collection[PurePath]
     ) -> dict[PurePath, FileKind]:
-        """Return the kinds that the names suggest, without the generated and the disposable files."""
+        """Return the kinds that the names suggest, without the files that nobody would miss."""
+        assets = file_kinds.find_asset_directories(map(self._make_relative, paths))
+
         kinds: dict[PurePath, FileKind] = {}
         for file in paths:
             path = self._strip_journal_suffix(file)
-            if file not in skipped and (kind := self._classify(path)) is not FileKind.GENERATED:
+            if file not in skipped and (kind := self._classify(path, assets)) is not FileKind.GENERATED:
                 kinds[path] = kind
         return kinds
 
@@ -228,11 +256,18 @@ class WrittenContainerFiles:
                 return database
         return path
 
-    def _classify(self, path: PurePath) -> FileKind:
-        relative = self._make_relative(path)
-        if self._is_cache(path.parent) or path.name == "docker-init":
+    def _classify(self, path: PurePath, assets: Collection[PurePath]) -> FileKind:
+        if is_covered(path, self._rules.seeded):
             return FileKind.GENERATED
-        if is_disposable(path, self._rules.disposable) or is_disposable(relative, self._rules.disposable):
+
+        # A mount says that its directory holds data. Only an entry other than `*` can deny that.
+        if not self._new_mounts.isdisjoint(path.parents):
+            specific = [pattern for pattern in self._rules.disposable if pattern != "*"]
+            return FileKind.GENERATED if self._matches(path, specific) else FileKind.DECLARED
+
+        if self._matches(path, self._rules.disposable):
+            return FileKind.GENERATED
+        if self._is_cache(path.parent) or path.name == "docker-init":
             return FileKind.GENERATED
 
         # Outside the application, tools keep their settings in hidden files. As in a directory of static
@@ -240,7 +275,10 @@ class WrittenContainerFiles:
         is_outside = self._home == PurePath("/") or not path.is_relative_to(self._home)
         is_hidden = any(part.startswith(".") for part in path.parts)
         is_system = is_outside and (is_hidden or is_covered(path, _SYSTEM_DIRECTORIES))
-        return file_kinds.classify_file(None, relative, is_static=is_system)
+        return file_kinds.classify_file(None, self._make_relative(path), is_static=is_system, assets=assets)
+
+    def _matches(self, path: PurePath, patterns: Collection[str]) -> bool:
+        return is_disposable(path, patterns) or is_disposable(self._make_relative(path), patterns)
 
     def _is_cache(self, directory: PurePath) -> bool:
         return any(map(file_kinds.is_cache_directory, self._make_relative(directory).parts))
@@ -249,49 +287,56 @@ class WrittenContainerFiles:
         """Strip the working directory, whose name, such as `/build`, says nothing about the files in it."""
         return path.relative_to(self._home if path.is_relative_to(self._home) else "/")
 
-    async def _choose_directory(self, path: PurePath) -> PurePath | None:
+    def _choose_directory(self, path: PurePath) -> PurePath | None:
         """Return where a volume should be mounted in order to keep a file. See `WrittenFile`."""
+        if self._kinds[path] is FileKind.DECLARED:
+            return next(parent for parent in path.parents if parent in self._new_mounts)
+
+        for directory in self._list_candidates(path):
+            # If time has run out before the directory was read, only its name is left to go by.
+            is_for_data = directory in self._added or file_kinds.is_data_directory(directory.name)
+            if not self._has_code.get(directory, not is_for_data):
+                return directory
+        return None
+
+    def _list_candidates(self, path: PurePath) -> list[PurePath]:
+        """Return the directories at which a volume could keep a file, starting with the best one."""
         parents = list(reversed(path.parents))
-        candidates = [parent for parent in parents if str(parent) in self._rules.new_mounts]
-        candidates += [parent for parent in parents if parent in self._mount_points]
+        candidates = [parent for parent in parents if parent in self._mount_points]
 
         # The next upload may get another subdirectory, so the outermost directory is the best one.
         if uploads := file_kinds.find_upload_directory(self._make_relative(path)):
             candidates.append(path.parents[len(self._make_relative(path).parts) - len(uploads.parts) - 1])
         candidates += [parent for parent in parents if parent in self._added]
-        candidates.append(path.parent)
+        return [*candidates, path.parent]
 
-        for directory in candidates:
-            if directory not in self._has_code:
-                self._has_code[directory] = await self._find_code(directory)
-            if not self._has_code[directory]:
-                return directory
-        return None
+    async def _check_for_code(self, directory: PurePath) -> bool:
+        if directory not in self._has_code:
+            self._has_code[directory] = await self._find_code(directory)
+        return self._has_code[directory]
 
     async def _find_code(self, directory: PurePath) -> bool:
         """Return whether the image has files in a directory, other than placeholders and sample data."""
-        if directory in self._added:
+        # The files of a volume are missing from the changes, so they would all pass for those of the image.
+        if directory in self._added or is_covered(directory, self._mount_points):
             return False
 
         archive = await self._reader.read_archive(directory, DIRECTORY_ARCHIVE_BYTES)
         if archive is None:
             return not file_kinds.is_data_directory(directory.name)
 
-        for member in _list_members(archive):
+        for member in list_members(archive):
             path = directory.parent / member.name
             is_sample = file_kinds.has_upload_suffix(path) or file_kinds.has_database_suffix(path)
-            if member.isfile() and not (path in self._changed or path.name.startswith(".") or is_sample):
+            is_written = path in self._changed or is_covered(path, self._mount_points)
+            if member.isfile() and not (is_written or path.name.startswith(".") or is_sample):
                 return True
 
         # A large database may have hidden the rest, and then only the directory's name is left to go by.
         return len(archive) == DIRECTORY_ARCHIVE_BYTES and not file_kinds.is_data_directory(directory.name)
 
 
-def _list_members(archive: bytes) -> Iterator[tarfile.TarInfo]:
+def list_members(archive: bytes) -> Iterator[tarfile.TarInfo]:
     """Yield the members of a tar archive whose end may be missing."""
     with suppress(tarfile.ReadError), tarfile.open(fileobj=io.BytesIO(archive), mode="r:") as members:
         yield from members
-
-
-def _has_database_header(archive: bytes, member: tarfile.TarInfo) -> bool:
-    return archive.startswith(file_kinds.SQLITE_HEADER, member.offset_data)

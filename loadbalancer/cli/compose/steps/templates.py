@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 
 from loadbalancer.api.plan import PlanNote
 from loadbalancer.cli.compose.checks import comparison, discarded_files
+from loadbalancer.cli.compose.checks.mounts import list_planned_mounts
 from loadbalancer.cli.compose.reading import definitions, tables
 from loadbalancer.cli.compose.reading.image import inspect_images
 from loadbalancer.cli.compose.reading.observed import ObservedProject
@@ -98,4 +99,5 @@ def list_discarded_files(
     for process in web.processes:
         existing = observed.list_replicas(web.fleet, web.get_process_type(process))
         current = (replica for replica in existing if replica not in stale)
-        yield from discarded_files.list_notes(process.service, current, web.settings.disposable)
+        mounts = list_planned_mounts(plan.model, process.service)
+        yield from discarded_files.list_notes(process.service, current, web.settings.disposable, mounts)

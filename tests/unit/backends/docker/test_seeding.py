@@ -12,10 +12,9 @@ from loadbalancer.backends.docker.backup_driver import DockerBackupDriver, Engin
 from loadbalancer.backends.docker.client import connect
 from loadbalancer.backends.docker.volumes.anonymous import AnonymousVolumes
 from loadbalancer.backends.docker.volumes.compose_names import ComposeVolumeResolver
-from loadbalancer.backends.docker.volumes.seeding import DockerVolumeSeeder, _Source
+from loadbalancer.backends.docker.volumes.salvage import group_first_copies
+from loadbalancer.backends.docker.volumes.seeding import DockerVolumeSeeder
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.config.values.mounts import parse_mount
-from loadbalancer.errors import BackendError
 from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes
 from tests.support.fake_engine import FakeEngine
 
@@ -58,17 +57,7 @@ async def test_backup_has_the_volume_that_a_rollback_has_detached(docker: Docker
     assert not await list_detached_volumes(backend, mock.Mock(versions=versions, serving_versions={2}))
 
 
-async def test_no_replica_mounts_a_volume_before_it_is_full(docker: Docker) -> None:
-    seeder = DockerVolumeSeeder(docker, "shop")
-    successor = DockerVolumeSeeder(docker, "shop")
-    mount = parse_mount("rows:/data")
-    sources = mock.AsyncMock(return_value=[_Source({}, "web-1", mount, has_only_uploads=False)])
-
-    async def copy(source: _Source, volume: str) -> None:
-        if volume == "rows":
-            with pytest.raises(BackendError, match="rows-web-1-"):
-                await successor.list_seeded_volumes(VERSION)
-
-    with mock.patch.multiple(seeder, _find_sources=sources, _copy=copy):
-        await seeder.seed(ServiceSpec(image="shop", volumes=("rows:/data",)), (), mock.MagicMock())
-    assert await successor.list_seeded_volumes(VERSION) == ["rows:/data"]
+def test_first_copies_go_to_their_own_volume() -> None:
+    copies = ["shop-web-1-0a1b2c3d", "shop-web-web-2-4e5f6a7b"]
+    groups = group_first_copies(["shop", "shop-web"], copies)
+    assert groups == {"shop": {"web-1": copies[0]}, "shop-web": {"web-2": copies[1]}}

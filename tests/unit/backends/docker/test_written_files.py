@@ -1,6 +1,8 @@
 """Which files of a container count as data, and what the plan advises for them."""
 
 import io
+import json
+import re
 import tarfile
 from collections.abc import Mapping
 from pathlib import PurePath
@@ -10,11 +12,12 @@ import pytest
 
 from loadbalancer.api.plan import PlanNote
 from loadbalancer.artifacts.folders.file_kinds import SQLITE_HEADER
+from loadbalancer.backends.docker.volumes import written_files
 from loadbalancer.backends.docker.volumes.writable_layer import ChangeKind
 from loadbalancer.backends.docker.volumes.written_files import ContainerReader, WrittenContainerFiles
 from loadbalancer.config.values.mounts import parse_mount
-from loadbalancer.fleet.model.container_data import ContainerData, ContainerRules
-from loadbalancer.platform.plan.container_notes import check_containers
+from loadbalancer.fleet.model.container_data import ContainerData, ContainerRules, NewVolume
+from loadbalancer.platform.plan.container_notes import DataSettings, check_containers
 
 IMAGE = (
     "/app/app.py",
@@ -61,7 +64,7 @@ async def inspect(*paths: str, contents: bytes = b"", rules: ContainerRules | No
 
 
 def get_note(data: ContainerData, *volumes: str) -> PlanNote:
-    (note,) = check_containers("shop", [data], volumes, [])
+    (note,) = check_containers("shop", [data], DataSettings(volumes, ["old/"], []))
     return note
 
 
@@ -71,7 +74,7 @@ async def test_stateless_container_has_no_data() -> None:
         *("/etc/nginx/nginx.conf", "/run/nginx.pid", "/var/cache/nginx/proxy_temp/", "/var/log/access"),
         *("/root/.npm/_logs/a.json", "/root/.config/go/telemetry/mode", "/usr/sbin/docker-init"),
     )
-    assert list(check_containers("shop", [data], (), [])) == []
+    assert list(check_containers("shop", [data])) == []
 
 
 async def test_container_is_not_read_if_everything_is_disposable() -> None:
@@ -88,7 +91,7 @@ async def test_container_is_not_read_if_everything_is_disposable() -> None:
         ("/data/rows.db-wal", "shop-data:/data"),
         ("/app/instance/rows.sqlite3", "shop-instance:/app/instance"),
         ("/app/media/2026/12/photo", "shop-media:/app/media"),
-        ("/var/lib/shop/orders.json", "shop-shop:/var/lib/shop"),
+        ("/var/lib/shop/db.json", "shop-shop:/var/lib/shop"),
     ],
 )
 async def test_data_asks_and_names_the_volume_that_keeps_it(path: str, volume: str) -> None:
@@ -109,12 +112,70 @@ async def test_file_without_a_telling_name_is_judged_by_its_header(contents: byt
     assert note.get("needs_confirmation", False) is asks
 
 
-async def test_database_among_the_code_must_move_even_if_a_volume_covers_it() -> None:
-    data = await inspect("/app/db.sqlite3", rules=ContainerRules(new_mounts=["/app"]))
+async def test_database_among_the_code_must_move() -> None:
+    note = get_note(await inspect("/app/db.sqlite3"))
+    assert [command["name"] for command in note["commands"]] == ["pause", "exec", "up", "resume"]
 
-    (covered,) = check_containers("shop", [data], ["code:/app"], [parse_mount("code:/app")])
-    assert covered["needs_confirmation"]
-    assert [command["name"] for command in get_note(data)["commands"]] == ["pause", "exec", "up", "resume"]
+
+async def test_settings_and_compiled_templates_cause_one_warning() -> None:
+    data = await inspect(
+        *("/config/caddy/autosave.json", "/data/caddy/instance.uuid", "/app/storage/views/0a1b.php"),
+        *("/vol/static/admin/base.css", "/vol/static/shop/logo.png"),
+    )
+    assert not get_note(data).get("needs_confirmation")
+
+
+@pytest.mark.parametrize(
+    "path", ["/app/db.json", "/app/a.png", "/app/uploads/7/a", "/pg/PG_VERSION", "/data/a.log"]
+)
+async def test_advised_value_of_disposable_answers_the_question(path: str) -> None:
+    note = get_note(await inspect(path, rules=ContainerRules(mounts=["/data"])))
+    (value,) = map(json.loads, re.findall(r"disposable = (\[.*\])", note["message"]))
+
+    assert value[0] == "old/"
+    assert not (await inspect(path, rules=ContainerRules(value, mounts=["/data"]))).files
+
+
+@pytest.mark.parametrize("disposable", [[], ["*"]])
+async def test_any_file_that_a_new_mount_would_hide_asks(disposable: list[str]) -> None:
+    data = await inspect("/data/sessions/home.html", rules=ContainerRules(disposable, mounts=["/data"]))
+    assert get_note(data)["needs_confirmation"]
+
+
+@pytest.mark.parametrize(
+    ("target", "expected"),
+    [
+        ("/data", [("notice", False)]),
+        ("/etc/nginx", [("notice", False), ("seeds_data", False)]),
+        ("/app", [("notice", False), ("seeds_data", True)]),
+    ],
+)
+async def test_new_volume_asks_only_if_it_hides_the_program(
+    target: str, expected: list[tuple[str, bool]]
+) -> None:
+    volume = NewVolume(parse_mount(f"new:{target}"), ["shop-1"], [PurePath(target)])
+    data = await inspect(
+        f"{target}/rows.db", rules=ContainerRules(mounts=[target], seeded=volume.directories)
+    )
+
+    notes = check_containers("shop", [data], DataSettings(to_seed=[volume]))
+    assert [(note["code"], note.get("needs_confirmation", False)) for note in notes] == expected
+
+
+async def test_check_that_runs_out_of_time_uses_what_it_has_seen(monkeypatch: pytest.MonkeyPatch) -> None:
+    class SlowContainer(MemoryContainer):
+        async def read_archive(self, path: PurePath, limit: int) -> bytes:
+            raise TimeoutError
+
+    docker = mock.Mock()
+    docker.containers.container().show = mock.AsyncMock(return_value={"Mounts": [], "Config": {}})
+    monkeypatch.setattr(written_files, "EngineReader", lambda *_: SlowContainer({"/app/uploads/1.png": b""}))
+
+    data = await written_files.inspect_container(docker, "1", "shop-1", ContainerRules())
+    warning, question = check_containers("shop", [data], DataSettings(to_seed=[]))
+    assert data.problem in warning["message"]
+    assert question["needs_confirmation"]
+    assert '"shop-uploads:/app/uploads"' in question["message"]
 
 
 @pytest.mark.parametrize("pattern", ["reports/", "/app/reports", "*.csv"])

@@ -1,0 +1,202 @@
+"""Copies whole directories of containers into a volume. All functions may raise `BackendError`.
+
+The engine does the work, as it does for `docker cp`. So the image needs no shell, the container may be frozen
+or stopped, and links, owners, modes and times are kept. The names of the files play no part.
+"""
+
+import asyncio
+import hashlib
+import io
+import tarfile
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from itertools import islice
+from pathlib import PurePath
+from typing import Any
+
+from aiodocker import Docker
+from aiohttp import StreamReader
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.backends.docker.client import engine_call, ignore_not_found, remove_container
+from loadbalancer.backends.docker.containers.config import LABEL_HOSTNAME, get_labels
+from loadbalancer.backends.docker.images.files import LABEL_COPY, parse_path_status
+from loadbalancer.backends.docker.volumes.anonymous import find_unnamed_mounts
+from loadbalancer.backends.docker.volumes.writable_layer import copy_path, list_changes
+from loadbalancer.backends.docker.volumes.written_files import EngineReader, list_members
+from loadbalancer.errors import BackendError
+
+BLOCK_BYTES = 64 * 1024
+
+_COPY_ROOT = PurePath("/.copy")
+"""The directory below which a container for a copy mounts its volume."""
+
+Listing = dict[str, tuple[bytes, bytes]]
+"""The type and the contents of each path in a directory. A file's contents are a digest."""
+
+
+@dataclass(frozen=True, slots=True)
+class Directory:
+    """A directory in a container.
+
+    Args:
+        name: What messages call the container.
+        path: The absolute path, without links.
+        is_changed: Whether it may differ from that of the container's image.
+    """
+
+    container_id: str
+    image: str
+    name: str
+    path: PurePath
+    is_changed: bool = True
+
+
+async def find_directory(docker: Docker, details: dict[str, Any], target: str) -> Directory | None:
+    """Return the directory that a new volume at `target` would hide in a replica, given its inspect data.
+
+    Return None if there is nothing to copy, or if another named volume or mount already keeps that directory.
+    """
+    container_id = details["Id"]
+    name = get_labels(details)[LABEL_HOSTNAME]
+    mount_points = {PurePath(mount["Destination"]) for mount in details["Mounts"]}
+    if PurePath(target) in mount_points and target not in find_unnamed_mounts(details):
+        return None
+
+    async with engine_call(f"read {target} of {name}", timeout=None):
+        with ignore_not_found():
+            path = await _resolve_links(docker, container_id, PurePath(target))
+            archive = await EngineReader(docker, container_id).read_archive(path, BLOCK_BYTES)
+            members = list(islice(list_members(archive), 2))
+            if not members or not members[0].isdir():
+                return None
+
+            # The engine lists only the changes of the writable layer, and not those of a volume.
+            is_written = str(path) in await list_changes(docker, container_id)
+            has_volume = any(
+                path.is_relative_to(other) or other.is_relative_to(path) for other in mount_points
+            )
+
+            # An empty directory counts if the program has created it, because the volume needs its owner.
+            if is_written or len(members) > 1:
+                return Directory(container_id, details["Image"], name, path, is_written or has_volume)
+    return None
+
+
+async def _resolve_links(docker: Docker, container_id: str, path: PurePath) -> PurePath:
+    """Follow the links in a path, as the engine does for a mount point. May raise `DockerError`."""
+    resolved = PurePath("/")
+    for name in path.parts[1:]:
+        # Only the header is read. HEAD would do, but aiodocker fails on an error response without a body.
+        params = {"path": str(resolved / name)}
+        async with docker._query(f"containers/{container_id}/archive", params=params) as response:
+            resolved /= parse_path_status(response.headers).get("linkTarget") or name
+    return resolved
+
+
+@asynccontextmanager
+async def open_volume(
+    docker: Docker, volume: str, image: str, name: str = "data"
+) -> AsyncIterator[Directory]:
+    """Make a volume a directory called `name`, in a container of `image` that is never started."""
+    path = _COPY_ROOT / name
+    config: dict[str, Any] = {
+        "Image": image,
+        "Entrypoint": ["none"],
+        "Labels": {LABEL_COPY: volume},
+        "HostConfig": {
+            "NetworkMode": "none",
+            "Mounts": [{"Type": "volume", "Source": volume, "Target": str(path)}],
+        },
+    }
+    async with engine_call(f"open the volume {volume}"):
+        container = await docker.containers.create(config)
+
+    try:
+        yield Directory(container.id, image, volume, path)
+    finally:
+        await asyncio.shield(remove_container(docker, container.id))
+
+
+async def copy_directory(docker: Docker, source: Directory, volume: str) -> None:
+    """Copy a directory into a volume, whose root gets the directory's owner and mode."""
+    async with (
+        open_volume(docker, volume, source.image, source.path.name) as target,
+        engine_call(f"copy {source.path} from {source.name} to the volume {volume}", timeout=None),
+    ):
+        await copy_path(docker, source.container_id, target.container_id, str(source.path), str(_COPY_ROOT))
+
+
+async def merge_directories(docker: Docker, sources: Sequence[Directory], volume: str) -> list[Directory]:
+    """Copy the first directory into an empty volume, with all others that fit. Return those that do not.
+
+    A directory is merged as a whole or not at all, because its files may belong together. The journal of one
+    database would corrupt another, for example.
+    """
+    first, *others = sources
+    merged = await _list_directory(docker, first) if others else {}
+
+    conflicting = []
+    for source in others:
+        listing = await _list_directory(docker, source)
+        if has_conflict(merged, listing):
+            conflicting.append(source)
+        elif not listing.keys() <= merged.keys():
+            await copy_directory(docker, source, volume)
+            merged |= listing
+
+    # The first directory is copied last, so that the paths that they share get its owners and modes.
+    await copy_directory(docker, first, volume)
+    return conflicting
+
+
+def has_conflict(one: Mapping[str, object], other: Mapping[str, object]) -> bool:
+    """Return whether two listings have different things at the same path."""
+    return any(one[path] != other[path] for path in one.keys() & other.keys())
+
+
+async def _list_directory(docker: Docker, source: Directory) -> Listing:
+    async with (
+        engine_call(f"read {source.path} of {source.name}", timeout=None),
+        docker._query(
+            f"containers/{source.container_id}/archive",
+            params={"path": str(source.path)},
+            headers={"Accept-Encoding": "identity"},
+        ) as response,
+    ):
+        try:
+            return await asyncio.to_thread(_list_archive, _BlockingStream(response.content))
+        except tarfile.TarError as error:
+            message = f"cannot read {source.path} of {source.name}: {error}"
+            raise BackendError(message, code=ErrorCode.DOCKER_ERROR) from None
+
+
+def _list_archive(stream: io.RawIOBase) -> Listing:
+    listing: Listing = {}
+    with tarfile.open(fileobj=stream, mode="r|", bufsize=BLOCK_BYTES) as archive:
+        for member in archive:
+            # Every name starts with that of the directory itself.
+            path = member.name.partition("/")[2]
+
+            if member.islnk():
+                listing[path] = listing[member.linkname.partition("/")[2]]
+            elif member.isfile() and (contents := archive.extractfile(member)):
+                digest = hashlib.sha256()
+                while block := contents.read(BLOCK_BYTES):
+                    digest.update(block)
+                listing[path] = (tarfile.REGTYPE, digest.digest())
+            else:
+                listing[path] = (member.type, member.linkname.encode(errors="surrogateescape"))
+    return listing
+
+
+class _BlockingStream(io.RawIOBase):
+    """Lets `tarfile` read the body of a response from a worker thread."""
+
+    def __init__(self, body: StreamReader) -> None:
+        self._body = body
+        self._loop = asyncio.get_running_loop()
+
+    def read(self, size: int = -1) -> bytes:
+        return asyncio.run_coroutine_threadsafe(self._body.read(size), self._loop).result()

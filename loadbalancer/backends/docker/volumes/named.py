@@ -1,0 +1,47 @@
+"""Creates, finds and removes named volumes. All functions may raise `BackendError`."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from aiodocker import Docker
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.backends.docker.client import engine_call, ignore_not_found, remove_container
+from loadbalancer.backends.docker.images.files import LABEL_COPY
+from loadbalancer.errors import BackendError
+
+
+async def volume_exists(docker: Docker, name: str) -> bool:
+    async with engine_call(f"find the volume {name}"):
+        with ignore_not_found():
+            await docker.volumes.get(name)  # type: ignore[no-untyped-call]
+            return True
+    return False
+
+
+async def list_volumes(docker: Docker, label: str, value: str) -> list[dict[str, Any]]:
+    """Return the inspect data of the volumes whose `label` has this value."""
+    filters = {"label": [f"{label}={value}"]}
+    async with engine_call("list the volumes"):
+        listed: dict[str, Any] = await docker.volumes.list(filters=filters)  # type: ignore[no-untyped-call]
+    return list(listed["Volumes"] or ())
+
+
+async def create_volume(docker: Docker, name: str, labels: Mapping[str, str] | None = None) -> None:
+    # The engine would accept the name of an existing volume, whose files a copy would then overwrite.
+    if await volume_exists(docker, name):
+        message = f"the volume {name} already exists; remove it, or choose another name in `volume`"
+        raise BackendError(message, code=ErrorCode.VOLUME_IN_USE)
+
+    async with engine_call(f"create the volume {name}"):
+        await docker.volumes.create({"Name": name, "Labels": labels})  # type: ignore[no-untyped-call]
+
+
+async def remove_volume(docker: Docker, name: str) -> None:
+    """Remove a volume if it exists, together with the containers that an interrupted copy has left on it."""
+    async with engine_call(f"remove the volume {name}"):
+        for container in await docker.containers.list(all=True, filters={"label": [f"{LABEL_COPY}={name}"]}):
+            await remove_container(docker, container.id)
+
+        with ignore_not_found():
+            await (await docker.volumes.get(name)).delete()  # type: ignore[no-untyped-call]

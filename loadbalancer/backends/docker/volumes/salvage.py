@@ -1,0 +1,112 @@
+"""Completes an interrupted copy into a new volume after some of its replicas have been removed.
+
+Release 1.4.0 removed all of them. It had first copied the directory of each one to a volume
+`VOLUME-HOSTNAME-TOKEN`, so those first copies may be all that is left. Nothing that is found here is deleted.
+"""
+
+import re
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import AsyncExitStack
+
+import structlog
+from aiodocker import Docker
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.backends.docker.images.resolver import get_image_id
+from loadbalancer.backends.docker.volumes.directories import (
+    Directory,
+    copy_directory,
+    merge_directories,
+    open_volume,
+)
+from loadbalancer.backends.docker.volumes.named import create_volume, remove_volume, volume_exists
+from loadbalancer.errors import BackendError
+from loadbalancer.util.clock_and_random import new_token
+
+log = structlog.get_logger(__name__)
+
+
+def group_first_copies(volumes: Collection[str], copies: Sequence[str]) -> dict[str, dict[str, str]]:
+    """Return the first copies of each volume, by the hostname of their replica."""
+    groups: dict[str, dict[str, str]] = {volume: {} for volume in volumes}
+    for copy in copies:
+        # The name of one volume may start with that of another, as `shop-data-old` does.
+        for volume in sorted(volumes, key=len, reverse=True):
+            if match := re.fullmatch(rf"{re.escape(volume)}-(.*\D.*)-\w+", copy):
+                groups[volume][match[1]] = copy
+                break
+    return groups
+
+
+async def find_image(docker: Docker, candidates: Sequence[str], marker: str) -> str:
+    """Return one of the images that the engine has. It reaches a volume only through a container."""
+    for candidate in candidates:
+        if image := await get_image_id(docker, candidate):
+            return image
+
+    raise BackendError(
+        "cannot complete an interrupted copy into a volume, because no image of the service is left; copy "
+        f"the files from the volumes that `docker volume inspect {marker}` names, and remove that volume",
+        code=ErrorCode.IMAGE_NOT_FOUND,
+    )
+
+
+async def salvage_volume(
+    docker: Docker,
+    volume: str,
+    labels: Mapping[str, str],
+    copies: Mapping[str, str],
+    replicas: Sequence[Directory],
+    image: str,
+) -> None:
+    """Fill a volume anew with everything that is left of its files. May raise `BackendError`.
+
+    Args:
+        copies: The first copies, by hostname.
+        replicas: The directories of the containers that still exist, which are newer than their copies.
+        image: Any image that the engine has.
+    """
+    kept = [copy for copy in copies.values() if await volume_exists(docker, copy)]
+
+    async with AsyncExitStack() as stack:
+        ordered = list(replicas)
+        for hostname, copy in copies.items():
+            if copy in kept and all(replica.name != hostname for replica in replicas):
+                ordered.append(await stack.enter_async_context(open_volume(docker, copy, image)))
+
+        # The unfinished volume may have files that exist nowhere else, but also one that is cut off.
+        if await volume_exists(docker, volume):
+            unfinished = f"{volume}-interrupted-{new_token(4)}"
+            await create_volume(docker, unfinished)
+            async with open_volume(docker, volume, image) as directory:
+                await copy_directory(docker, directory, unfinished)
+            await remove_volume(docker, volume)
+
+            kept.append(unfinished)
+            ordered.append(await stack.enter_async_context(open_volume(docker, unfinished, image)))
+
+        if not ordered:
+            return
+        await create_volume(docker, volume, labels)
+        conflicting = await merge_directories(docker, ordered, volume)
+
+    # The containers are about to be removed, so their files need a volume too.
+    for replica in conflicting:
+        if replica in replicas:
+            kept.append(f"{volume}-{replica.name}-{new_token(4)}")
+            await create_volume(docker, kept[-1])
+            await copy_directory(docker, replica, kept[-1])
+
+    log_unused_copies(volume, kept)
+
+
+def log_unused_copies(volume: str, copies: Collection[str]) -> None:
+    for copy in copies:
+        log.warning(
+            "volume is no longer used",
+            code=LogCode.VOLUME_UNUSED,
+            volume=copy,
+            reason=f"it is left from an interrupted copy into the volume {volume}",
+            remedy=f"if the service has all its files, run: docker volume rm {copy}",
+        )
