@@ -228,6 +228,7 @@ class LogCode(StrEnum):
     VOLUME_IN_USE = "volume_in_use"
     VOLUME_MISSING = "volume_missing"
     VOLUME_SEEDED = "volume_seeded"
+    VOLUME_SEEDING_INTERRUPTED = "volume_seeding_interrupted"
     VOLUME_SHARED = "volume_shared"
     VOLUME_UNUSED = "volume_unused"
     WEBHOOK_DELIVERY_FAILED = "webhook_delivery_failed"
