@@ -11,7 +11,7 @@ import tarfile
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from itertools import islice
+from itertools import compress, islice
 from pathlib import PurePath
 from typing import Any
 
@@ -43,45 +43,62 @@ class Directory:
     Args:
         name: What messages call the container.
         path: The absolute path, without links.
-        is_changed: Whether it may differ from that of the container's image.
     """
 
     container_id: str
     image: str
     name: str
     path: PurePath
-    is_changed: bool = True
+    is_empty: bool = False
 
 
-async def find_directory(docker: Docker, details: dict[str, Any], target: str) -> Directory | None:
-    """Return the directory that a new volume at `target` would hide in a replica, given its inspect data.
+async def find_sources(docker: Docker, replicas: Sequence[dict[str, Any]], target: str) -> list[Directory]:
+    """Return the directories with which a new volume at `target` starts, given the replicas' inspect data."""
+    async with engine_call(f"read {target} of the replicas", timeout=None):
+        found = await asyncio.gather(*(_find_directory(docker, details, target) for details in replicas))
+        directories = [directory for directory in found if directory is not None]
 
-    Return None if there is nothing to copy, or if another named volume or mount already keeps that directory.
-    """
-    container_id = details["Id"]
-    name = get_labels(details)[LABEL_HOSTNAME]
-    mount_points = {PurePath(mount["Destination"]) for mount in details["Mounts"]}
-    if PurePath(target) in mount_points and target not in find_unnamed_mounts(details):
+        # Listing a container's changes takes seconds, and they would decide nothing here.
+        if len(directories) == 1 and not directories[0].is_empty:
+            return directories
+
+        by_id = {details["Id"]: details for details in replicas}
+        checks = [_may_be_changed(docker, by_id[each.container_id], each) for each in directories]
+        changed = list(compress(directories, await asyncio.gather(*checks)))
+
+    # A replica that has changed nothing would only bring back what another one has edited or deleted.
+    return changed or [directory for directory in directories if not directory.is_empty][:1]
+
+
+async def _find_directory(docker: Docker, details: dict[str, Any], target: str) -> Directory | None:
+    """Return the directory at `target`, unless there is none, or a named volume or another mount keeps it."""
+    if PurePath(target) in _list_mount_points(details) and target not in find_unnamed_mounts(details):
         return None
 
-    async with engine_call(f"read {target} of {name}", timeout=None):
-        with ignore_not_found():
-            path = await _resolve_links(docker, container_id, PurePath(target))
-            archive = await EngineReader(docker, container_id).read_archive(path, BLOCK_BYTES)
-            members = list(islice(list_members(archive), 2))
-            if not members or not members[0].isdir():
-                return None
-
-            # The engine lists only the changes of the writable layer, and not those of a volume.
-            is_written = str(path) in await list_changes(docker, container_id)
-            has_volume = any(
-                path.is_relative_to(other) or other.is_relative_to(path) for other in mount_points
-            )
-
-            # An empty directory counts if the program has created it, because the volume needs its owner.
-            if is_written or len(members) > 1:
-                return Directory(container_id, details["Image"], name, path, is_written or has_volume)
+    with ignore_not_found():
+        path = await _resolve_links(docker, details["Id"], PurePath(target))
+        archive = await EngineReader(docker, details["Id"]).read_archive(path, BLOCK_BYTES)
+        members = list(islice(list_members(archive), 2))
+        if members and members[0].isdir():
+            name = get_labels(details)[LABEL_HOSTNAME]
+            return Directory(details["Id"], details["Image"], name, path, is_empty=len(members) == 1)
     return None
+
+
+async def _may_be_changed(docker: Docker, details: dict[str, Any], directory: Directory) -> bool:
+    """Return whether a directory may differ from that of the image. An empty one does if the program has
+    created it, and the volume then needs its owner.
+    """
+    # The engine lists only the changes of the writable layer, and not those of a volume.
+    for mount_point in _list_mount_points(details):
+        if directory.path.is_relative_to(mount_point) or mount_point.is_relative_to(directory.path):
+            return not directory.is_empty
+
+    return str(directory.path) in await list_changes(docker, directory.container_id)
+
+
+def _list_mount_points(details: dict[str, Any]) -> list[PurePath]:
+    return [PurePath(mount["Destination"]) for mount in details["Mounts"]]
 
 
 async def _resolve_links(docker: Docker, container_id: str, path: PurePath) -> PurePath:
