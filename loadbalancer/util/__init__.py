@@ -12,6 +12,7 @@ The modules, in reading order:
 - `backoff`: exponential backoff.
 - `clock_and_random`: clocks and random sources, which a simulation can replace.
 - `private_files`: atomic writes of files that contain secrets.
+- `pip_settings`: reads the indexes that pip is configured to use.
 - `processes`: tells whether another process is running.
 - `waiting`: waits for the first of several events.
 - `printable`: escapes untrusted text for a terminal.

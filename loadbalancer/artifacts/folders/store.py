@@ -7,7 +7,7 @@
     NAME.shared             exists while the folder's files may be hard links into contents/
     NAME.built              was written when the commands that prepare the folder ended
 
-`persistent_paths` and `data_merge` describe the other files.
+`persistent_paths`, `data_merge` and `backends.process.package_managers` describe the other files.
 
 Programs modify their files: `npm install` its lock file, SQLite its database. With hard links, such a write
 would change every version. A folder therefore has private copies while in use, and hard links only while
@@ -252,6 +252,7 @@ class FolderStore:
             return
         for file in (
             self.root / f"{name}.built",
+            self.root / f"{name}.constraints",
             self.root / f"{name}.linked",
             self.root / f"{name}.merged",
             self.root / f"{name}.dependencies",  # Only release 1.4.0 has written this file.

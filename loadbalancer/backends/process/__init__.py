@@ -13,6 +13,7 @@ The modules, in reading order:
 - `job_streams`: the pipes or the terminal of an attached job.
 - `job_locks`: detects the jobs of a killed load balancer.
 - `command`: builds a replica's command line and environment.
+- `package_managers`: makes uv copy packages, and use pip's indexes.
 - `health_command`: runs the health command of a worker.
 - `freezer`: freezes the processes of replicas and jobs.
 - `freeze_guard`: the program that does so, and that thaws them if the load balancer is killed.

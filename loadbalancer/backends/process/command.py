@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from loadbalancer import bundled
+from loadbalancer.backends.process.package_managers import UV_DEFAULTS
 
 _PYTHON_PATTERN = re.compile(r"python[0-9.]*")
 _PROBE_TIMEOUT_SECONDS = 10.0
@@ -30,13 +31,15 @@ print(next(filter(os.path.exists, files), ""))
 
 
 def build_folder_env(folder: Path | None, environ: dict[str, str]) -> dict[str, str]:
-    """Return `environ` adjusted for a process that runs in an uploaded folder: `PWD` is the folder, and its
-    `.venv/bin` is first on the PATH. If `folder` is None, return `environ` unchanged.
+    """Return `environ` adjusted for a process that runs in an uploaded folder: `PWD` is the folder, its
+    `.venv/bin` is first on the PATH, and uv has safe defaults. If `folder` is None, return it unchanged.
     """
     if folder is None:
         return environ
+
     others = {name: value for name, value in environ.items() if name != "VIRTUAL_ENV"}
-    return others | {"PWD": str(folder), "PATH": f"{folder}/.venv/bin:{environ.get('PATH', os.defpath)}"}
+    search_path = f"{folder}/.venv/bin:{environ.get('PATH', os.defpath)}"
+    return UV_DEFAULTS | others | {"PWD": str(folder), "PATH": search_path}
 
 
 async def build_argv(command: str, environ: Mapping[str, str], folder: Path | None = None) -> list[str]:
