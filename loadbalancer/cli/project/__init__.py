@@ -9,6 +9,7 @@ The modules, in reading order:
 - `detection`: the rules of `init`.
 - `guess`: the result of such a rule.
 - `python_rules`: the rules for Python projects.
+- `python_build`: the commands that install a project's Python and its packages.
 - `django_rules`: the rules for the settings of Django.
 - `node_rules`: the rules for a `package.json`.
 - `static_rules`: the rule for a directory with an `index.html`.
@@ -16,6 +17,7 @@ The modules, in reading order:
 - `data_rules`: the rules for `persist` and `volume`.
 - `ignore_file`: the `.dockerignore` that `init` writes.
 - `file`: reads a project's file, and resolves its paths on the client.
+- `reused_marker`: the hint for a `build-command` that tests for `.reused`.
 - `destination`: keeps a destination from inheriting the secrets, data and names of production.
 - `dates`: rejects the TOML values that JSON lacks, for `apply` too.
 - `code`: the folder or image of a project's service.

@@ -10,6 +10,7 @@ from pathlib import Path
 from loadbalancer.cli.project import data_rules, django_rules, node_rules, python_rules, static_rules
 from loadbalancer.cli.project.dockerfile import find_exposed_port, read_image
 from loadbalancer.cli.project.guess import Guess, list_files, read_source
+from loadbalancer.cli.project.python_build import add_python_build, has_dependency_file
 from loadbalancer.config.values.text_file import read_text
 
 _GO_BUILD = "go build -o bin/"
@@ -103,11 +104,11 @@ def _adapt_to_containers(guess: Guess) -> Guess:
     """Return what a server of containers needs in place of a folder. It runs no `build-command`."""
     if guess.has_replicas:
         step = "the server runs containers, so add a Dockerfile whose program listens on 0.0.0.0:$PORT"
-        return Guess(guess.found, {"build": "."}, [step])
+        return Guess(guess.found, {"build": "."}, [step], lacks_files=True)
 
     step = f"the server runs containers, so build the site here before each `up`: {guess.build[-1]}"
     options = {key: value for key, value in guess.options.items() if key in ("static", "spa")}
-    return Guess(guess.found, options, [step])
+    return Guess(guess.found, options, [*guess.steps, step])
 
 
 def _guess_procfile(directory: Path) -> Guess | None:
@@ -119,11 +120,9 @@ def _guess_procfile(directory: Path) -> Guess | None:
     web = match[1].strip() if match else ""
     guess = Guess("a Procfile", {"procfile": "Procfile"})
 
-    servers = re.findall(r"\b(gunicorn|uvicorn)\b", web)[:1]
-    guess.build = [
-        *node_rules.list_node_steps(directory),
-        *python_rules.list_python_steps(directory, *servers),
-    ]
+    guess.build = node_rules.list_node_steps(directory)
+    if has_dependency_file(directory):
+        add_python_build(guess, directory, *re.findall(r"\b(gunicorn|uvicorn)\b", web)[:1])
     if programs := _find_go_programs(directory):
         guess.build.append(f"{_GO_BUILD} {' '.join(programs.values())}")
         # Heroku has bin/ on the PATH, so a Procfile for it names the program without its directory.
@@ -135,11 +134,24 @@ def _guess_procfile(directory: Path) -> Guess | None:
     if queue := re.search(r"\b(celery|rq|dramatiq|sidekiq)\b", text):
         guess.steps.append(f"run a broker for {queue[1]}, such as Redis, and set its address in `env`")
 
-    # Unless it is given an address, gunicorn reads $PORT by itself.
-    uses_port = "PORT" in web or re.search(r"\bgunicorn\b(?!.* (-b|--bind))", web)
-    if web and not uses_port and not _reads_port_in_go(directory):
-        guess.steps.append("make sure that the Procfile's web command listens on $PORT")
+    if web and (step := _check_web_address(directory, web)):
+        guess.steps.append(step)
     return guess
+
+
+def _check_web_address(directory: Path, web: str) -> str:
+    """Return what the user must do so that a Procfile's web command listens on 127.0.0.1:$PORT, or ""."""
+    reason = "or other machines can bypass the load balancer"
+    if re.search(r"0\.0\.0\.0|(?<!\S)(--bind=)?:\$\{?PORT", web):
+        return f"make the Procfile's web command listen on 127.0.0.1 instead of all addresses, {reason}"
+
+    # Unless it is given an address, gunicorn reads $PORT by itself, and listens on all addresses.
+    if re.search(r"\bgunicorn\b(?!.* (-b|--bind))", web):
+        return f"add --bind 127.0.0.1:$PORT to gunicorn in the Procfile, {reason}"
+
+    if "PORT" in web or _reads_port_in_go(directory):
+        return ""
+    return "make sure that the Procfile's web command listens on 127.0.0.1:$PORT"
 
 
 def _guess_hugo(directory: Path) -> Guess | None:
@@ -154,9 +166,10 @@ def _guess_mkdocs(directory: Path) -> Guess | None:
         return None
 
     theme = "mkdocs-material" if "material" in read_source(directory / "mkdocs.yml") else "mkdocs"
-    build = python_rules.list_python_steps(directory, theme)
-    build = build or ["python3 -m venv .venv", f".venv/bin/pip install {theme}"]
-    return Guess("a site that MkDocs builds", {"static": "site"}, build=[*build, "mkdocs build"])
+    guess = Guess("a site that MkDocs builds", {"static": "site"})
+    add_python_build(guess, directory, theme)
+    guess.build.append("mkdocs build")
+    return guess
 
 
 def _guess_go(directory: Path) -> Guess | None:

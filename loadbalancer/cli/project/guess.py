@@ -1,7 +1,7 @@
 """The result of a rule of `init`, and what several rules share."""
 
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -27,25 +27,21 @@ class Guess:
 
     Args:
         build: The commands that make up `build-command`.
+        notes: Sentences about what the rule has chosen.
+        lacks_files: Whether nothing can be built until the user has added the file that the first step names.
     """
 
     found: str
     options: dict[str, Value]
     steps: list[str] = field(default_factory=list)
     build: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+    lacks_files: bool = False
 
     @property
     def has_replicas(self) -> bool:
         """Whether a program runs. Otherwise, the service is a static site."""
         return "static" not in self.options or not self.options.keys().isdisjoint(("command", "procfile"))
-
-
-def find_installer(directory: Path, installers: Mapping[str, str]) -> list[str]:
-    """Return a list with the command of the first file that exists, or an empty list."""
-    for name, command in installers.items():
-        if (directory / name).is_file():
-            return [command]
-    return []
 
 
 def list_files(directory: Path, patterns: Iterable[str]) -> list[Path]:

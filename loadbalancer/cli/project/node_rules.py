@@ -5,21 +5,10 @@ import re
 from pathlib import Path
 from typing import Any
 
-from loadbalancer.cli.project.guess import (
-    COMMAND_STEP,
-    Guess,
-    find_installer,
-    list_files,
-    read_source,
-)
+from loadbalancer.cli.project.guess import COMMAND_STEP, Guess, list_files, read_source
 from loadbalancer.config.values.text_file import read_text
 
-_INSTALLERS = {
-    "package-lock.json": "npm ci --include=dev",
-    "pnpm-lock.yaml": "{pnpm} install --frozen-lockfile --prod=false",
-    "yarn.lock": "npx --yes yarn install --frozen-lockfile",
-    "package.json": "npm install --include=dev",
-}
+_LOCK_FILES = ("package-lock.json", "pnpm-lock.yaml", "yarn.lock", "bun.lock", "bun.lockb")
 
 _PNPM_BY_LOCKFILE = {"5": "7", "6": "8", "9": "10"}
 """The major version of pnpm for that of a lock file. Other versions of pnpm refuse or rewrite the file."""
@@ -33,8 +22,7 @@ _SITE_GENERATORS = {
     "react-scripts build": ("build", True),
 }
 
-_SERVER_PACKAGES = ("@astrojs/node", "@sveltejs/adapter-node")
-"""With one of these, a generator builds a server, and not a directory of pages."""
+_PORT_STEP = "make sure that the program listens on process.env.PORT, at the address 127.0.0.1"
 
 
 def guess_node(directory: Path) -> Guess | None:
@@ -43,16 +31,25 @@ def guess_node(directory: Path) -> Guess | None:
 
     package = _read_package(directory)
     build = list_node_steps(directory)
+    scripts = _get_table(package, "scripts")
+    start = str(scripts.get("start") or "")
+
+    if "@sveltejs/kit" in _list_dependencies(package):
+        return _guess_sveltekit(directory, start, build)
     if site := _guess_generated_site(directory, package, build):
         return site
 
-    start = _get_table(package, "scripts").get("start")
     if start == "next start":
         command = "npm start -- --hostname 127.0.0.1"
         return Guess("a Next.js project", {"command": command}, build=build)
+
+    # `nest start` compiles the project again, in the folder from which the other replicas are running.
+    if start.startswith("nest start"):
+        command = "npm run start:prod" if "start:prod" in scripts else "node dist/main"
+        return Guess("a NestJS project", {"command": command}, [_PORT_STEP], build)
+
     if start or (directory / "server.js").is_file():
-        step = "make sure that the program listens on process.env.PORT"
-        return Guess("a package.json", {"command": "npm start"}, [step], build)
+        return Guess("a package.json", {"command": "npm start"}, [_PORT_STEP], build)
     return Guess("a package.json without a start script", {}, [COMMAND_STEP], build)
 
 
@@ -62,22 +59,85 @@ def list_node_steps(directory: Path) -> list[str]:
         return []
 
     package = _read_package(directory)
-    (installer,) = find_installer(directory, _INSTALLERS)
-    runner = "npm"
-    if "{pnpm}" in installer:
-        # The scripts of such a project often call pnpm themselves, and find it only if it runs them.
-        runner = f"npx --yes pnpm@{_choose_pnpm_version(directory, package)}"
-        installer = installer.format(pnpm=runner)
-
+    installer, runner = _choose_package_manager(directory, package)
     if "build" in _get_table(package, "scripts"):
         return [installer, f"{runner} run build"]
     return [installer]
 
 
+def _choose_package_manager(directory: Path, package: dict[str, Any]) -> tuple[str, str]:
+    """Return the command that installs the packages, and the program that runs the scripts.
+
+    pnpm and Bun are told to make no hard links into their caches, through which a build could change the
+    files of other versions.
+    """
+    lock_file = next((name for name in _LOCK_FILES if (directory / name).is_file()), None)
+
+    if lock_file == "pnpm-lock.yaml":
+        # The scripts of such a project often call pnpm themselves, and find it only if it runs them.
+        pnpm = f"npx --yes pnpm@{_choose_pnpm_version(directory, package)}"
+        return f"{pnpm} install --frozen-lockfile --prod=false --package-import-method=clone-or-copy", pnpm
+
+    if lock_file in ("bun.lock", "bun.lockb"):
+        return "npx --yes bun install --frozen-lockfile --backend=copyfile", "npx --yes bun"
+
+    if lock_file == "yarn.lock" and "__metadata:" in read_source(directory / lock_file):
+        # Yarn 2 and later are another package. By default they write no `node_modules`, which npm needs.
+        pinned = re.match(r"yarn@(\d[\w.-]*)", str(package.get("packageManager")))
+        yarn = f"npx --yes @yarnpkg/cli-dist@{pinned[1] if pinned else 'latest'}"
+        return f"YARN_NODE_LINKER=node-modules {yarn} install --immutable", "npm"
+
+    if lock_file == "yarn.lock":
+        return "npx --yes yarn install --frozen-lockfile", "npm"
+
+    # An audit asks the registry about every package, even if all of them come from the cache.
+    return f"npm {'ci' if lock_file else 'install'} --include=dev --no-audit", "npm"
+
+
+def _guess_sveltekit(directory: Path, start: str, build: list[str]) -> Guess:
+    """Follow the adapter, which decides whether the build is a server, a directory of pages or neither."""
+    config = read_source(*list_files(directory, ("svelte.config.*", "vite.config.*")))
+    config = re.sub(r"(?m)^\s*//.*", "", config)
+    adapters = re.findall(r"""["']@sveltejs/adapter-(\w+)["']""", config)
+
+    if "static" in adapters and "node" not in adapters:
+        guess = Guess(
+            "a static SvelteKit site", {"static": _find_option(config, "pages") or "build"}, [], build
+        )
+        fallback = _find_option(config, "fallback")
+        if fallback == "index.html":
+            guess.options["spa"] = True
+        elif fallback not in ("", "404.html"):
+            guess.steps.append("set the adapter's `fallback` to index.html, and add spa = true to lb.toml")
+        return guess
+
+    # A start script may run a server of the project's own, or only one of Vite's servers for development.
+    program = (
+        "npm start" if start and "vite" not in start else f"node {_find_option(config, 'out') or 'build'}"
+    )
+
+    # Without the header, the server takes every site for HTTPS, and refuses the forms of one that is not.
+    command = f"env HOST=127.0.0.1 PROTOCOL_HEADER=x-forwarded-proto {program}"
+    guess = Guess("a SvelteKit project", {"command": command}, [], build)
+
+    if "node" not in adapters:
+        guess.steps.append(
+            "the project's adapter builds no server for Node; add the package @sveltejs/adapter-node, and "
+            "import the adapter from that in svelte.config.js"
+        )
+    return guess
+
+
+def _find_option(config: str, name: str) -> str:
+    """Return the path that a JavaScript object gives as the value of a key, or ""."""
+    match = re.search(rf"""\b{name}["']?\s*:\s*["']([\w./-]+)["']""", config)
+    return match[1] if match else ""
+
+
 def _guess_generated_site(directory: Path, package: dict[str, Any], build: list[str]) -> Guess | None:
     scripts = _get_table(package, "scripts")
-    packages = {*_get_table(package, "dependencies"), *_get_table(package, "devDependencies")}
-    if not packages.isdisjoint(_SERVER_PACKAGES):
+    packages = _list_dependencies(package)
+    if "@astrojs/node" in packages:  # Astro then builds a server, and not a directory of pages.
         return None
 
     # A build script may only call other scripts, such as `build:html`.
@@ -120,6 +180,10 @@ def _read_package(directory: Path) -> dict[str, Any]:
     except json.JSONDecodeError as error:
         raise ValueError(f"package.json is not valid JSON: {error}") from None
     return package if isinstance(package, dict) else {}
+
+
+def _list_dependencies(package: dict[str, Any]) -> set[str]:
+    return {*_get_table(package, "dependencies"), *_get_table(package, "devDependencies")}
 
 
 def _get_table(package: dict[str, Any], key: str) -> dict[str, Any]:

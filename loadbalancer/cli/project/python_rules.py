@@ -3,29 +3,8 @@
 import re
 from pathlib import Path
 
-from loadbalancer.cli.project.guess import (
-    COMMAND_STEP,
-    Guess,
-    find_installer,
-    list_files,
-    read_source,
-)
-
-_CREATE_VENV = "python3 -m venv .venv"
-
-# Poetry gets an environment of its own, because the lock file may pin other versions of what Poetry needs.
-_POETRY = (
-    "python3 -m venv .poetry && .poetry/bin/pip install poetry && "
-    ".poetry/bin/poetry install --only main --compile{options} && rm -r .poetry"
-)
-
-_INSTALLERS = {
-    "requirements.txt": f"{_CREATE_VENV} && .venv/bin/pip install -r requirements.txt",
-    "uv.lock": "uv sync --frozen --compile-bytecode",
-    "poetry.lock": f"{_CREATE_VENV} && {_POETRY}",
-    "Pipfile": f"{_CREATE_VENV} && .venv/bin/pip install pipenv && .venv/bin/pipenv install",
-    "pyproject.toml": f"{_CREATE_VENV} && .venv/bin/pip install .",
-}
+from loadbalancer.cli.project.guess import COMMAND_STEP, Guess, list_files, read_source
+from loadbalancer.cli.project.python_build import add_python_build, has_dependency_file
 
 _MODULES = ("app.py", "main.py", "wsgi.py", "server.py", "app/main.py", "*/main.py", "*/__init__.py")
 
@@ -80,31 +59,12 @@ def guess_streamlit(directory: Path) -> Guess | None:
 
 
 def guess_python(directory: Path) -> Guess | None:
-    build = list_python_steps(directory)
-    return Guess("a Python project", {}, [COMMAND_STEP], build) if build else None
+    if not has_dependency_file(directory):
+        return None
 
-
-def list_python_steps(directory: Path, *programs: str) -> list[str]:
-    """Return the commands that install the project's dependencies, or nothing if it lists none.
-
-    Args:
-        programs: Packages to install as well. One that the project lists keeps its version.
-    """
-    build = find_installer(directory, _INSTALLERS)
-    if build == [_INSTALLERS["pyproject.toml"]] and "[tool.poetry" in read_source(
-        directory / "pyproject.toml"
-    ):
-        build = [_INSTALLERS["poetry.lock"]]
-
-    if build == [_INSTALLERS["poetry.lock"]]:
-        # Most applications are no packages. Code below src/ can be imported only if it is installed.
-        is_package = bool(list_files(directory, ("src/*/__init__.py",)))
-        build = [build[0].format(options="" if is_package else " --no-root")]
-
-    if build and programs:
-        pip = "uv pip" if build == [_INSTALLERS["uv.lock"]] else ".venv/bin/pip"
-        build.append(f"{pip} install {' '.join(programs)}")
-    return build
+    guess = Guess("a Python project", {}, [COMMAND_STEP])
+    add_python_build(guess, directory)
+    return guess
 
 
 def find_migration(directory: Path) -> str:
@@ -125,10 +85,11 @@ def find_migration(directory: Path) -> str:
 
 
 def _describe_server(directory: Path, framework: str, command: str) -> Guess:
-    # Many projects list no production server.
-    program = command.split()[0]
-    guess = Guess(f"a {framework} project", {"command": command}, build=list_python_steps(directory, program))
-    if not guess.build:
+    guess = Guess(f"a {framework} project", {"command": command})
+    if not has_dependency_file(directory):
         guess.steps.append("list the dependencies in requirements.txt")
-        guess.build = [_INSTALLERS["requirements.txt"], f".venv/bin/pip install {program}"]
+        guess.lacks_files = True
+
+    # Many projects list no production server.
+    add_python_build(guess, directory, command.split()[0])
     return guess

@@ -1,7 +1,7 @@
 """The rule of `init` for a directory with an `index.html`.
 
 A static site sends each file as it is, so visitors could read a program, its passwords and its data. The rule
-therefore refuses a directory with a file that may not be meant for them.
+therefore refuses a directory with such a file, and warns about a file of a type that it does not know.
 """
 
 import re
@@ -63,7 +63,7 @@ _LINK = re.compile(r"""(?:["']|\b(?:href|src)=|\burl\()([^"'<>()?#\n]+)(?=["'>)?
 
 
 def guess_static(directory: Path) -> Guess | None:
-    """Raise `ValueError` if the site would publish a program, or a file that may be private."""
+    """Raise `ValueError` if the site would publish a program, or a file that looks private."""
     for name in ("dist", "build", "_site", "public", "."):
         page = Path(name, "index.html").as_posix()
         if not (directory / page).is_file():
@@ -76,16 +76,22 @@ def guess_static(directory: Path) -> Guess | None:
                 "publish only the pages, run `init` in a directory that has nothing else"
             )
 
-        if private := _list_private_files(directory, directory / name):
-            names = ", ".join(file.relative_to(directory).as_posix() for file in private[:10])
-            more = f" and {len(private) - 10} more" if len(private) > 10 else ""
-            remedy = "move it elsewhere or list it in .gitignore" if name == "." else "move it elsewhere"
+        unexpected = _list_unexpected_files(directory, directory / name)
+        remedy = "move it elsewhere or list it in .gitignore" if name == "." else "move it elsewhere"
+        if private := [file for file in unexpected if _looks_private(file)]:
             raise ValueError(
-                f"{page} looks like a static site, but visitors could also download {names}{more}; if such a "
-                f"file is private, {remedy}; if it is public, link to it from a page, or move it into "
-                f"{Path(name, 'downloads').as_posix()}/; then run `init` again"
+                f"{page} looks like a static site, but visitors could also download "
+                f"{_format_files(directory, private)}; if such a file is private, {remedy}; if it is public, "
+                "link to it from a page; then run `init` again"
             )
-        return Guess(page, {"static": name})
+
+        # The project's own directory collects all sorts of files, so an unknown one may be private. A
+        # directory such as `dist` was filled for visitors, often by a tool that has formats of its own.
+        guess = Guess(page, {"static": name})
+        if unexpected and name == ".":
+            names = _format_files(directory, unexpected)
+            guess.steps.append(f"visitors can also download {names}; if such a file is private, {remedy}")
+        return guess
     return None
 
 
@@ -98,7 +104,16 @@ def _list_server_programs(directory: Path, site: Path) -> list[Path]:
     return programs + [file for file in sorted(scripts) if _SERVER_CODE.search(read_source(file))]
 
 
-def _list_private_files(directory: Path, site: Path) -> list[Path]:
+def _looks_private(file: Path) -> bool:
+    return bool(_PRIVATE_FILE.fullmatch(file.name) or _SECRET_FILE.fullmatch(file.name)) or is_database(file)
+
+
+def _format_files(directory: Path, files: list[Path]) -> str:
+    names = ", ".join(file.relative_to(directory).as_posix() for file in files[:10])
+    return f"{names} and {len(files) - 10} more" if len(files) > 10 else names
+
+
+def _list_unexpected_files(directory: Path, site: Path) -> list[Path]:
     """Return the files that the site would serve, although nothing shows that they are meant for visitors."""
     files = _list_served_files(directory, site)
     others = [
@@ -106,11 +121,6 @@ def _list_private_files(directory: Path, site: Path) -> list[Path]:
         for file in files
         if not _SITE_FILE.fullmatch(file.name) and "downloads" not in file.relative_to(site).parts
     ]
-
-    # The project's own directory collects all sorts of files, so an unknown one may be private. A directory
-    # such as `dist` was filled for visitors, often by a tool that has formats of its own.
-    if site != directory:
-        others = [file for file in others if _PRIVATE_FILE.fullmatch(file.name) or is_database(file)]
     others += [file for file in files if _SECRET_FILE.fullmatch(file.name)]
     if not others:
         return []

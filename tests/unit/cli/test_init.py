@@ -1,6 +1,7 @@
 """What `init` writes for each kind of directory."""
 
 import json
+import os
 import tomllib
 from pathlib import Path
 from typing import Any
@@ -9,6 +10,7 @@ import pytest
 
 from loadbalancer.cli.project.detection import guess_service
 from loadbalancer.cli.project.file import read_services
+from loadbalancer.cli.project.guess import Guess
 from loadbalancer.cli.project.lookup import read_project
 from loadbalancer.config.loader.project_tables import list_option_errors
 from tests.support.assertions import assert_mentions
@@ -24,6 +26,11 @@ FLASK = {"requirements.txt": "flask", "app.py": "app = Flask(__name__)"}
 @pytest.fixture(autouse=True)
 def _enter_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
+
+    # `init` would name the indexes of this machine's pip.
+    monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
+    for name in ("PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL"):
+        monkeypatch.delenv(name, raising=False)
 
 
 def init(files: dict[str, str], *options: str) -> CommandResult:
@@ -42,6 +49,18 @@ def read_valid_table() -> dict[str, Any]:
 
 def package(scripts: dict[str, str], **fields: object) -> dict[str, str]:
     return {"package.json": json.dumps({"scripts": scripts, **fields})}
+
+
+def sveltekit(adapter: str, options: str = "", **scripts: str) -> dict[str, str]:
+    config = f"import adapter from '@sveltejs/adapter-{adapter}'; adapter({{{options}}})"
+    files = package({"build": "vite build", **scripts}, devDependencies={"@sveltejs/kit": "2"})
+    return {**files, "svelte.config.js": config}
+
+
+def guess_for(files: dict[str, str]) -> Guess:
+    guess = guess_service(write_files(Path.cwd(), files))
+    assert guess is not None
+    return guess
 
 
 @pytest.mark.parametrize(
@@ -63,9 +82,11 @@ def package(scripts: dict[str, str], **fields: object) -> dict[str, str]:
             {**package({}, devDependencies={"@11ty/eleventy": "3"}), ".eleventy.js": "dir: {output: 'out'}"},
             {
                 "static": "out",
-                "build-command": "npm install --include=dev && npx @11ty/eleventy",
+                "build-command": "npm install --include=dev --no-audit && npx @11ty/eleventy",
             },
         ),
+        (package({"start": "nest start", "start:prod": "node dist/main"}), {"command": "npm run start:prod"}),
+        (sveltekit("static", "pages: 'www', fallback: 'index.html'"), {"static": "www", "spa": True}),
         ({"hugo.toml": "", **GO}, {"static": "public", "build-command": "hugo"}),
         ({"mkdocs.yml": ""}, {"static": "site"}),
         ({**GO, "main.go": GO_MAIN}, {"build-command": "go build -o bin/shop .", "command": "bin/shop"}),
@@ -124,6 +145,100 @@ def test_writes_a_valid_file_once(files: dict[str, str], keys: dict[str, object]
 def test_pins_pnpm(fields: dict[str, str], lock_version: str, version: str) -> None:
     init({**package({"build": "make"}, **fields), "pnpm-lock.yaml": f"lockfileVersion: '{lock_version}'"})
     assert_mentions(read_valid_table()["build-command"], f"pnpm@{version} install", f"pnpm@{version} run")
+
+
+@pytest.mark.parametrize(
+    ("files", "program", "is_ready"),
+    [
+        (sveltekit("node", "out: 'www'", start="vite preview"), "node www", True),
+        (sveltekit("node", start="node server.js"), "npm start", True),
+        (sveltekit("auto"), "node build", False),
+    ],
+)
+def test_sveltekit_needs_an_adapter_for_node(files: dict[str, str], program: str, is_ready: bool) -> None:
+    guess = guess_for(files)
+    assert str(guess.options["command"]).endswith(program)
+    assert ["adapter-node" in step for step in guess.steps] == ([] if is_ready else [True])
+
+
+@pytest.mark.parametrize(
+    ("lock_file", "text", "installer"),
+    [
+        ("pnpm-lock.yaml", "", "--package-import-method=clone-or-copy"),
+        ("bun.lock", "", "--backend=copyfile"),
+        ("yarn.lock", "", "yarn install"),
+        ("yarn.lock", "__metadata:", "@yarnpkg/cli-dist"),
+    ],
+)
+def test_lock_file_selects_the_package_manager(lock_file: str, text: str, installer: str) -> None:
+    assert installer in guess_for({**package({}), lock_file: text}).build[0]
+
+
+@pytest.mark.parametrize(
+    ("files", "command", "version"),
+    [
+        (
+            {"uv.lock": "", "pyproject.toml": 'project.requires-python = ">=3.12"'},
+            "uv sync --frozen &&",
+            ">=3.12",
+        ),
+        ({".python-version": "3.13", "runtime.txt": "python-3.9.1"}, "system && uv pip", "3.13"),
+        ({"runtime.txt": "python-3.12.4"}, "--python 3.12 ", "3.12"),
+        ({"Pipfile": 'python_version = "3.10"'}, "--python 3.10 ", "3.10"),
+        ({"pyproject.toml": '[tool.poetry.dependencies]\npython = "^3.12"'}, "--python '>=3.12' ", ">=3.12"),
+    ],
+)
+def test_reads_the_python_of_the_project(files: dict[str, str], command: str, version: str) -> None:
+    guess = guess_for({**FLASK, **files})
+    assert command in guess.build[0]
+    assert ".venv/bin/pip" not in guess.build[0], "pip would use the server's Python"
+    assert_mentions(guess.notes[0], version)
+
+
+@pytest.mark.parametrize(
+    ("files", "step"),
+    [
+        ({"runtime.txt": "python-2.7.18"}, "runtime.txt"),
+        ({"Procfile": "web: gunicorn app"}, "--bind 127.0.0.1:$PORT"),
+        ({"Procfile": "web: uvicorn app:app --host 0.0.0.0 --port $PORT"}, "127.0.0.1"),
+        ({"Procfile": "web: gunicorn -b 127.0.0.1:$PORT app"}, ""),
+    ],
+)
+def test_says_what_would_go_wrong_on_the_server(files: dict[str, str], step: str) -> None:
+    steps = guess_for({**FLASK, **files}).steps
+    assert [step in text for text in steps] == ([True] if step else [])
+
+
+def test_names_a_private_index_without_its_password(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PIP_INDEX_URL", "https://me:hunter2@packages.test/simple")
+    guess = guess_for(FLASK)
+    assert_mentions(guess.steps[0], "packages.test")
+    assert "hunter2" not in repr(guess)
+
+
+def test_compose_file_is_not_hidden_by_a_file_that_cannot_build() -> None:
+    files = {"compose.yaml": "", "project/main.py": "app = FastAPI()", "pyproject.toml": "[tool.ruff]"}
+    result = init(files)
+    assert result.returncode == 1
+    assert_mentions(result.stderr, "compose.yaml", "requirements.txt")
+    assert not Path("lb.toml").exists()
+
+    assert init({"requirements.txt": "fastapi"}).returncode == 0
+
+
+def test_command_that_tests_for_the_reused_marker_gets_one_hint_with_the_line_of_today() -> None:
+    init(DJANGO)
+    current = Path("lb.toml").read_text()
+    (line,) = [line for line in current.splitlines() if line.startswith("build-command")]
+
+    pip = (
+        "python3 -m venv .venv && .venv/bin/pip install -r requirements.txt && .venv/bin/pip install gunicorn"
+    )
+    earlier = f'build-command = "if [ ! -e .venv/.reused ]; then {pip}; fi"'
+    for text, hints in ((current, []), (current.replace(line, earlier), [line])):
+        Path("lb.toml").write_text(text)
+        (service,), _ = read_services(read_project(Path("lb.toml")), ())
+        assert [warning.splitlines()[-1] for warning in service.warnings] == hints
 
 
 @pytest.mark.parametrize("media", ['BASE_DIR / "var" / "media"', "os.path.join(BASE_DIR, 'var/media/')"])
@@ -215,13 +330,18 @@ def test_program_is_no_static_site(page: str, program: str) -> None:
         ("users.db", ""),
         ("server.tar", ""),
         ("credentials.json", "{}"),
-        ("old/settings.unknown", ""),
+        ("downloads/passwords.txt", ""),
     ],
 )
 def test_static_site_publishes_no_source_or_data(name: str, text: str) -> None:
     write_files(Path.cwd(), {"index.html": f"<p>We use {name} here.</p>", name: text})
     with pytest.raises(ValueError, match=name):
         guess_service(Path.cwd())
+
+
+def test_static_site_may_have_an_unknown_file_but_names_it() -> None:
+    guess = guess_for({"index.html": "", "big.bin": ""})
+    assert_mentions(guess.steps[0], "big.bin")
 
 
 def test_output_directory_may_have_unknown_files_but_no_database() -> None:
