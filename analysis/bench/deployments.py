@@ -24,7 +24,7 @@ from typing import Any
 
 from analysis import CHECKOUT
 from analysis.bench.comparison import ComparisonError
-from analysis.bench.sample_projects import DJANGO, DJANGO_IMAGE, EXPRESS, Application
+from analysis.bench.sample_projects import DJANGO, DJANGO_IMAGE, EXPRESS, SVELTEKIT, Application
 from analysis.harness.docker_cli import docker
 from analysis.harness.load_balancer import PYTHON, LoadBalancer, free_port, request
 from loadbalancer.api.log_codes import LogCode
@@ -91,6 +91,14 @@ class Project:
         source = self._application.source.replace("{page}", self._page)
         (self.folder / self._application.file).write_text(source)
 
+    def add_package(self) -> bool:
+        """Add a package to the dependencies, and return whether the application has any."""
+        if self._application.add_package is None:
+            return False
+
+        self._application.add_package(self.folder)
+        return True
+
     def edit_page(self, path: str) -> None:
         """Edit the home page of a site that consists of static files."""
         self._page = uuid.uuid4().hex
@@ -128,6 +136,16 @@ def _select_build(build: Path | None) -> dict[str, str]:
         # An installed package has bytecode. A checkout without any would be compiled by every command.
         "PYTHONPYCACHEPREFIX": str(CHECKOUT / "build" / "bytecode"),
         "PYTHONDONTWRITEBYTECODE": "",
+    }
+
+
+def _prepare_package_managers(caches: Path) -> dict[str, str]:
+    """Return the variables that give a server uv and empty caches, as a new one from `setup` has them."""
+    return {
+        "PATH": f"{os.environ['PATH']}:{Path(sys.executable).parent}",
+        "PIP_CACHE_DIR": str(caches / "pip"),
+        "UV_CACHE_DIR": str(caches / "uv"),
+        "npm_config_cache": str(caches / "npm"),
     }
 
 
@@ -184,7 +202,8 @@ def serve_project(
             stack.callback(_run, folder, *LOADBALANCER, "destroy", folder.name, "--backend=docker", "--yes")
 
         options = ("--backend", backend, "--fleet", folder.name, "--empty")
-        server = stack.enter_context(LoadBalancer(*options, replicas=None, env=_select_build(build)))
+        environment = _select_build(build) | _prepare_package_managers(folder.parent / "caches")
+        server = stack.enter_context(LoadBalancer(*options, replicas=None, env=environment))
         command = [*LOADBALANCER, "up", f"--url=http://127.0.0.1:{server.port}"]
         yield Project(folder, server.port, command, application, build), server
 
@@ -210,7 +229,7 @@ def _has_compose() -> bool:
 
 @dataclass
 class _Row:
-    """The measurements of one project. Only a project of processes has the last two."""
+    """The measurements of one project. Only a project of processes has the last four."""
 
     project: Project
     server: LoadBalancer | None
@@ -219,6 +238,17 @@ class _Row:
     lines: list[int] = field(default_factory=list)
     build_seconds: list[float] = field(default_factory=list)
     megabytes: list[float] = field(default_factory=list)
+    first: float = 0
+    with_new_package: float = 0
+
+    def measure_first(self, log: Callable[[str], None]) -> None:
+        self.project.edit()
+        self.first = self.project.deploy(log)
+
+    def measure_new_package(self, log: Callable[[str], None]) -> None:
+        if self.project.add_package():
+            self.project.edit()
+            self.with_new_package = self.project.deploy(log)
 
     def measure(self, log: Callable[[str], None]) -> None:
         size = self._read_size()
@@ -235,7 +265,11 @@ class _Row:
         cells.append(f"{median(self.build_seconds):.1f}" if self.build_seconds else "")
         cells.append(f"{median(self.lines):.0f}")
         cells.append(f"{median(self.megabytes):.0f}" if self.megabytes else "")
-        return " | ".join([*cells, _summarize(self.unchanged)])
+        cells.append(_summarize(self.unchanged))
+
+        # The first build of an image depends on what the engine has cached.
+        cells += [f"{self.first:.1f}", f"{self.with_new_package:.1f}"] if self.with_new_package else ["", ""]
+        return " | ".join(cells)
 
     def _list_records(self, code: LogCode) -> list[dict[str, Any]]:
         records = self.server.records if self.server else []
@@ -269,13 +303,14 @@ def measure_deployments(
     caption = (
         "Seconds for the command that deploys a one-line edit to three replicas without visitors: the "
         f"median of {runs} runs, and their range. A Compose project has one replica. No process is pinned to "
-        "a core."
+        "a core. The first `up`, with empty caches, and the edit that adds a package have one run each."
     )
     kinds: list[tuple[str, str, str | None, Application]] = [("Django, processes", "process", None, DJANGO)]
     if shutil.which("npm"):
         kinds.append(("Express, processes", "process", None, EXPRESS))
+        kinds.append(("SvelteKit, processes", "process", None, SVELTEKIT))
     else:
-        caption += " npm is not installed, so Express was not measured."
+        caption += " npm is not installed, so Express and SvelteKit were not measured."
 
     has_containers = _has_compose()
     if has_containers:
@@ -296,16 +331,17 @@ def measure_deployments(
 
     with ExitStack() as stack:
         rows = {name: _Row(*stack.enter_context(setup)) for name, setup in setups.items()}
-        for row in rows.values():  # The first deployment fills the caches, and does not count.
-            row.project.edit()
-            row.project.deploy(log)
+        for row in rows.values():
+            row.measure_first(log)
         for _ in range(runs):
             for row in rows.values():
                 row.measure(log)
+        for row in rows.values():
+            row.measure_new_package(log)
 
     heading = [
-        "| | one-line edit | its build | its lines | its MB | no change |",
-        "|---|--:|--:|--:|--:|--:|",
+        "| | one-line edit | its build | its lines | its MB | no change | first `up` | new package |",
+        "|---|--:|--:|--:|--:|--:|--:|--:|",
     ]
     return [caption, "", *heading, *(f"| {name} | {row.format()} |" for name, row in rows.items()), ""]
 
