@@ -126,7 +126,7 @@ def test_following_the_advice_loses_no_file(tmp_path: Path) -> None:
 
         refused = up(lb, tmp_path, 2, "")
         assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
-        (advice,) = re.findall(r"persist = \[.*\]", refused.stderr)
+        (advice,) = re.findall(r"persist = \[.*?\]", refused.stderr)
         get(lb, "/9")
         assert_succeeds(up(lb, tmp_path, 2, advice))
         assert (get(lb, "/").json, list_uploads(lb)) == ([8, 9], [7, 8, 9])
