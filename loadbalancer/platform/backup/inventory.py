@@ -28,7 +28,7 @@ async def list_data(backend: Backend, state: DesiredFleet) -> list[ExternalData]
 
 
 async def list_detached_volumes(backend: Backend, state: DesiredFleet) -> list[ExternalData]:
-    """Return the existing volumes that only retained versions mount. A rollback or an `up` may need them."""
+    """Return the volumes that only retained versions mount, unless they are gone. A rollback may need them."""
     mounted: list[ExternalData] = []
     retained: list[ExternalData] = []
     for version in state.versions:
@@ -36,7 +36,7 @@ async def list_detached_volumes(backend: Backend, state: DesiredFleet) -> list[E
         group += await _list_mounts(backend, version)
 
     volumes = [data for data in dict.fromkeys(retained) if data.kind == "volume" and data not in mounted]
-    return [data for data in volumes if (await look_up(backend, data)).exists]
+    return [data for data in volumes if (await look_up(backend, data)).exists is not False]
 
 
 async def _list_mounts(backend: Backend, version: ServiceVersion) -> list[ExternalData]:
