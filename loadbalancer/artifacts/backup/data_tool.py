@@ -522,7 +522,7 @@ def _identify_entry(status: os.stat_result) -> int | None:
 
 def _has_changed(entry: _HeldEntry) -> bool:
     try:
-        return _identify_entry(os.lstat(entry.path)) != _identify_entry(entry.status)
+        return identify(os.lstat(entry.path)) != identify(entry.status)
     except OSError:
         return True
 

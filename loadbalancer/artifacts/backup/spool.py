@@ -76,7 +76,7 @@ def has_no_writer(file: IO[bytes], owner: int) -> bool:
 def check_space(directory: str, size: int) -> None:
     shortfall = size - shutil.disk_usage(directory).free
     if shortfall > 0:
-        raise OSError(errno.ENOSPC, f"the disk lacks {shortfall // 10**6 + 1} MB", directory)
+        raise OSError(errno.ENOSPC, f"the disk lacks at least {shortfall // 10**6 + 1} MB", directory)
 
 
 @dataclass(slots=True)

@@ -21,7 +21,7 @@ from tests.support.live_database import (
     start_backup,
     write_steadily,
 )
-from tests.support.shop_project import describe, run_in
+from tests.support.shop_project import run_in
 
 PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None)
 
@@ -71,7 +71,7 @@ def deploy(lb: LoadBalancer, tmp_path: Path) -> None:
 
 
 def find_database(lb: LoadBalancer) -> int:
-    return int(describe(lb, "replicas", "db")["workers"][0]["id"])
+    return int(lb.logged(LogCode.REPLICA_UP, service="db")[-1]["id"])
 
 
 def list_states(leader: int) -> set[str]:
