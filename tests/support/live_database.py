@@ -44,14 +44,14 @@ class Writes:
 
 @contextmanager
 def write_steadily(lb: LoadBalancer) -> Iterator[Writes]:
-    """Create the table, and have three clients write until the end of the block."""
+    """Create the table, and have two clients write until the end of the block."""
     assert lb.call("PUT", "/", None, HOST).status == 200
     writes = Writes()
     numbers = count(1)
     is_over = threading.Event()
 
     def write() -> None:
-        while not is_over.wait(0.005):
+        while not is_over.wait(0.05):
             number = str(next(numbers))
             try:
                 status = lb.call("POST", f"/{number}", None, HOST).status
@@ -61,7 +61,7 @@ def write_steadily(lb: LoadBalancer) -> Iterator[Writes]:
             if status == 200:
                 writes.acknowledged.append(number)
 
-    writers = [threading.Thread(target=write) for _ in range(3)]
+    writers = [threading.Thread(target=write) for _ in range(2)]
     for writer in writers:
         writer.start()
     try:

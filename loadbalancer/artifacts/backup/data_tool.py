@@ -269,8 +269,6 @@ class Packer:
 
         # The entries that are left have changed, or are gone.
         self._outdated.update(sent)
-        for entry in held.values():
-            self._spool.resize(entry.copy, 0)
         return has_changes or bool(sent or held)
 
     def _walk(self, root: Root, path: str, name: str) -> Iterator[tuple[str, str, os.stat_result]]:
@@ -338,7 +336,6 @@ class Packer:
         except OSError as error:
             if error.filename == self._scratch:
                 raise
-            self._spool.resize(entry.copy, 0)
             if isinstance(error, FileNotFoundError):  # The application may have renamed it.
                 return True
             self._report(entry.root, name, "unreadable", error.strerror)
@@ -352,7 +349,6 @@ class Packer:
     def _read_entry(self, entry: _HeldEntry) -> bool:
         """Complete an entry, and return whether the contents of its copy had to change."""
         if not stat.S_ISREG(entry.status.st_mode):
-            self._spool.resize(entry.copy, 0)
             if stat.S_ISLNK(entry.status.st_mode):
                 entry.target = os.readlink(entry.path)
             return False

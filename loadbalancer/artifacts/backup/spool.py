@@ -5,6 +5,7 @@ This module is part of the data tool, so it uses only the standard library. All 
 
 import errno
 import fcntl
+import math
 import os
 import shutil
 import signal
@@ -14,7 +15,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import IO
 
-SLOT_BYTES = 256 * 1024
+SPOOL_BLOCK_BYTES = 256 * 1024
 
 RECENT_SECONDS = 3600
 """The kernel writes a changed page to the disk well within this time. See `is_settled`."""
@@ -89,7 +90,7 @@ class SpooledFile:
 
 class Spool:
     """A temporary file that holds the copies of many files. It has no name, so it cannot outlast a killed
-    process. Each block has a slot of its own, whose unused part takes no space.
+    process.
 
     Args:
         reserve: The bytes that a large spool leaves free, because the databases write to the same disk.
@@ -101,8 +102,6 @@ class Spool:
         self._reserve = reserve
         self._on_progress = on_progress
         self._file = tempfile.TemporaryFile(dir=directory, buffering=0)  # noqa: SIM115
-        self._end = 0
-        self._free_offsets: list[int] = []
         self._size = 0
 
     def close(self) -> None:
@@ -126,45 +125,41 @@ class Spool:
 
         has_differed = False
         position = 0
-        for index in range(-(-size // SLOT_BYTES)):
+        while position < size:
             self._on_progress()
-            wanted = min(SLOT_BYTES, size - position)
+            wanted = min(SPOOL_BLOCK_BYTES, size - position)
             block = os.pread(file.fileno(), wanted, position)
-            if index == len(copy.offsets):
-                copy.offsets.append(self._take_slot())
-
-            if position >= copy.size or block != self._read_block(copy, index):
-                self._write_block(block, copy.offsets[index])
-                has_differed = True
+            if block:
+                has_differed |= self._store_block(copy, position // SPOOL_BLOCK_BYTES, block)
 
             position += len(block)
             if len(block) < wanted:  # The file has just shrunk.
                 break
 
         has_differed = has_differed or position != copy.size
-        self.resize(copy, position)
+        del copy.offsets[math.ceil(position / SPOOL_BLOCK_BYTES) :]
+        copy.size = position
         return has_differed
-
-    def resize(self, copy: SpooledFile, size: int) -> None:
-        """Record the size of a copy, and release the slots that it no longer needs."""
-        count = -(-size // SLOT_BYTES)
-        self._free_offsets += copy.offsets[count:]
-        del copy.offsets[count:]
-        self._size += size - copy.size
-        copy.size = size
 
     def read(self, copy: SpooledFile) -> Iterator[bytes]:
         for index in range(len(copy.offsets)):
             yield self._read_block(copy, index)
 
-    def _take_slot(self) -> int:
-        if self._free_offsets:
-            return self._free_offsets.pop()
-        self._end += SLOT_BYTES
-        return self._end - SLOT_BYTES
+    def _store_block(self, copy: SpooledFile, index: int, block: bytes) -> bool:
+        """Store a block unless the copy has it already, and return whether that was necessary."""
+        previous = self._read_block(copy, index) if index < len(copy.offsets) else b""
+        if block == previous:
+            return False
+
+        # A block that is new or has grown goes to the end. Gaps for growth would fragment the spool.
+        if len(block) > len(previous):
+            copy.offsets[index : index + 1] = [self._size]
+            self._size += len(block)
+        self._write_block(block, copy.offsets[index])
+        return True
 
     def _read_block(self, copy: SpooledFile, index: int) -> bytes:
-        size = min(SLOT_BYTES, copy.size - index * SLOT_BYTES)
+        size = min(SPOOL_BLOCK_BYTES, copy.size - index * SPOOL_BLOCK_BYTES)
         return os.pread(self._file.fileno(), size, copy.offsets[index])
 
     def _write_block(self, block: bytes, offset: int) -> None:

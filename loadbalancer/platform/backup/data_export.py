@@ -158,7 +158,7 @@ class DataExporter:
                     inventory.sources.setdefault(data.location, source).users[name] = controller
         return inventory
 
-    async def _begin_move(self, projects: set[str], id: str) -> _Move:
+    async def _begin_move(self, projects: set[str], id: str = "") -> _Move:
         previous = self._move
         writers = select_writers(self._controllers, projects)
         move = self._move = _Move(writers, asyncio.get_running_loop().time(), Lease(id))
@@ -229,13 +229,15 @@ def _build_report(copy: LiveCopy, problems: Sequence[str], move: str) -> DataRep
         subject = source.describe(finding["path"])
         if finding["kind"] == "link":
             links.append(f"{subject} is only saved as a link, without its target {finding['detail']}")
-        elif finding["kind"] == "changed":
+            continue
+
+        copied[source.number]["omitted"].append(finding["path"])
+        if finding["kind"] == "changed":
             changed.append(
                 f"{subject} kept changing while its services were frozen, so its copy may be torn; stop the "
-                f"other program that writes to it, or add `--exclude {source.data.name}`"
+                f"other program that writes to it, or add `{source.format_exclusion()}`"
             )
         else:
-            copied[source.number]["omitted"].append(finding["path"])
             unreadable.append(f"{subject} cannot be read: {finding['detail']}")
 
     return DataReport(

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from loadbalancer.artifacts.backup.data_stream import DataTool, Frame
 from loadbalancer.artifacts.backup.data_tool import Message, Root
 from loadbalancer.artifacts.backup.format import ExternalData
+from loadbalancer.artifacts.backup.selection import ServiceData, format_exclusions
 from loadbalancer.fleet.freeze import FreezeTimeoutError, freeze
 from loadbalancer.platform.backup.inventory import locate_links
 from loadbalancer.platform.control.service_controller import ServiceController
@@ -39,6 +40,9 @@ class Source:
     def describe(self, path: str = "") -> str:
         place = f"{path} in " if path else ""
         return f"{self.service}: {place}{self.data.describe()}"
+
+    def format_exclusion(self) -> str:
+        return format_exclusions([ServiceData(self.service, self.data)])
 
 
 def group_by_project(sources: Sequence[Source]) -> list[list[Source]]:
@@ -124,10 +128,10 @@ class LiveCopy:
                 for tool in tools:
                     await tool.read_message()
         except FreezeTimeoutError as error:
-            names = ", ".join(sorted({source.data.name for source in sources}))
+            options = " or ".join(f"`{source.format_exclusion()}`" for source in sources)
             raise FreezeTimeoutError(
                 f"{error}, so the backup has failed; try again when the disk is less busy, or dump the "
-                f"database with its own tools and add `--exclude NAME` for its files (one of: {names})"
+                f"database with its own tools and leave its files out with {options}"
             ) from None
 
         self.frozen_seconds.update(dict.fromkeys(running, frozen.seconds))

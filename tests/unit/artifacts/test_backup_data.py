@@ -22,7 +22,7 @@ import pytest
 from loadbalancer.artifacts.backup.data_stream import DataTool, FrameParser, run_local_tool
 from loadbalancer.artifacts.backup.data_tool import Output, Packer, Root
 from loadbalancer.artifacts.backup.format import InvalidBackupError
-from loadbalancer.artifacts.backup.spool import SLOT_BYTES, Spool
+from loadbalancer.artifacts.backup.spool import SPOOL_BLOCK_BYTES, Spool
 from loadbalancer.artifacts.disk import MIN_FREE_BYTES, DiskFullError
 from loadbalancer.artifacts.folders.file_kinds import JOURNAL_SUFFIXES
 from tests.support.folders import write_files
@@ -135,16 +135,16 @@ def change_randomly(top: Path, rng: random.Random) -> None:
     action = rng.choice(["file", "file", "directory", "link", "remove", "write", "write", "rename"])
     if path.is_file() and action == "write":
         with path.open("r+b") as file:
-            file.seek(rng.randrange(3 * SLOT_BYTES))
+            file.seek(rng.randrange(3 * SPOOL_BLOCK_BYTES))
             file.write(b"changed")
-            file.truncate(rng.choice([0, SLOT_BYTES, path.stat().st_size]))
+            file.truncate(rng.choice([0, SPOOL_BLOCK_BYTES, path.stat().st_size]))
     elif path.exists() and action == "rename":
         path.rename(top / f"renamed-{rng.random()}")
     else:
         shutil.rmtree(path, ignore_errors=True)
         path.unlink(missing_ok=True)
         if action == "file":
-            path.write_bytes(rng.randbytes(rng.choice([0, 9, SLOT_BYTES, 2 * SLOT_BYTES + 1])))
+            path.write_bytes(rng.randbytes(rng.choice([0, 9, SPOOL_BLOCK_BYTES, 2 * SPOOL_BLOCK_BYTES + 1])))
         elif action == "directory":
             write_files(path, {"a": "text"})
         elif action == "link":
