@@ -83,11 +83,18 @@ def check_variable(text: str) -> str:
     if not is_valid_text(text):
         raise ValueError(INVALID_TEXT_MESSAGE)
     if name in RESERVED_VARIABLES:
-        raise ValueError(
-            f"must not set {name}, because the load balancer sets it"
-            + (" (use --replica-port to set a container's port)" if name == "PORT" else "")
-        )
+        raise ValueError(f"must not set {name}, {explain_reserved_variable(name)}")
     return text
+
+
+def explain_reserved_variable(name: str) -> str:
+    """Return why one of the `RESERVED_VARIABLES` cannot be set, and what to use instead."""
+    reason = "because the load balancer sets it"
+    if name == "PORT":
+        return f"{reason} (use --replica-port to set a container's port)"
+    if name == "SERVER_ID":
+        return f"{reason} to the replica's hostname (SERVER_NUMBER has its number)"
+    return reason
 
 
 def resolve_environment(assignments: Iterable[str], environ: Mapping[str, str]) -> NameValuePairs:

@@ -435,15 +435,20 @@ class FailoverManager:
             NotLeaderError: The term has ended, or this load balancer is no longer the leader.
             EngineUnavailableError: The lease could not be renewed in time.
         """
+        # This error is shown as the reason why a replica is down, where the lock would only confuse. The
+        # election logs the details.
+        unavailable = EngineUnavailableError("the Docker Engine is unreachable, or responds too slowly")
+
         for _ in range(3):
             if term is not self._term or self._election.role is not ElectionRole.ACTIVE:
                 raise NotLeaderError("another load balancer has taken over the fleet")
             if self._election.has_lease(self._clock()):
                 return
-            await self._poll_lock()
-        raise EngineUnavailableError(
-            "cannot renew the leader lease: the Docker Engine is responding too slowly"
-        )
+            try:
+                await self._poll_lock()
+            except EngineUnavailableError as error:
+                raise unavailable from error
+        raise unavailable
 
     # Standby role
 
