@@ -182,7 +182,7 @@ async def test_key_lookup_shows_replica_order(page: Page, lb: LoadBalancer) -> N
     await expect(page.locator("#key-place")).to_have_attribute("data-key", "aä")
     await expect(page.locator("[data-step=hash] dd")).to_have_text(lookup["hash"])
     await expect(page.locator("#key-place .host")).to_have_text(lookup["order"][:2])
-    with background_load(lambda: lb.call("GET", "/home").status):  # It is about the last second.
+    with background_load(lambda: lb.call("GET", "/home").status):
         await expect(page.locator('[data-value="p99"]')).to_have_text(re.compile(r"\d"))
 
 

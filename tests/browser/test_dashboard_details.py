@@ -24,6 +24,8 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 
 LONG_HOSTNAME = "payment-gateway-production-primary-of-the-second-region"
 
+SKIP_SIX_MINUTES = "() => { const now = Date.now; Date.now = () => now() + 360_000; }"
+
 LONG_LINE = "out of words " * 40
 LOGGING_REPLICA = f"""sh -c 'echo begun; trap "echo still here" USR1; trap "echo {LONG_LINE}; exit 1" TERM
 {replica_command("odd")} & while :; do wait; done'"""
@@ -81,9 +83,12 @@ async def test_shows_status_counts_and_failed_requests(page: Page, lb: LoadBalan
     await open_dashboard(page, lb)
     for _ in range(3):
         await asyncio.to_thread(lb.call, "GET", "/garbage?token=1")
-    failed = page.locator("#failures li").first
-    await expect(failed).to_contain_text(re.compile(r"502 GET /garbage \S+, "))
+    failed = page.locator("#failures li")
+    await expect(failed).to_have_text([re.compile(r"502 GET /garbage \S+, .* 2 more")])
     await expect(page.locator("[data-class='5']")).to_have_attribute("title", in_order(3))
+
+    await page.evaluate(SKIP_SIX_MINUTES)
+    await expect(page.locator(".failures")).to_be_hidden()
 
 
 async def test_long_names_and_reasons_fit_the_row(page: Page, lb: LoadBalancer) -> None:
@@ -97,6 +102,9 @@ async def test_long_names_and_reasons_fit_the_row(page: Page, lb: LoadBalancer) 
         cell = replica_row(page, hostname).locator("th")
         whole, high = await cell.evaluate("cell => [cell.scrollWidth <= cell.clientWidth, cell.offsetHeight]")
         assert (whole, high < 80) == (True, True), hostname
+
+    await page.evaluate(SKIP_SIX_MINUTES)
+    await expect(replica_row(page, "Server-2").locator("td.reason")).to_be_empty()
 
 
 async def test_ten_replicas_are_distinct_and_a_crash_is_accessible(page: Page, tmp_path: Path) -> None:

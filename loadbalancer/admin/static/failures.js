@@ -1,24 +1,35 @@
 // Responses by status class, requests by HTTP version, and recent failed requests.
 
-import { element, milliseconds, number, setText, time } from "./format.js";
+import { RECENT_MS, element, milliseconds, number, setChildren, setText, time } from "./format.js";
 
-const MAX_FAILURES = 50;
+const MAX_LINES = 8;
+
+/** The number of samples that a rate covers, as in the rows of the replicas. */
+const RATE_SAMPLES = 10;
 
 const list = document.getElementById("failures");
 
 let lastNumber = 0;
-let previousCounts = null;
+
+/** The latest failure of each status, method and path, with a count. The newest comes last. */
+const groups = new Map();
+
+/** The latest cumulative counts of responses, each with the time of its sample in seconds. */
+let samples = [];
 
 /** Show the response rates, given the cumulative counts for the status classes 1xx to 5xx. */
-export function showResponses(counts, seconds) {
+export function showResponses(counts, secondsSinceLast) {
+  const at = (samples.at(-1)?.at ?? 0) + secondsSinceLast;
+  samples = [...samples.slice(-RATE_SAMPLES), { at, counts }];
+  const [first] = samples;
+
   for (const cell of document.querySelectorAll("[data-class]")) {
     const index = Number(cell.dataset.class) - 1;
-    const rate = previousCounts === null ? 0 : Math.max(0, counts[index] - previousCounts[index]) / seconds;
+    const rate = at > first.at ? Math.max(0, counts[index] - first.counts[index]) / (at - first.at) : 0;
     setText(cell, number(rate));
     cell.title = `${number(counts[index])} since startup`;
     cell.classList.toggle("bad", index === 4 && rate > 0);
   }
-  previousCounts = counts;
 }
 
 /** Show each HTTP version's share, given the cumulative request counts. They are counted only with --http3. */
@@ -36,21 +47,38 @@ export function showHttpVersions(requests) {
 /** Reset the counts after the load balancer has restarted. */
 export function resetFailures() {
   lastNumber = 0;
-  previousCounts = null;
+  samples = [];
+  groups.clear();
   list.replaceChildren();
 }
 
-/** Add failed requests. Their increasing numbers are used to skip duplicates. */
+/** Add failed requests, and drop the old ones. Their increasing numbers are used to skip duplicates. */
 export function addFailures(failures) {
-  for (const { number: count, at, method, path, status, replica, seconds } of failures) {
-    if (count <= lastNumber) continue;
-    lastNumber = count;
-    const when = new Date(1000 * at);
-    const line = element("li", {}, element("time", { datetime: when.toISOString(), text: time(when) }), " ");
-    line.append(element("b", { class: "bad", text: String(status) }), ` ${method} `, element("code", { text: path }));
-    line.append(` ${replica || "no replica"}, ${milliseconds(1000 * seconds)}`);
-    list.prepend(line);
+  const now = Date.now();
+  for (const failure of failures) {
+    if (failure.number <= lastNumber) continue;
+    lastNumber = failure.number;
+    if (1000 * failure.age >= RECENT_MS) continue;
+
+    const key = `${failure.status} ${failure.method} ${failure.path}`;
+    const repeats = (groups.get(key)?.repeats ?? 0) + 1;
+    groups.delete(key); // This moves the group to the end.
+    groups.set(key, { ...failure, repeats, expiresAt: now - 1000 * failure.age + RECENT_MS });
   }
-  while (list.children.length > MAX_FAILURES) list.lastElementChild.remove();
-  list.closest("section").hidden = !list.children.length;
+
+  for (const [key, { expiresAt }] of groups) {
+    if (expiresAt <= now || groups.size > MAX_LINES) groups.delete(key);
+  }
+
+  setChildren(list, [...groups.values()].reverse().map(renderGroup));
+  list.closest("section").hidden = !groups.size;
+}
+
+function renderGroup({ at, method, path, status, replica, seconds, repeats }) {
+  const when = new Date(1000 * at);
+  const line = element("li", {}, element("time", { datetime: when.toISOString(), text: time(when) }), " ");
+  line.append(element("b", { class: "bad", text: String(status) }), ` ${method} `, element("code", { text: path }));
+  line.append(` ${replica || "no replica"}, ${milliseconds(1000 * seconds)}`);
+  if (repeats > 1) line.append(" ", element("small", { text: `and ${number(repeats - 1)} more` }));
+  return line;
 }

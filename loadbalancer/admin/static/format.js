@@ -1,12 +1,15 @@
 // Helpers that format numbers and times, and that create and update DOM elements.
 
 const integerFormat = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
-const preciseFormat = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
+const preciseFormat = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
 
-/** Format a number with three significant digits, or as an integer from 100 up. Null becomes a dash. */
+/** How long the page shows a failure that has not come back. The charts cover the same time. */
+export const RECENT_MS = 5 * 60 * 1000;
+
+/** Format a number with two significant digits, or as an integer from 10 up. Null becomes a dash. */
 export function number(value) {
   if (value === null || value === undefined) return "–";
-  return Math.abs(value) >= 100 ? integerFormat.format(value) : preciseFormat.format(value);
+  return Math.abs(value) >= 10 ? integerFormat.format(value) : preciseFormat.format(value);
 }
 
 /** Format a fraction as a percentage with one decimal place. */

@@ -105,7 +105,6 @@ function setHistory(history) {
   trafficHistory.at = history.whole.map((_, index) => now - history.whole.length + 1 + index);
   trafficHistory.sums = {};
   state.pauseLeft = history.pause_left;
-  if (history.whole.length) state.totals = history.whole.at(-1);
   table.setHistories(history.replicas);
   showResponses(history.answers, history.interval);
   showHttpVersions(history.http ?? {});
@@ -126,7 +125,7 @@ function addTraffic(traffic) {
     trafficHistory.samples.shift();
     trafficHistory.at.shift();
   }
-  state.totals = traffic.whole;
+  state.totals = traffic.recent;
   state.traffic = traffic.replicas;
   state.pauseLeft = traffic.pause_left;
   for (const [hostname, row] of Object.entries(traffic.replicas)) trafficHistory.sums[hostname] = (trafficHistory.sums[hostname] ?? 0) + row[1];

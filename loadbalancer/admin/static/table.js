@@ -1,7 +1,7 @@
 // The replica table. Only changed cells are updated, and sparklines are drawn only for visible rows.
 
 import { Sparkline } from "./charts.js";
-import { chip, duration, element, milliseconds, number, onNode, percent, setText, time, usage } from "./format.js";
+import { RECENT_MS, chip, duration, element, milliseconds, number, onNode, percent, setText, time, usage } from "./format.js";
 
 const NO_TRAFFIC = [0, 0, 0, null, null];
 
@@ -32,11 +32,12 @@ function load(row, state) {
   return state.traffic[row.hostname] ?? NO_TRAFFIC;
 }
 
-/** Say why a replica is not serving. For one that is, only an earlier failure is worth a line. */
-function describeTrouble(record, state, failure) {
+/** Say why a replica is not serving. For one that is, only a recent failure is worth a line. */
+function describeTrouble(record, state, failure, now) {
   const restarts = record.restarts ? ` (replaced ${record.restarts}×)` : "";
   if (state !== "up") return record.reason ? record.reason + restarts : "";
-  return failure ? `Failed at ${time(failure.time)}: ${failure.reason}${restarts}` : "";
+  const isRecent = failure && now - Date.parse(failure.time) < RECENT_MS;
+  return isRecent ? `Failed at ${time(failure.time)}: ${failure.reason}${restarts}` : "";
 }
 
 export class Table {
@@ -206,7 +207,7 @@ class Row {
     setText(cells.memory, memory);
     setText(cells.cpu, cpu);
     setText(cells.age, duration((now - Date.parse(record.since)) / 1000));
-    setText(cells.reason, describeTrouble(record, state, fleet.failures.get(hostname)));
+    setText(cells.reason, describeTrouble(record, state, fleet.failures.get(hostname), now));
     const busy = record.state === "starting" || record.state === "draining";
     const restart = cells.actions.querySelector("[data-act=restart]");
     if (restart.disabled !== busy) restart.disabled = busy;

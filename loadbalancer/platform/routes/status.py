@@ -73,6 +73,7 @@ from loadbalancer.platform.status.urls import (
     find_worst_certificate,
     format_routes,
     get_effective_status,
+    get_home_path,
     list_urls,
 )
 from loadbalancer.platform.status.verdict import summarize_status
@@ -337,6 +338,9 @@ def _summarize_service(
     certificate = None
     if served_by is not ServedBy.NOTHING:
         urls = list_urls(service, request.host, all_services, certificates)
+        if home_path := get_home_path(fleet.running_spec):
+            urls = tuple(url.rstrip("/") + home_path for url in urls)
+
         certificate = find_worst_certificate(service, certificates)
         if service.routes and not urls:
             certificate = describe_missing_host()

@@ -10,10 +10,10 @@ import structlog
 from yarl import URL
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.config.services import is_sample
 from loadbalancer.fleet.core import Fleet
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.platform.service.service import Service
+from loadbalancer.platform.status.urls import get_home_path
 from loadbalancer.proxy.services.registry import ServiceRegistry
 
 POLL_SECONDS = 1.0
@@ -95,8 +95,6 @@ def _build_site_url(origin: str, fleets: Mapping[str, Fleet], registry: ServiceR
     if host and "*" not in host:
         origin = str(URL(origin).with_host(host.strip("[]")))
 
-    # The default sample has no page at the root. `SERVICE` selects one of the others, which have.
-    spec = fleet.running_spec
-    if is_sample(spec) and dict(spec.env).get("SERVICE", "home") == "home":
-        return f"{origin}{path}/home"
+    if home_path := get_home_path(fleet.running_spec):
+        return f"{origin}{path}{home_path}"
     return f"{origin}{path or '/'}"

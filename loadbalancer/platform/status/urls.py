@@ -4,7 +4,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from urllib.parse import urlsplit
 
-from loadbalancer.config.services import ServiceSettings, format_route
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.services import ServiceSettings, format_route, is_sample
 from loadbalancer.net.hostnames import covers_host
 from loadbalancer.platform.certificates import status
 from loadbalancer.platform.certificates.status import CertificateState
@@ -29,6 +30,14 @@ def get_effective_status(state: ServiceStatus, certificate: CertificateState | N
 def format_routes(service: ServiceSettings) -> list[str]:
     """Return each route of a service as `HOST/PATH`, with `*` for any host."""
     return [format_route(route) for route in service.routes]
+
+
+def get_home_path(spec: ServiceSpec) -> str:
+    """Return the path of a service's home page below its route, or an empty string if that is the root."""
+    # The default sample has no page at the root. `SERVICE` selects one of the others, which have.
+    if is_sample(spec) and dict(spec.env).get("SERVICE", "home") == "home":
+        return "/home"
+    return ""
 
 
 def list_urls(
