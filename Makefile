@@ -119,7 +119,8 @@ compile: $(VENV)/.installed-dev
 	$(BIN)/python -m zipfile -e build/compiled/wheel/*.whl build/compiled
 	cp -r $(FILES_FOR_TESTS) build/compiled
 
-# Takes the compiled package from the image that `docker compose build` has made. $(VENV) must have the image's version of Python.
+# Takes the compiled package from the image that `LOADBALANCER_COMPILE=1 docker compose build` has made.
+# $(VENV) must have the image's version of Python.
 copy-compiled:
 	rm -rf build/compiled
 	mkdir -p build/compiled

@@ -8,7 +8,8 @@ services:
       dockerfile: Dockerfile.lb
       args:
         BASE_IMAGE: ${BASE_IMAGE:-python:3.13-slim}
-        LOADBALANCER_COMPILE: ${LOADBALANCER_COMPILE:-1} # 0 builds faster, and the load balancer runs slower
+        # For production, set this to 1 in `.env`. The build then takes minutes, and a request half the CPU time.
+        LOADBALANCER_COMPILE: ${LOADBALANCER_COMPILE:-0}
     ports:
       # The port is published on loopback only, because any client that reaches /add and /rm can start and stop
       # containers. To serve other machines: LB_PUBLISH=0.0.0.0:80 LB_ADMIN_TOKEN=... docker compose up
@@ -23,6 +24,7 @@ services:
       LB_FLEET: ${COMPOSE_PROJECT_NAME}${FLEET_SUFFIX:-}
       # The log is text while only the samples run, and JSON for your own application. LB_LOG_FORMAT overrides both.
       LOADBALANCER_TEXT_FOR_SAMPLES: "1"
+      LOADBALANCER_COMMAND_PREFIX: docker compose exec lb # for the commands that the log suggests
     volumes:
       - /var/run/docker.sock:/var/run/docker.sock
       - certificates:/var/lib/loadbalancer # ACME certificates, static files, logs, and image layers during an upload
@@ -57,6 +59,22 @@ services:
         BASE_IMAGE: ${BASE_IMAGE:-python:3.13-slim}
     deploy:
       replicas: 0
+
+  # The benchmark: `docker compose run --rm load --concurrency 10000`. It uses the project's network, because
+  # Docker's forwarder for the published port may not survive so many connections.
+  load:
+    image: loadbalancer:latest
+    pull_policy: never
+    profiles: [load]
+    # There is no `depends_on`, because Compose would recreate a load balancer that was started with other variables.
+    entrypoint: [python, -m, analysis, requests-per-replica]
+    environment:
+      LB_URL: http://lb:5000
+    healthcheck:
+      disable: true
+    user: "65532"
+    read_only: true
+    cap_drop: [ALL]
 
   # The database for `bookings`, reachable only on the replicas' network. server/bookings/fleet.env enables it.
   postgresql:

@@ -25,8 +25,9 @@ for python in "$@"; do
 done
 
 # The tests run the image that Compose builds. It gets the release's tag only if they pass.
-docker compose build
-"$PYTHON" -m pytest --fail-on-skip tests/docker/test_compose.py
+# They would otherwise build it again, as pure Python.
+LOADBALANCER_COMPILE=1 docker compose build
+TEST_PREBUILT_IMAGES=1 "$PYTHON" -m pytest --fail-on-skip tests/docker/test_compose.py
 docker tag loadbalancer:latest "$image"
 
 echo "Built and tested the image $image and the wheels of $version in dist/."

@@ -195,7 +195,7 @@ loop. {parallel}
 ## Run the tests
 
 ```sh
-docker compose build
+LOADBALANCER_COMPILE=1 docker compose build
 make chaos ARGS="--report docs/reference/fault-tolerance.md"
 ```
 

@@ -1,5 +1,6 @@
 """Advice to operators that the server and the command line word alike. No I/O."""
 
+import os
 from collections.abc import Iterable, Sequence
 
 from loadbalancer.api.commands import Command, Message
@@ -13,6 +14,11 @@ version's image tag now points to another image.
 EDITED_FOLDER = "folder-contents"
 """A pseudo field name like `MOVED_TAG`. The directory that `folder` names differs from the version's copy."""
 
+COMMAND_PREFIX_VARIABLE = "LOADBALANCER_COMMAND_PREFIX"
+"""What a user must type before `loadbalancer` to reach a load balancer in a container."""
+
+FRESH_START_ADVICE = "start once with serve --fresh, or with LB_FRESH=1"
+"""How to discard the saved state. Only the variable can be typed under Compose."""
 
 _KEY_LABELS = {"answer-header": "response-header", "container-template": "image or Compose settings"}
 
@@ -25,7 +31,8 @@ def cli_hint(arguments: str, service: str) -> str:
         arguments: The subcommand and its arguments.
         service: The service name, or an empty string for the unnamed service.
     """
-    return f"loadbalancer {arguments} --service {service}" if service else f"loadbalancer {arguments}"
+    command = f"{os.environ.get(COMMAND_PREFIX_VARIABLE, '')} loadbalancer {arguments}".lstrip()
+    return f"{command} --service {service}" if service else command
 
 
 def format_keys(keys: Iterable[str]) -> str:

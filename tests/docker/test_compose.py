@@ -16,7 +16,7 @@ from loadbalancer.backends.docker.containers.log_limits import DEFAULT_LOG_LIMIT
 from tests.support.docker.engine import ROOT, list_containers
 from tests.support.docker.project import ComposeProject
 from tests.support.harness import eventually
-from tests.support.readme import run_benchmark_example, run_console_examples
+from tests.support.readme import check_benchmark, find_benchmark_options, run_console_examples
 
 pytestmark = pytest.mark.usefixtures("images")
 
@@ -82,6 +82,7 @@ def test_each_variant_has_its_own_state() -> None:
 def test_serves_with_three_named_containers(project: ComposeProject) -> None:
     assert project.call("GET", "/rep").json["message"] == {"N": 3, "replicas": [*NAMES]}
     assert list_containers(project.name) == [*NAMES]
+    assert project.run("ps", "--all", "--services").split() == ["lb"], "the benchmark has not started"
     assert collect_greetings(project) == {f"Hello from Server: {name}" for name in NAMES}
     for name, identifier in project.wait_until_up(*NAMES).items():
         details = json.loads(docker("inspect", name))[0]
@@ -117,9 +118,8 @@ def test_readme_examples(project: ComposeProject) -> None:
     run_console_examples("docker", project.port)
     eventually(lambda: project.wait_until_up(*NAMES)["Server-1"] != killed, "Server-1 is replaced")
 
-    # The published port depends on the open file limit of the Docker daemon.
-    address = docker("exec", f"{project.name}-lb-1", "hostname", "-i").strip()
-    run_benchmark_example(project.port, f"{address}:5000")
+    check_benchmark(project.run("run", "--rm", "load", *find_benchmark_options().split()))
+    assert project.call("GET", "/rep").json["message"] == {"N": 3, "replicas": [*NAMES]}
 
 
 def test_load_balancer_log_has_size_limits(project: ComposeProject) -> None:

@@ -12,6 +12,8 @@ BIN = Path(sys.executable).parent
 NO_INSTALLATION = "--old-file .venv/.installed --old-file .venv/.installed-server"
 """Options that keep make from installing into the environment that the tests are using."""
 
+BENCHMARK_COMMAND = "docker compose run --rm load"
+
 
 def find_examples(language: str, page: str = "README.md") -> list[str]:
     """Return a page's code blocks in a language."""
@@ -48,10 +50,12 @@ def run_in_shell(command: str, port: int, directory: Path = ROOT) -> str:
 
 def find_console_steps() -> dict[str, list[tuple[str, str]]]:
     """Return the commands that the README shows with their output, in order, by the program that they run."""
-    steps: dict[str, list[tuple[str, str]]] = {"curl": [], "docker": [], "make": []}
+    steps: dict[str, list[tuple[str, str]]] = {"curl": [], "docker": [], "benchmark": []}
     for command, shown in split_steps("".join(find_examples("console"))):
-        program = "curl" if "curl " in command else command.split()[0]
-        steps[program].append((command, shown))
+        if command.startswith(BENCHMARK_COMMAND):
+            steps["benchmark"].append((command, shown))
+        else:
+            steps["curl" if "curl " in command else command.split()[0]].append((command, shown))
     return steps
 
 
@@ -63,24 +67,26 @@ def run_console_examples(program: str, port: int) -> None:
         assert _mask_random_names(run_in_shell(command, port)) == _mask_random_names(shown)
 
 
-def run_benchmark_example(port: int, address: str = "") -> None:
-    """Run the README's benchmark against `address`, or else against `port`.
+def find_benchmark_options() -> str:
+    """Return the options of the README's benchmark.
 
-    Its 10,000 concurrent requests time out on a busy machine, so the calling test must be `exclusive`.
+    Its 10,000 concurrent requests time out on a busy machine, so a test that sends them must be `exclusive`.
     """
-    ((command, _),) = find_console_steps()["make"]
-    check_benchmark(command, port, address)
+    ((command, _),) = find_console_steps()["benchmark"]
+    return command.removeprefix(BENCHMARK_COMMAND).strip()
 
 
 def _mask_random_names(output: str) -> str:
     return re.sub(r"Server-\d{3}-\d{3}", "Server-XXX-YYY", output).strip()
 
 
-def check_benchmark(command: str, port: int, address: str = "") -> None:
-    """Run a `make load` command, and check that three replicas served all of its 10,000 requests."""
-    arguments = command.partition("ARGS=")[2].strip('"')
-    url = f"http://{address or 'localhost:5000'}/home"
-    output = run_in_shell(f'make load ARGS="{url} {arguments}" {NO_INSTALLATION}', port)
+def run_make_load(port: int, options: str = "") -> str:
+    """Run `make load` against the load balancer on `port`, and return its output."""
+    return run_in_shell(f'make load ARGS="http://localhost:5000/home {options}" {NO_INSTALLATION}', port)
+
+
+def check_benchmark(output: str) -> None:
+    """Check that three replicas have served all 10,000 requests of the benchmark."""
     counts = dict(re.findall(r"^(Server-\d) +([\d,]+) ", output, re.MULTILINE))
     assert list(counts) == ["Server-1", "Server-2", "Server-3"]
     assert sum(int(count.replace(",", "")) for count in counts.values()) == 10_000

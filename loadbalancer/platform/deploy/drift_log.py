@@ -2,7 +2,7 @@
 
 import structlog
 
-from loadbalancer.api.advice import cli_hint
+from loadbalancer.api.advice import FRESH_START_ADVICE, cli_hint
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.replica_set import ReplicaSet
@@ -42,14 +42,14 @@ def log_restored_state(
             version=version.number,
             image=version.image or "none",
             differs_from=", ".join(changed),
-            remedy=f"{deploy_hint}to discard the saved state, run: serve --fresh",
+            remedy=f"{deploy_hint}to discard the saved state, {FRESH_START_ADVICE}",
         )
     if version.spec.files and not options.project:
         log.info(
             "replicas keep their deployed files",
             code=LogCode.DEPLOYED_FILES_RETAINED,
             remedy=f"to replace them, run: {cli_hint('deploy --folder FOLDER', name)}; to discard the "
-            "saved state, run: serve --fresh",
+            f"saved state, {FRESH_START_ADVICE}",
         )
     if "--replicas" in changed:
         missing = options.fleet.size - size
@@ -80,6 +80,6 @@ def log_retained_state(
             code=LogCode.DESIRED_STATE_RETAINED,
             replicas=replica_set.size,
             version=version.number,
-            remedy="to discard it (docs/reference/serve.md#clean-up-a-fleet), run: serve "
-            f"--fresh, or {reset_command}",
+            remedy=f"to discard it (docs/reference/serve.md#clean-up-a-fleet), {FRESH_START_ADVICE}, "
+            f"or run: {reset_command}",
         )

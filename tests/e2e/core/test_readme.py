@@ -17,12 +17,13 @@ from tests.support.readme import (
     NO_INSTALLATION,
     ROOT,
     check_benchmark,
+    find_benchmark_options,
     find_commands,
     find_examples,
     make_environment,
-    run_benchmark_example,
     run_console_examples,
     run_in_shell,
+    run_make_load,
     split_steps,
 )
 
@@ -138,7 +139,7 @@ def test_benchmark_loses_no_request(tmp_path: Path) -> None:
     checkout = Checkout(tmp_path)
     with checkout.serve("make run", replicas=3):
         run_console_examples("curl", checkout.port)
-        run_benchmark_example(checkout.port)
+        check_benchmark(run_make_load(checkout.port, find_benchmark_options()))
 
 
 @pytest.mark.wording
@@ -168,7 +169,7 @@ def test_examples_work_in_order(tmp_path: Path) -> None:
             assert request(port, "GET", "/page").status == 200
 
     with checkout.serve("make run", replicas=3):
-        check_benchmark("make load", port)
+        check_benchmark(run_make_load(port))
     with checkout.serve("loadbalancer serve --empty", replicas=3):
         assert request(port, "GET", "/").body == b"Version 1\n", "no example discards a deployment"
 

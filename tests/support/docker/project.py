@@ -29,8 +29,8 @@ class ComposeProject:
         self._checkout = checkout
         self._variables = variables
 
-    def run(self, *args: str, **variables: str) -> None:
-        """Run a command of Compose, with further variables."""
+    def run(self, *args: str, **variables: str) -> str:
+        """Run a command of Compose, with further variables, and return its output."""
         command = [
             "docker",
             "compose",
@@ -43,7 +43,8 @@ class ComposeProject:
         done = subprocess.run(
             [*command, *self._file, *args], capture_output=True, text=True, timeout=120, env=environment
         )
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
 
     def __enter__(self) -> Self:
         self.run("up", "--detach")
