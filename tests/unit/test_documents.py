@@ -71,7 +71,7 @@ def test_key_reference_refuses_a_key_without_a_section(monkeypatch: pytest.Monke
 
 
 def test_compose_file_passes_every_option() -> None:
-    text = (ROOT / "docker-compose.yml").read_text()
+    text = (ROOT / "docker-compose.yml").read_text().partition("\n  server:")[0]  # Only the service `lb`.
     (extended,) = re.findall(r"extends:\n +file: (.+)", text)
     passed = set(re.findall(r"^      (LB_[A-Z0-9_]+):", text + (ROOT / extended).read_text(), re.MULTILINE))
     fixed = {"LB_HOST", "LB_PORT"}  # Fixed in the image; LB_PUBLISH sets the published address.
