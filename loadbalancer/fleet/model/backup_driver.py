@@ -72,5 +72,8 @@ class BackupDriver:
         """Run the program that copies data, where it can reach the paths or volumes at `locations`."""
         return run_local_tool(locations)
 
+    async def record_location(self, data: ExternalData) -> None:
+        """Make the replicas start where restored data is, if the backend has several nodes."""
+
     async def prepare_start(self, version: ServiceVersion, data: Sequence[ExternalData]) -> None:
         """Recreate what the engine knew about a restored service, whose current version is `version`."""

@@ -134,6 +134,9 @@ class ProjectRestore:
 
         async with quiesce(self._writers):
             await self._check_linked(staged.plan)  # A program may have replaced a link during the upload.
+            for destination in staged.plan.destinations:
+                driver = self._running[destination.found.service].backend.backup_driver()
+                await driver.record_location(destination.found.local)
             await staged.commit()
 
     async def wait_until_started(self) -> list[str]:
