@@ -59,11 +59,12 @@ class SwarmBackupDriver(EngineBackupDriver):
         # In a Swarm, an anonymous volume has a name that is the same on every server.
         anonymous = await self._volumes.list_anonymous_volumes()
 
+        # A backup finds its archives by location, and a volume may have the name of a secret or a config.
         return [
             *await super().list_data(spec),
             *(ExternalData(kind="volume", name=name, location=name) for name in anonymous),
-            *(ExternalData(kind="secret", name=name, location=name) for name in secrets),
-            *(ExternalData(kind="config", name=name, location=name) for name in configs),
+            *(ExternalData(kind="secret", name=name, location=f"secrets/{name}") for name in secrets),
+            *(ExternalData(kind="config", name=name, location=f"configs/{name}") for name in configs),
         ]
 
     async def look_up(self, data: ExternalData) -> DataLookup:
@@ -122,34 +123,24 @@ class SwarmBackupDriver(EngineBackupDriver):
                 code=ErrorCode.UNSUPPORTED_BY_BACKEND,
             )
 
-        node_id = records[0].node_id if records else self._engines.own_node_id
-        docker = self._get_engine(node_id)
-        recorded = {record.source for record in records}
-        new = [name for name in locations if name not in recorded and not await has_volume(docker, name)]
-
+        docker = self._get_engine(records[0].node_id if records else self._engines.own_node_id)
         async with run_container_tool(docker, locations, await self._find_own_image(docker)) as tool:
-            # A replica may start as soon as the tool has committed, so the records must exist before that.
-            try:
-                async with swarm_call("record the node of the volumes"):
-                    await self._volumes.record(node_id, dict.fromkeys(new, ""))
-                yield tool
-            finally:
-                if not tool.has_committed:
-                    async with swarm_call("remove the records of the unused volumes"):
-                        await self._volumes.remove_records(node_id, new)
+            yield tool
+
+    async def record_location(self, data: ExternalData) -> None:
+        """Record this node for a volume that it has, unless the volume has a record already."""
+        if data.kind != "volume":
+            return
+
+        lookup = await self._look_up_volume(data.location)
+        async with swarm_call("record the node of the volumes"):
+            if lookup.exists and not await self._volumes.is_shared(data.location):
+                await self._volumes.record(lookup.node, {data.location: ""})
 
     async def prepare_start(self, version: ServiceVersion, data: Sequence[ExternalData]) -> None:
-        """Also lead the replicas to this node, if it has volumes that nothing has recorded yet."""
         await super().prepare_start(version, data)
-
-        for volume in data:
-            if volume.kind != "volume":
-                continue
-            lookup = await self._look_up_volume(volume.location)
-            if lookup.exists:
-                async with swarm_call("record the node of the volumes"):
-                    if not await self._volumes.is_shared(volume.location):
-                        await self._volumes.record(lookup.node, {volume.location: ""})
+        for restored in data:
+            await self.record_location(restored)
 
     def _get_engine(self, node_id: str) -> Docker:
         if (docker := self._engines.by_node.get(node_id)) is None:

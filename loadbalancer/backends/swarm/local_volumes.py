@@ -96,12 +96,6 @@ class LocalVolumes:
         async with self._lock:
             await self._write(node_id, mounts, user)
 
-    async def remove_records(self, node_id: str, sources: Iterable[str]) -> None:
-        """Undo `record` for volumes that have got no data."""
-        for source in sources:
-            with ignore_not_found():
-                await self._docker.configs.delete(VolumeRecord.create(source, node_id, "").config_name)
-
     async def import_labels(self) -> ClusterSnapshot:
         """Replace the node labels of an earlier release with records, and return a snapshot that has them.
         May raise `BackendError`.
