@@ -56,19 +56,25 @@ def test_upgrade_keeps_separate_copies_until_one_is_given_up(anchor: OverlayNetw
         assert lb.call("GET", "/lb/status").json["message"]["problems"] == []
 
 
+def list_pauses(lb: SwarmLoadBalancer, hostname: str) -> list[str]:
+    replica = lb.state()[hostname]
+    filters = (f"--filter=container={replica['id']}", "--filter=event=pause", "--filter=event=unpause")
+    command = ("events", "--since=10m", "--until=0s", "--format={{.Action}}", *filters)
+    return lb.anchor.engines.docker(*command, node=replica["node"]).split()
+
+
 @pytest.mark.long
-def test_backup_freezes_and_reads_a_volume_on_its_node(anchor: OverlayNetwork, tmp_path: Path) -> None:
+def test_backup_freezes_and_reads_each_volume_on_its_node(anchor: OverlayNetwork, tmp_path: Path) -> None:
     engines = anchor.engines
     first, second = [*engines.nodes][:2]
     file = tmp_path / "backup.tar"
-    node_id = engines.docker("node", "inspect", "--format={{.ID}}", second)
-    label = f"--label=loadbalancer.volume={anchor.name}"
-    engines.docker("config", "create", label, f"{anchor.name}-node", "-", stdin=node_id)
-    options = ("--standby", "--volume", f"{anchor.name}:/data", "--stop-timeout", "1", "--replicas", "1")
 
-    with SwarmLoadBalancer(anchor, *options, replicas=1) as leader:
+    # Each of the two replicas gets an anonymous volume, on a node of its own.
+    options = ("--standby", "--volume=/data", "--update-order=stop-first", "--stop-timeout=1", "--replicas=2")
+    options += tuple(f"--placement=node.hostname!={node}" for node in [*engines.nodes][2:])
+    with SwarmLoadBalancer(anchor, *options, replicas=2) as leader:
         run_in_replica(leader, "Server-1", "echo one >/data/rows")
-        run_in_replica(leader, "Server-1", "(while :; do date +%N >/data/clock; done) >/dev/null 2>&1 &")
+        run_in_replica(leader, "Server-2", "echo two >/data/rows")
 
         # A worker's engine is out of reach.
         refused = run(leader, "backup", str(file))
@@ -77,33 +83,29 @@ def test_backup_freezes_and_reads_a_volume_on_its_node(anchor: OverlayNetwork, t
 
         with promote(engines, second), SwarmLoadBalancer(anchor, *options, replicas=0, node=second):
             eventually(
-                lambda: "Server-1" in leader.call("GET", "/lb/usage").json["message"]["replicas"],
-                "the leader reaches the second node",
+                lambda: len(leader.call("GET", "/lb/usage").json["message"]["replicas"]) == 2,
+                "the leader reaches both nodes",
                 WAIT_TIMEOUT_SECONDS,
             )
             assert_succeeds(run(leader, "backup", str(file)))
+            assert list_pauses(leader, "Server-1") == list_pauses(leader, "Server-2") == ["pause", "unpause"]
 
-            events = (
-                "events",
-                "--since=10m",
-                "--until=0s",
-                "--format={{.Action}}",
-                "--filter=type=container",
-            )
-            container = f"--filter=container={leader.state()['Server-1']['id']}"
-            actions = engines.docker(*events, container, node=second).split()
-            assert [action for action in actions if "pause" in action][-2:] == ["pause", "unpause"]
+    # A new Swarm has neither the state nor the records. Both replicas must start where the data is restored.
+    state = engines.docker("config", "ls", "--quiet", f"--filter=name=loadbalancer-{anchor.name}").split()
+    engines.docker("config", "rm", *state, *engines.list_volume_records(anchor.name))
+    eventually(
+        lambda: not engines.docker("ps", "--all", "--quiet", "--filter=name=Server-"),
+        "the containers are gone",
+        WAIT_TIMEOUT_SECONDS,
+    )
+    engines.docker(
+        "volume", "rm", *engines.docker("volume", "ls", "-q", f"--filter=name={anchor.name}").split()
+    )
 
-    # A new Swarm has neither the state nor the record. The replica must start where `restore` puts the data.
-    configs = engines.docker("config", "ls", "--format={{.Name}}").split()
-    engines.docker("config", "rm", *(name for name in configs if anchor.name in name and name != anchor.name))
-    engines.update_node("--label-add", "loadbalancer.drain", first)
-    try:
-        with SwarmLoadBalancer(anchor, replicas=None) as lb:
-            assert_succeeds(run(lb, "restore", str(file)))
-            assert (read_rows(lb), lb.state()["Server-1"]["node"]) == (["one"], first)
-    finally:
-        engines.update_node("--label-rm", "loadbalancer.drain", first)
+    with SwarmLoadBalancer(anchor, replicas=None) as lb:
+        assert_succeeds(run(lb, "restore", str(file)))
+        assert read_rows(lb) == ["one", "two"]
+        assert {replica["node"] for replica in lb.state().values()} == {first}
 
     built = engines.docker("images", "--format={{.Repository}}:{{.Tag}}", f"*-built:{anchor.name}-*")
     engines.docker("rmi", *built.split())

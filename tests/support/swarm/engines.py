@@ -111,9 +111,12 @@ class SwarmCluster:
     def node_labels(self, node: str) -> dict[str, str]:
         return json.loads(self.docker("node", "inspect", node, "--format", "{{json .Spec.Labels}}")) or {}
 
-    def list_volume_records(self) -> list[str]:
-        """Return the names of the configs that say on which node a volume is."""
-        return self.docker("config", "ls", "--filter=label=loadbalancer.volume", "--format={{.Name}}").split()
+    def list_volume_records(self, fleet: str) -> list[str]:
+        """Return the configs that say on which node the volumes with a fleet's name are."""
+        listing = self.docker(
+            "config", "ls", "--filter=label=loadbalancer.volume", "--format={{.Name}} {{.Labels}}"
+        )
+        return [line.split()[0] for line in listing.splitlines() if fleet in line]
 
     def state(self, node: str) -> str:
         """Return what the manager says of a node: `ready` or `down`."""
@@ -183,7 +186,7 @@ class OverlayNetwork:
         documents = docker(
             "config", "ls", "--quiet", "--filter", f"name=loadbalancer-{self.name}"
         ).split()  # also those of its further services
-        records = [name for name in self.engines.list_volume_records() if self.name in name]
+        records = self.engines.list_volume_records(self.name)
         if configs or documents or records:
             docker("config", "rm", *{*configs, *documents, *records})
         docker("rm", "--force", self.name)
