@@ -72,6 +72,7 @@ def add_redirect_hosts(service: ServiceSettings) -> ServiceSettings:
     redirect_hosts = service.settings.redirect_host
     if not redirect_hosts:
         return service
+
     location = f"redirect-host of the service {service.name}"
     if service.hosts and service.hosts[0] in redirect_hosts:
         raise SettingsError(
@@ -84,6 +85,7 @@ def add_redirect_hosts(service: ServiceSettings) -> ServiceSettings:
             "--acme-host",
             code=ErrorCode.MISSING_OPTION,
         )
+
     return (
         replace(service, hosts=(*dict.fromkeys((*service.hosts, *redirect_hosts)),))
         if service.hosts
@@ -99,6 +101,7 @@ def check_auth_services(services: Sequence[ServiceSettings]) -> None:
     for service in services:
         if not service.settings.forward_auth.lower().startswith(f"{SERVICE_URL_SCHEME}:"):
             continue
+
         name, location = (
             URL(service.settings.forward_auth).host,
             f"forward-auth of the service {service.name}",

@@ -51,6 +51,7 @@ def _parse_table(
             f"{location.describe()}: a name must be at most {MAX_TYPE_NAME_LENGTH} lowercase letters, "
             "digits, hyphens and underscores"
         )
+
     values = normalize_keys(table, location.describe())
     for field in values:
         if field in ROUTE_FIELDS:
@@ -60,6 +61,7 @@ def _parse_table(
         else:
             continue
         raise SettingsError(f"{location.describe(field)}: {problem}", code=ErrorCode.MISPLACED_OPTION)
+
     return validate_table(ProcessOptions, values, location, describe_error)
 
 
@@ -87,6 +89,7 @@ def resolve_process_options(
     for name, process in settings.process.items():
         location = TableLocation("process", name, origin("process"))
         _check_process(process, settings, location)
+
         sources = settings.model_copy(update={"env": process.env, "env_file": process.env_file})
         errors: list[str] = []
         try:
@@ -95,11 +98,14 @@ def resolve_process_options(
             key = location.describe("env_file" if process.env_file else "env")
             raise SettingsError(f"{key}: {error}", code=ErrorCode.INVALID_ENVIRONMENT) from None
         warnings += check_env_file(location.describe("env_file"), errors)
+
         resolved[name] = process.model_copy(update={"env": env, "env_file": ()})
+
     has_web = settings.web
     has_other_work = bool(resolved or settings.cron)
     if has_other_work and "web" not in provided and not _names_web_process(settings, provided, is_named):
         has_web = False
+
     for field in () if has_web else ("host", "path", "command", "static"):
         if field in provided:
             hint = "remove web = false" if "web" in provided else "add a command"
@@ -107,6 +113,7 @@ def resolve_process_options(
                 f"{origin(field)}: the service has no web process; remove this option, or {hint}",
                 code=ErrorCode.CONFLICTING_OPTIONS,
             )
+
     return settings.model_copy(update={"process": resolved, "web": has_web})
 
 
@@ -131,11 +138,13 @@ def _check_process(process: ProcessOptions, settings: Settings, location: TableL
             f"{settings.max_replicas}",
             code=ErrorCode.CONFLICTING_OPTIONS,
         )
+
     for field, backend in _BACKEND_KEYS.items():
         if getattr(process, field) is not None and settings.effective_backend() not in backend.backends:
             raise SettingsError(
                 f"{location.describe(field)}: {backend.problem}", code=ErrorCode.UNSUPPORTED_BY_BACKEND
             )
+
     for field, needed in _DEPENDENT_KEYS.items():
         if field in process.model_fields_set and not getattr(process, needed.name):
             raise SettingsError(

@@ -83,6 +83,7 @@ def collect_service_sources(
         raise SettingsError(
             f"service in {file}: must be tables such as [service.api]", code=ErrorCode.INVALID_CONFIG_FILE
         )
+
     variables = _collect_service_variables(environ, table)
     for key in [*table, *(name for name in variables if name not in table)]:
         name = key.replace("_", "-")
@@ -100,6 +101,7 @@ def collect_service_sources(
             raise SettingsError(
                 f"[service.{key}]: the service {name} is defined twice", code=ErrorCode.DUPLICATE_SERVICE
             )
+
         location = f"[service.{key}] of {file}"
         in_file = normalize_keys(table.get(key, {}), location)
         check_option_names(in_file, location)
@@ -107,6 +109,7 @@ def collect_service_sources(
             (partial(_format_variable_name, name), variables.get(name, {})),
             (partial(describe_file_key, location), in_file),
         ]
+
     return sources
 
 
@@ -131,8 +134,10 @@ def strip_route_fields(provided: Mapping[str, Any], origin: DescribeOrigin) -> d
                     f"{origin(field)}: {value} is reserved for the admin API",
                     code=ErrorCode.RESERVED_PATH,
                 )
+
     if str(provided.get("strip_path", False)).lower() not in ("true", "false"):
         raise SettingsError(f"{origin('strip_path')}: must be true or false")
+
     return {name: value for name, value in provided.items() if name not in ROUTE_FIELDS}
 
 
@@ -185,11 +190,13 @@ def check_option_names(values: Mapping[str, Any], location: str) -> None:
                 f"{option} in {location}: is a global option; move it to the top level",
                 code=ErrorCode.MISPLACED_OPTION,
             )
+
         if name == "build":
             raise SettingsError(
                 f"build in {location}: only `loadbalancer up` can build an image; use that command",
                 code=ErrorCode.UNKNOWN_OPTION,
             )
+
         if name not in SERVICE_FIELDS and name not in ROUTE_FIELDS:
             suggestion = suggest_name(name, [*SERVICE_FIELDS, *ROUTE_FIELDS])
             raise SettingsError(
@@ -211,17 +218,21 @@ def _collect_service_variables(
         for variable, text in environ.items()
         if variable.startswith(SERVICE_ENV_PREFIX) and text
     ]
+
     defined = {key.replace("_", "-") for key in tables}
     defined |= {name for name, option, _ in parsed if option not in _AMBIGUOUS_OPTIONS}
+
     by_service: dict[str, dict[str, Any]] = {}
     for name, option, text in parsed:
         if option in _AMBIGUOUS_OPTIONS:
             word, _, shorter = option.partition("_")
             if f"{name}-{word}" in defined or name not in defined:
                 name, option = f"{name}-{word}", shorter
+
         values = by_service.setdefault(name, {})
         if option not in RENAMED_OPTIONS or option not in values:  # The new name takes precedence.
             values[resolve_field(option)] = text
+
     return by_service
 
 

@@ -198,12 +198,15 @@ class ReplicaOptions(BaseModel):
                 parsed = parse_env_file(text, environ)
             except ValueError as error:
                 raise ValueError(f"{name}: {error}") from None
+
             if errors is not None:
                 errors += (f"{name}: {error}" for error in parsed.errors)
             elif parsed.errors:
                 raise ValueError(f"{name}: {parsed.errors[0]}")
+
             warnings += parsed.list_warnings(name, warn_about_quotes=warn_about_quotes)
             values |= parsed.values
+
         pairs = {**values, **dict(validators.resolve_environment(self.env, environ))}
         for name, value in pairs.items():
             if not validators.is_valid_text(value):

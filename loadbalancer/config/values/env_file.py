@@ -78,6 +78,7 @@ class ParsedEnvFile:
                 f"{file}: {', '.join(changed)}: comments (#), references ($), escapes (\\) and quotes "
                 "are interpreted as in Docker Compose; use single quotes for a literal value"
             )
+
         # The references are not quoted, because they may be part of a password.
         if self.unset_braced:
             warnings.append(
@@ -90,17 +91,20 @@ class ParsedEnvFile:
                 "text, whereas Docker Compose removes it; write $$ for a literal $, or ${NAME:-} for a "
                 "variable that may be unset"
             )
+
         # The name is not quoted either, because it may be the rest of a secret that lacks its quotes.
         warnings += (
             f"{file}: line {line}: ignored, because it names a variable that is not set; set the variable, "
             "or write NAME=VALUE"
             for line in self.unset_lines
         )
+
         if self.enclosing:
             warnings.append(
                 f"{file}: {', '.join(self.enclosing)}: the value includes a line of the form NAME=VALUE; "
                 "if that line is meant to be a variable, close the quote before it"
             )
+
         if self.reserved:
             warning = f"{file}: {', '.join(self.reserved)}: ignored, because the load balancer sets it"
             if "PORT" in self.reserved:
@@ -108,6 +112,7 @@ class ParsedEnvFile:
             if "HOSTNAME" in self.reserved:
                 warning += "; use --env to override HOSTNAME"
             warnings.append(warning)
+
         return warnings
 
 
@@ -140,11 +145,13 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
         if not is_variable_name(name):
             shown = repr(name) if head["sign"] else "the text"  # Without a sign, it may be part of a secret.
             raise ValueError(f"line {line}: {shown} is not a valid variable name; use a name without spaces")
+
         scope = _Scope({**parsed.values, **environ})
         try:
             value, raw, position = _parse_value(text, head.end(), scope)
         except ValueError as error:
             raise ValueError(f"line {line}: the value of {name} {error}") from None
+
         if _is_stray_text(name, has_value=bool(head["sign"])):
             parsed.errors.append(
                 f"line {line}: is not of the form NAME=VALUE; put quotes around a value that spans "
@@ -154,6 +161,7 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
             parsed.errors.append(f"line {line}: the value of {name} {problem}")
         elif _ASSIGNMENT_LINE.search(raw):
             parsed.enclosing.append(name)
+
         # A file that `env` has written has the HOSTNAME of its machine, which no replica must get.
         if name in RESERVED_VARIABLES or name == "HOSTNAME":
             parsed.reserved.append(name)
@@ -172,7 +180,9 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
             parsed.values[name] = environ[name]
         elif name not in parsed.values:
             parsed.unset_lines.append(line)
+
         position = _skip(_IGNORED, text, position)
+
     return parsed
 
 
@@ -247,6 +257,7 @@ def _expand(text: str, scope: _Scope, pattern: re.Pattern[str]) -> str:
             return chr(int(escape, 8) & 0xFF) if escape[0] == "0" else _ESCAPES.get(escape, escape)
         if parts["dollar"]:
             return "$"
+
         name, sign, other = parts["plain"] or parts["name"], parts["sign"] or "", parts["other"] or ""
         value = scope.variables.get(name)
         if not sign:
@@ -257,6 +268,8 @@ def _expand(text: str, scope: _Scope, pattern: re.Pattern[str]) -> str:
                 return match[0]
             scope.has_unset_braced = True
             return ""
+
+        # As in a shell, a sign with a colon treats an empty value as unset.
         is_set = bool(value) if sign.startswith(":") else value is not None
         if sign.endswith("+"):
             return _expand(other, scope, _REFERENCES) if is_set else ""

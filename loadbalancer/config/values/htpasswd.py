@@ -43,6 +43,7 @@ def check_htpasswd_line(line: str) -> str:
         raise ValueError(f"must be NAME:HASH; {_GENERATE_HINT}")
     if "$$" in hashed:
         raise ValueError("has $$ in its hash; write a single $, because $$ is only for Compose files")
+
     match = _BCRYPT_HASH.fullmatch(hashed)
     if match is None and "$" not in hashed and not hashed.startswith("{"):
         raise ValueError(
@@ -50,8 +51,10 @@ def check_htpasswd_line(line: str) -> str:
         )
     if match is None:
         raise ValueError(f"does not have a complete bcrypt hash, the only supported kind; {_GENERATE_HINT}")
+
     if int(match[1]) > MAX_BCRYPT_COST:
         raise ValueError(f"has a hash with cost {match[1]}, but the maximum is {MAX_BCRYPT_COST}")
+
     return line
 
 
