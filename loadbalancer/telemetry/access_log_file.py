@@ -61,8 +61,10 @@ class AccessLogFile:
     def __init__(self, path: str) -> None:
         self._path = path
         self._file = LineWriter(_open(path))
+
         self._lines: list[str] = []
         self._buffered_chars = 0
+
         self._overflow_count = 0
         """Lines dropped because the buffer was full."""
         self._failed_count = 0
@@ -73,6 +75,7 @@ class AccessLogFile:
         self._reported_count = 0
         """Dropped lines that have already been reported in the main log."""
         self._reported_at = -REPORT_INTERVAL_SECONDS
+
         self._should_reopen = False
         self._close_deadline = math.inf
         """The time after which the writer thread stops waiting for a full pipe. It is infinite until `close`
@@ -171,8 +174,10 @@ class AccessLogFile:
                     # The write may have been partial. The next one completes a line that lacks only its
                     # newline.
                     data = self._file.unwritten.removeprefix(b"\n")
+
             self._failed_count += data.count(b"\n")
             self._drop_reason = reason
+
         if should_reopen:
             try:
                 fd = _open(self._path)

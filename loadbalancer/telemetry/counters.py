@@ -141,14 +141,17 @@ class Counters(ByteCounters):
         """Completed requests, by HTTP version. They are counted only with `--http3`."""
         self.rejections: Counter[str] = Counter()
         """The number of rejected requests, by the name of the middleware that rejected them."""
+
         self.open_connections = dict.fromkeys(CONNECTION_KINDS, 0)
         """The number of open connections of each kind. A `Counter` is five times slower to update."""
+
         self.recent_failures: deque[FailedRequest] = deque(maxlen=MAX_RECENT_REQUESTS)
         """Recent failed requests, oldest first."""
         self.failure_count = 0
         """Total number of failed requests."""
         self.unmatched_requests: deque[UnmatchedRequest] = deque(maxlen=MAX_RECENT_REQUESTS)
         """Recent requests that matched no service, oldest first."""
+
         self._reported_connections = self.open_connections.copy()
         """Open connections at the last call of `take_delta`."""
         self._lags = {MAIN_PROCESS: LagHistogram(), WORKER_PROCESS: LagHistogram()}
@@ -211,6 +214,7 @@ class Counters(ByteCounters):
             dict(self.http_versions),
             dict(self.rejections),
         )
+
         self.http_versions.clear()
         self.unmatched_requests.clear()
         self.recent_failures.clear()
@@ -220,6 +224,7 @@ class Counters(ByteCounters):
         self.rejections.clear()
         self._reported_connections = self.open_connections.copy()
         self._lags[MAIN_PROCESS] = LagHistogram()
+
         return delta
 
     def add_delta(self, delta: CounterDelta) -> None:
@@ -242,6 +247,7 @@ class Counters(ByteCounters):
         """Yield the metric families for the Prometheus registry."""
         yield CounterMetricFamily("lb_received_bytes", "Bytes received from clients.", self.bytes_received)
         yield CounterMetricFamily("lb_sent_bytes", "Bytes sent to clients.", self.bytes_sent)
+
         connections = GaugeMetricFamily(
             "lb_connections",
             "Open connections from clients (http1, http2, http3, tunnel) and to replicas (replica).",
@@ -250,10 +256,12 @@ class Counters(ByteCounters):
         for kind in CONNECTION_KINDS:
             connections.add_metric([kind], self.open_connections[kind])
         yield connections
+
         retries = CounterMetricFamily("lb_retries", "Request retries, by reason.", labels=["reason"])
         for reason in RETRY_REASONS:
             retries.add_metric([reason], self.retries[reason])
         yield retries
+
         calls = CounterMetricFamily(
             "lb_grpc_calls",
             "gRPC calls completed by replicas, by status code (missing if the replica sent none).",
@@ -262,6 +270,7 @@ class Counters(ByteCounters):
         for code, count in self.grpc_calls.items():
             calls.add_metric([code], count)
         yield calls
+
         versions = CounterMetricFamily(
             "lb_requests_by_version",
             "Completed requests, by HTTP version. Counted only with --http3.",
@@ -270,6 +279,7 @@ class Counters(ByteCounters):
         for version, count in self.http_versions.items():
             versions.add_metric([version], count)
         yield versions
+
         rejections = CounterMetricFamily(
             "lb_refused_requests",
             "Requests that middleware rejected or redirected before they reached the service, by rule.",
@@ -278,11 +288,13 @@ class Counters(ByteCounters):
         for middleware, count in self.rejections.items():
             rejections.add_metric([middleware], count)
         yield rejections
+
         yield CounterMetricFamily(
             "lb_retries_denied",
             "Failed requests that were not retried because the retry budget was exhausted.",
             self.retries_denied,
         )
+
         lags = HistogramMetricFamily(
             "lb_event_loop_lag_seconds",
             "Event loop lag (how late a timer fired) in the main process and in the proxy processes.",

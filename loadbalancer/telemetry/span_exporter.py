@@ -134,6 +134,7 @@ class SpanExporter:
             **_parse_headers(os.environ.get(HEADERS_VARIABLE, "")),
             "Content-Type": "application/x-protobuf",
         }
+
         async with aiohttp.ClientSession(
             timeout=aiohttp.ClientTimeout(total=None),  # `_post` applies the timeout.
             cookie_jar=aiohttp.DummyCookieJar(),
@@ -144,10 +145,12 @@ class SpanExporter:
                     async with asyncio.timeout(EXPORT_INTERVAL_SECONDS):
                         await self._flush_requested.wait()
                 self._flush_requested.clear()
+
                 while self._queue:
                     self._drained.clear()
                     requests = min(MAX_BATCH_REQUESTS, len(self._queue))
                     await self._send(session, await self._encode_batch(requests), requests)
+
                 self._drained.set()
                 self._report_dropped("the export queue is full")
 
@@ -182,15 +185,18 @@ class SpanExporter:
                 }
             )
         )
+
         scope = ScopeSpans()
         scope.scope.name = "loadbalancer"
         scope.scope.version = __version__
         parts = [scope.SerializeToString()]
+
         builder = SpanBuilder(self._wall_clock() - self._clock(), lambda: self._rng.randbytes(8))
         for number in range(requests):
             if number % REQUESTS_PER_STEP == REQUESTS_PER_STEP - 1:
                 await asyncio.sleep(0)
             parts.append(builder.encode_spans(self._queue.popleft()))
+
         spans = encode_field(ResourceSpans.SCOPE_SPANS_FIELD_NUMBER, b"".join(parts))
         return encode_field(
             ExportTraceServiceRequest.RESOURCE_SPANS_FIELD_NUMBER, resource.SerializeToString() + spans
@@ -233,6 +239,7 @@ class SpanExporter:
                             spans=rejected,
                         )
                     return "", None
+
                 header = response.headers.get("Retry-After", "")
                 retry_after = float(header) if header.isdecimal() else 0.0
                 return (

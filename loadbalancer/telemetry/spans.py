@@ -84,9 +84,11 @@ class SpanBuilder:
         spans = [self._encode_span(trace_id, parent_id, server_id, (record.started_at, end), fields)]
         if record.timeline is None:
             return spans[0]
+
         for wait in record.timeline.waits:
             wait_id = self._new_id()
             spans.append(self._encode_span(trace_id, server_id, wait_id, wait, _WAIT_FIELDS))
+
         attempts = record.timeline.attempts
         for number, attempt in enumerate(attempts):
             span_id = unhexlify(record.traceparent[36:52]) if attempt is attempts[-1] else self._new_id()
@@ -95,10 +97,12 @@ class SpanBuilder:
                 fields += self._encode_time(attempt.responded_at).join(_RESPONSE_EVENT)
             times = (attempt.started_at, end if attempt.failed_at is None else attempt.failed_at)
             spans.append(self._encode_span(trace_id, server_id, span_id, times, fields))
+
             if attempt.connecting is not None:
                 spans.append(
                     self._encode_span(trace_id, span_id, self._new_id(), attempt.connecting, _CONNECT_FIELDS)
                 )
+
         return b"".join(spans)
 
     def _encode_span(
@@ -117,6 +121,7 @@ class SpanBuilder:
 def _encode_server_fields(record: RequestRecord) -> bytes:
     path, _, query = record.target.partition("?")
     host, port = _split_authority(record.host)
+
     return b"".join(
         (
             _encode_method(record.method),
