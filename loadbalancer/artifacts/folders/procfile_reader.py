@@ -54,6 +54,7 @@ async def resolve_procfile(files: VersionFiles, version: ServiceVersion) -> Serv
     spec = version.spec
     if not spec.procfile:
         return version.model_copy(update={"spec": strip_procfile(spec)})
+
     try:
         if spec.image:
             place, data = f"the image '{spec.image}'", await _read_from_image(files, version)
@@ -62,11 +63,13 @@ async def resolve_procfile(files: VersionFiles, version: ServiceVersion) -> Serv
             place, data = "the deployed folder", await asyncio.to_thread(_read_file, path)
         else:
             place, data = "the working directory", await asyncio.to_thread(_read_file, Path(spec.procfile))
+
         if data is None:
             raise BackendError(
                 f"--procfile: there is no file '{spec.procfile}' in {place}",
                 code=ErrorCode.PROCFILE_NOT_FOUND,
             )
+
         return version.model_copy(update={"spec": apply_procfile(spec, parse_procfile(data))})
     except (ValueError, OSError, tarfile.TarError) as error:
         problem = error.strerror if isinstance(error, OSError) else error
@@ -92,6 +95,7 @@ def check_procfile_hostnames(service: str, spec: ServiceSpec, neighbors: Mapping
                 f"{MAX_WORKER_PREFIX_LENGTH - 1} characters together; shorten one",
                 code=ErrorCode.INVALID_PROCFILE,
             )
+
     own = _list_hostname_prefixes(service, spec)
     for name, other in neighbors.items():
         for prefix, is_from_procfile in _list_hostname_prefixes(name, other).items():

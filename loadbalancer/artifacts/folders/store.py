@@ -250,6 +250,7 @@ class FolderStore:
         """Remove a folder, including the files that programs created in it, unless it is pinned."""
         if self._is_pinned(name):
             return
+
         for file in (
             self.root / f"{name}.built",
             self.root / f"{name}.constraints",
@@ -262,6 +263,7 @@ class FolderStore:
             self._reserve_temp_path(name),
         ):
             file.unlink(missing_ok=True)
+
         for parent, folders, _ in os.walk(self.root / name):
             for folder in folders:  # Some tools create read-only directories.
                 if not os.path.islink(path := f"{parent}/{folder}"):

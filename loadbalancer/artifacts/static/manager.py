@@ -191,6 +191,7 @@ class StaticFileManager:
                     log.warning(
                         "cannot copy static files", code=LogCode.STATIC_FILES_UNAVAILABLE, reason=str(error)
                     )
+
                 if self._changed.is_set():
                     break
             else:
@@ -217,9 +218,11 @@ class StaticFileManager:
         """Store a version's files unless they are stored already, and return whether they were missing."""
         store = self.store
         find_copy = FolderStore(Path(version.folder).parent).find_content if version.folder else None
+
         async with self._cache.locks[self._service]:
             if await run_disk_io(store.root, partial(store.has, version.key)):
                 return False
+
             await run_disk_io(store.root, store.create)
             try:
                 latest = await run_disk_io(store.root, self._read_latest)
@@ -232,6 +235,7 @@ class StaticFileManager:
                     await run_disk_io(store.root, store.remove_unused_files)
                 raise
             self._latest = version.key
+
         log.info("static files stored", code=LogCode.STATIC_FILES_STORED, files=len(files))
         return True
 
@@ -250,6 +254,7 @@ class StaticFileManager:
                 first=repr(os.fsdecode(min(stale))),
                 reason="they differ from their originals; compress them again in the build",
             )
+
         if shadowed := [path for path in files if _is_shadowed(path, self._cache.lb_prefix_only)]:
             log.warning(
                 "the admin API has the paths of static files",
@@ -258,6 +263,7 @@ class StaticFileManager:
                 first=repr(os.fsdecode(min(shadowed))),
                 reason="--admin-paths lb leaves /add, /rm and /rep to the site; /lb is always reserved",
             )
+
         marks = {STALE_MARK + path: files[path] for path in stale}
         own_charsets = find_own_charsets(self.store, files, latest)
         return marks | {OWN_CHARSET_MARK + path: files[path] for path in own_charsets}
@@ -356,11 +362,13 @@ def _add_tree(
     else:
         place = "the version's folder" if version.folder else "the working directory"
         advice = "check the path, and that it is built by --build-command or not excluded from the upload"
+
     if tree is None:
         raise BackendError(
             f"--static: {place} has no directory '{directory}'; {advice}",
             code=ErrorCode.STATIC_DIRECTORY_NOT_FOUND,
         )
+
     try:
         files = {prefix.encode() + path: value for path, value in tree.list_files()}
     except TooManyLinksError:
@@ -368,6 +376,7 @@ def _add_tree(
             f"--static: the symlinks in '{directory}' expand to too many paths; replace them with copies",
             code=ErrorCode.TOO_MANY_FILES,
         ) from None
+
     if tree.skipped_links:
         log.warning(
             "symlinks are not served",
@@ -376,11 +385,13 @@ def _add_tree(
             first=repr(os.fsdecode(min(tree.skipped_links))),
             reason=f"they do not lead to a file that is served from '{directory}'",
         )
+
     if not files:
         raise BackendError(
             f"--static: the directory '{directory}' in {place} has no file to serve; {advice}",
             code=ErrorCode.STATIC_DIRECTORY_EMPTY,
         )
+
     manifest.update(files)
 
 

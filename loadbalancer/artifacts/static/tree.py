@@ -63,6 +63,7 @@ class StaticTree:
             while path != self.root:
                 path, _, name = path.rpartition(b"/")
                 children[path][name] = None
+
         budget = sum(map(len, children.values())) + MAX_LINKED_PATHS
         pending: list[tuple[bytes, tuple[bytes, ...]]] = [(b"", (self.root,))]
         while pending:
@@ -70,6 +71,7 @@ class StaticTree:
             for name in children[ancestors[-1]]:
                 if (budget := budget - 1) < 0:
                     raise TooManyLinksError
+
                 path = b"%b/%b" % (ancestors[-1], name)
                 target = self._resolve(path) if path in self.links else path
                 if target in self.files:
@@ -142,12 +144,14 @@ def read_archive(archive: IO[bytes], directory: str, store: StoreFile) -> Static
     tree = StaticTree(os.fsencode(directory).rstrip(b"/"))
     parent = posixpath.dirname(directory)
     symlinks: dict[str, str] = {}
+
     with tarfile.open(fileobj=archive, mode="r:") as tar:
         for member in tar:
             if member.issym():
                 symlinks[member.name] = member.linkname
             elif member.islnk() and member.linkname in symlinks:  # `extractfile` would follow it.
                 symlinks[member.name] = symlinks[member.linkname]
+
             path = os.fsencode(posixpath.normpath(posixpath.join(parent, member.name))).rstrip(b"/")
             if path == tree.root and not member.isdir():
                 return None
@@ -157,8 +161,10 @@ def read_archive(archive: IO[bytes], directory: str, store: StoreFile) -> Static
                 continue
             if has_config_name(member.name):
                 continue
+
             if member.name in symlinks:
                 tree.links[path] = os.fsencode(symlinks[member.name])
             elif (file := tar.extractfile(member)) is not None:  # A regular file, or a hard link to one.
                 tree.files[path] = store(file)
+
     return tree
