@@ -352,6 +352,7 @@ def _create_control_plane(
     def make_backend(service: ServiceSettings) -> Backend:
         settings = service.settings
         name = "" if service.name == DEFAULT_SERVICE else service.name
+
         if settings.effective_backend() == "swarm":
             return SwarmBackend(
                 fleet=settings.fleet,
@@ -363,6 +364,7 @@ def _create_control_plane(
                 scheduler=scheduler,
                 peers=peers,
             )
+
         return DockerBackend(
             fleet=settings.fleet,
             service=name,

@@ -153,9 +153,11 @@ class Frontend:
         )
         handoff_socket = get_socket_name(port_lock) if are_replicas_kept else ""
         context = WorkerContext(self.registry, self.settings, admin, handoff_socket, self.certificate)
+
         async with supervise_workers(context, listeners) as supervisor, AsyncExitStack() as stack:
             if self.recorder is not None:
                 stack.enter_context(shutdown.on_reopen.subscribe(supervisor.reopen))
+
             announcing = SupervisedTask(
                 lambda: _announce_ready(supervisor, port_lock, self.settings.workers),
                 "readiness notification",
@@ -166,6 +168,7 @@ class Frontend:
                 await self._wait_until_closing(shutdown)
             finally:
                 await announcing.stop()
+
             for listener in listeners:
                 listener.close()  # The proxy processes close their own copies when they drain.
             await self._drain(supervisor, shutdown)
@@ -179,11 +182,13 @@ class Frontend:
             with listener:
                 listener.bind(path)
                 listener.listen(LISTEN_BACKLOG)  # Requests may arrive before the server is ready.
+
                 drained = asyncio.Event()
                 server = create_internal_server(
                     self.settings, self.admin, listener, drained.wait, "admin server"
                 )
                 server.start()
+
                 try:
                     yield path
                 finally:

@@ -37,6 +37,7 @@ def compute_stop_seconds(configuration: Configuration) -> float:
     """Return how long a graceful shutdown can take, which is the sum of its consecutive steps."""
     if not configuration.services:
         return configuration.settings.drain_timeout
+
     background = {}
     web_replicas = {}
     for service in configuration.services:
@@ -44,10 +45,12 @@ def compute_stop_seconds(configuration: Configuration) -> float:
         workers = [process.stop_timeout or 0 for process in settings.process.values()]
         background[service.name] = max([settings.stop_timeout, *workers])
         web_replicas[service.name] = settings.drain_timeout + settings.stop_timeout
+
     first, *later = compute_stop_order({**dict.fromkeys(background, ()), **configuration.dependencies})
     seconds = max(background[name] for name in first)
     seconds += configuration.settings.drain_timeout
     seconds += max(web_replicas[name] for name in first)
+
     for group in later:  # A service that others depend on stops all its replicas in one step.
         seconds += max(max(background[name], web_replicas[name]) for name in group)
     return seconds

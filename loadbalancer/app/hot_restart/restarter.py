@@ -114,6 +114,7 @@ class HotRestarter:
         self._context = context
         self._switch = switch
         self._sockets = sockets
+
         self.on_start: Subscribers[[]] = Subscribers()
         """Notified before the new process starts."""
         self.is_ready = False
@@ -122,6 +123,7 @@ class HotRestarter:
         """If this is the first process and it has been replaced, the connection with which it becomes the
         relay.
         """
+
         self._attempts = BackgroundTasks(LoadBalancerError)
         self._attempt: asyncio.Task[HotRestartResult] | None = None
         self._tasks = BackgroundTasks()
@@ -190,6 +192,7 @@ class HotRestarter:
         if sys.platform != "linux":
             raise HotRestartError("a hot restart needs Linux")
         await self._wait_until_idle(deadline)
+
         with ExitStack() as stack:
             missed_signals = stack.enter_context(self._record_signals())
             try:
@@ -197,6 +200,7 @@ class HotRestarter:
                 successor = await self._spawn(relay_end, stack)
             except OSError as error:
                 raise HotRestartError(f"the new program cannot be run: {error}") from None
+
             try:
                 prepared = await self._receive(successor, Prepared)
                 self._check_same_fleet(prepared)
@@ -208,9 +212,11 @@ class HotRestarter:
                 await successor.stop()
                 await self._take_back()
                 raise
+
             self._commit(successor, serving, relay.dup() if relay else None)
             for signum in missed_signals:
                 successor.process.send_signal(signum)
+
         return HotRestartResult(successor.process.pid, prepared.release)
 
     async def _wait_until_idle(self, deadline: float) -> None:
@@ -244,15 +250,18 @@ class HotRestarter:
     async def _spawn(self, relay_end: socket.socket, stack: ExitStack) -> _Successor:
         self.on_start.notify()
         report = stack.enter_context(os.fdopen(create_memory_file("hot restart"), "r+b", buffering=0))
+
         with ExitStack() as own:
             channel, channel_end = socket.socketpair()
             own.enter_context(channel)
             own.enter_context(channel_end)
             stderr = os.dup(sys.stderr.fileno())
             own.callback(os.close, stderr)
+
             sockets = [listener.fileno() for listener in self._sockets]
             inheritance = describe_inheritance(channel_end.fileno(), relay_end.fileno(), sockets, stderr)
             reader, writer = await asyncio.open_connection(sock=channel.dup(), limit=MAX_MESSAGE_BYTES)
+
             try:
                 process = subprocess.Popen(  # noqa: ASYNC220
                     [*get_python_command(), "-m", "loadbalancer", *sys.argv[1:]],
@@ -265,6 +274,7 @@ class HotRestarter:
             except OSError:
                 writer.close()
                 raise
+
         fd_limit.restore_fd_limit(process.pid)  # It passes the limit that it starts with on to new replicas.
         return _Successor(process, reader, writer, report)
 
@@ -280,6 +290,7 @@ class HotRestarter:
             ) from None
         except ValueError:
             raise HotRestartError("the new program sent a message that this one cannot read") from None
+
         self._check_not_stopping()
         if message is None:
             raise HotRestartError(f"the new program failed: {await successor.explain_exit()}")
