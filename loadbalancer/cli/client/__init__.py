@@ -7,6 +7,7 @@ The modules, in reading order:
 - `connection`: sends requests, and explains why they got no response.
 - `response`: chooses the error of a response by its code.
 - `earlier_servers`: explains what the server of an earlier release refuses.
+- `server_clock`: orders the server's events and this machine's by their ages.
 - `ssh`: runs commands on a server.
 - `dashboard_proxy`: serves the dashboard of any address on loopback.
 - `relay_connector`: connects to the admin API in a container or on a server.

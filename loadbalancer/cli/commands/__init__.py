@@ -10,7 +10,9 @@ The modules, in reading order:
 - `replicas`: the commands `rep`, `add`, `rm`, `scale` and `restart`.
 - `deploy`: the commands `deploy` and `versions`.
 - `rollback`: the command `rollback`.
-- `failed_commands`: remembers the changes that the server cannot know about, for `rollback`.
+- `failed_commands`: remembers how the last command in a directory has failed, for `rollback`.
+- `objections`: decides whether that failure speaks against a rollback.
+- `compose_changes`: remembers that `up` has replaced services that Compose runs, for `rollback`.
 - `config`: the commands `apply` and `forget`.
 - `init`: the command `init`.
 - `project`: the commands `up`, `down` and `env`.

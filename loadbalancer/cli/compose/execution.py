@@ -129,6 +129,7 @@ class Execution:
                     step=("updating the other services", "updated the other services"),
                 )
 
+        created: list[Container] = []
         if not change.is_unchanged or restarts.list_triggers(plan):
             after = observe_project(self._project)
             if created := self._list_created(after):
@@ -137,7 +138,7 @@ class Execution:
             self._finish(after)
 
         # This comes first, because the server would wait for minutes for a proxy that has exited.
-        self._judge_result()
+        self._judge_result(has_replaced_others=bool(created))
         if plan.proxies:
             for web in plan.webs:
                 self._shared_ports.update(web)
@@ -168,10 +169,11 @@ class Execution:
         webs = {web: workers for web, workers in choices.webs.items() if web not in named - taken_over}
         write_choices(self._project.name, choices.model_copy(update={"webs": webs}), keeps_options=True)
 
-    def _judge_result(self) -> None:
+    def _judge_result(self, *, has_replaced_others: bool) -> None:
         """Judge each web service, now that the proxies and all other services have started."""
         own = {found.web_service: found for found in connection.list_load_balancers(self._project.name)}
         changed = {name for deployment in self._deployments for name in deployment.changed}
+        must_serve = not (changed or has_replaced_others)
 
         errors = []
         for change in self._change.webs:
@@ -180,7 +182,12 @@ class Execution:
 
             with AdminClient(own[change.web.web.service].url) as client:
                 try:
-                    judge_result(client, names if is_changed else (), () if is_changed else names)
+                    judge_result(
+                        client,
+                        names if is_changed else (),
+                        () if is_changed else names,
+                        must_serve=must_serve,
+                    )
                 except CommandError as error:
                     errors.append(error)
 

@@ -7,17 +7,17 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
+import click
 import pytest
 
 from loadbalancer.api.deployments import LastChangeSummary
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.commands import failed_commands, rollback
-from loadbalancer.cli.commands.failed_commands import remember_failure
+from loadbalancer.cli.commands import objections, rollback
+from loadbalancer.cli.commands.failed_commands import Failure
 from loadbalancer.cli.commands.rollback import _select_last_change
 from loadbalancer.cli.compose.steps.shared_change import SharedChange
 from loadbalancer.cli.compose.steps.transaction import UpInterruptedError
 from loadbalancer.cli.errors import CommandError
-from loadbalancer.util import clock_and_random
 
 
 class Server:
@@ -147,10 +147,9 @@ def test_rollback_after_a_failed_up_leaves_a_teammates_deployment_alone(
         SimpleNamespace(project="shop", service=name, url=f"docker://shop-{name}")
         for name in ("api", "admin")
     ]
-    monkeypatch.setattr(clock_and_random, "wall_time", iter([10, 30]).__next__)
-    monkeypatch.setattr(failed_commands, "has_sent_change", lambda: has_sent)
-    with pytest.raises(CommandError), remember_failure(AdminClient(containers[0].url), is_compose=True):
-        raise CommandError("a step has failed")
+    failure = Failure(services=[], started_at=10 if has_sent else 30, ended_at=30, is_change=True)
+    monkeypatch.setattr(objections, "read_record", lambda file: failure)
+    monkeypatch.setattr(objections, "is_earlier_on_server", lambda client, server, local: server < local)
 
     history = {"last_change": summarize("a", 20, is_deploying=is_deploying)}
     monkeypatch.setattr(AdminClient, "list_versions", lambda _: history)
@@ -164,7 +163,9 @@ def test_rollback_after_a_failed_up_leaves_a_teammates_deployment_alone(
     monkeypatch.setattr(rollback, "get_compose_load_balancers", lambda: containers)
     monkeypatch.setattr(rollback, "check_serving", Mock())
     clients = {one.service: AdminClient(one.url).for_service(one.service) for one in containers}
-    rollback._roll_back_web_services(clients, rollback._Choices(False, False, False, False))
+    with click.Context(rollback.rollback) as context:
+        context.params = {"url": "", "destination": ""}
+        rollback._roll_back_web_services(clients, rollback._Choices(False, False, False, False))
 
     assert [client.service for call in together.call_args_list for client in call.args[1]] == undone
     assert ("rollback 1 --service api" in capsys.readouterr().out) is is_deploying

@@ -4,20 +4,18 @@ import os
 import subprocess
 import sys
 import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
 
+from loadbalancer.cli.client import server_clock
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.commands.failed_commands import (
-    has_failed_since,
-    list_compose_changes_since,
-    remember_compose_change,
-    remember_failure,
-)
+from loadbalancer.cli.commands import deploy, rollback
+from loadbalancer.cli.commands.compose_changes import list_compose_changes_since, remember_compose_change
+from loadbalancer.cli.commands.failed_commands import get_record_folder, locate_record
 from loadbalancer.cli.commands.root import commands
 from loadbalancer.cli.errors import (
     CommandError,
@@ -26,74 +24,113 @@ from loadbalancer.cli.errors import (
     OutageError,
     PreexistingOutageError,
 )
+from loadbalancer.util import clock_and_random
 from tests.support.cli.responses import make_rollback, make_status
 
 URL = ("--url", "http://127.0.0.1:1")
 
 
-@pytest.mark.parametrize(
-    ("begins", "is_deploying", "error", "is_undone"),
-    [
-        pytest.param("before", False, CommandError, False, id="the last good change"),
-        pytest.param("before", True, CommandError, False, id="a teammate's change"),
-        pytest.param("meanwhile", True, CommandError, False, id="a change that has superseded ours"),
-        pytest.param("meanwhile", False, CommandError, True, id="our change, which does not serve"),
-        pytest.param("meanwhile", True, ConnectionLostError, True, id="our change, which continues"),
-        pytest.param("afterwards", True, CommandError, True, id="a later change"),
-    ],
-)
-def test_rollback_after_a_failed_apply(
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    begins: str,
-    is_deploying: bool,
-    error: type[CommandError],
-    is_undone: bool,
-) -> None:
-    moments = {"before": time.time() - 1, "afterwards": time.time() + 600}
-    requests = []
+class Server:
+    """A server with a clock of its own. Its last change concerns only the default service."""
 
-    def apply(*arguments: object) -> None:
-        moments["meanwhile"] = time.time()
-        raise error("no")
+    def __init__(self) -> None:
+        self.skew = 0.0
+        self.client_time = time.time()
+        self.changed_at = self.client_time - 0.3
+        self.is_deploying = False
+        self.rollbacks: list[Any] = []
 
-    def undo_change(client: AdminClient, request: Any) -> Any:
-        requests.append(request)
-        return make_rollback() | {"changed_at": moments[begins], "is_deploying": is_deploying}
+    def wait(self, seconds: float) -> None:
+        self.client_time += seconds
 
+    def change(self) -> None:
+        """Begin a change, at less than the resolution of `Date` from the events around it."""
+        self.wait(0.2)
+        self.changed_at = self.client_time + self.skew
+        self.wait(0.2)
+
+    def fetch_date(self, client: AdminClient) -> float:
+        self.wait(0.01)
+        return (self.client_time + self.skew) // 1
+
+    def undo_change(self, request: Any) -> Any:
+        if not request.get("check"):
+            self.rollbacks.append(request)
+        return make_rollback() | {"changed_at": self.changed_at, "is_deploying": self.is_deploying}
+
+
+@pytest.fixture(autouse=True)
+def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Server:
+    server = Server()
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    monkeypatch.setattr(AdminClient, "apply", apply)
-    monkeypatch.setattr(AdminClient, "undo_change", undo_change)
+    monkeypatch.setattr(clock_and_random, "wall_time", lambda: server.client_time)
+    monkeypatch.setattr("time.sleep", server.wait)
+    monkeypatch.setattr(server_clock, "fetch_date", server.fetch_date)
+    monkeypatch.setattr(AdminClient, "undo_change", server.undo_change)
+    monkeypatch.setattr(AdminClient, "list_services", lambda client: {"services": [{"service": "default"}]})
     monkeypatch.setattr(
-        AdminClient, "get_status", lambda client, **options: make_status("default", up=0, N=0)
+        AdminClient,
+        "get_status",
+        lambda client, **options: make_status(client.service or "default", up=0, N=0),
     )
     Path("server.toml").write_text("replicas = 1")
-
-    assert CliRunner().invoke(commands, ["apply", "server.toml", *URL]).exit_code == 1
-    assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == 0
-    assert any(not request.get("check") for request in requests) is is_undone
+    return server
 
 
 @pytest.fixture
-def rollbacks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
-    """The rollbacks that a server has started. Its last change concerns only the default service."""
-    started = []
-    changed_at = time.time() - 1
+def rollbacks(server: Server) -> list[Any]:
+    return server.rollbacks
 
-    def undo_change(client: AdminClient, request: Any) -> Any:
-        if not request.get("check"):
-            started.append(request)
-        return make_rollback() | {"changed_at": changed_at}
 
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    monkeypatch.setattr(AdminClient, "undo_change", undo_change)
-    monkeypatch.setattr(AdminClient, "list_services", lambda client: {"services": [{"service": "default"}]})
-    monkeypatch.setattr(
-        AdminClient, "get_status", lambda client, **options: make_status("default", up=0, N=0)
-    )
-    return started
+def run(command: str) -> int:
+    return CliRunner().invoke(commands, [*command.split(), *URL]).exit_code
+
+
+def fail_apply(monkeypatch: pytest.MonkeyPatch, error: BaseException, server: Server | None = None) -> None:
+    """Run an `apply` that fails after it has sent its file. `server` begins a change meanwhile."""
+
+    def apply(*arguments: object) -> None:
+        if server is not None:
+            server.change()
+        raise error
+
+    monkeypatch.setattr(AdminClient, "apply", apply)
+    assert run("apply server.toml") == 1
+
+
+@pytest.mark.parametrize("skew", [-3600.4, 0, 3600.7])
+@pytest.mark.parametrize(
+    ("begins", "is_deploying", "error", "is_undone"),
+    [
+        pytest.param("before", False, CommandError("no"), False, id="the last good change"),
+        pytest.param("before", True, CommandError("no"), False, id="a teammate's change"),
+        pytest.param("meanwhile", True, CommandError("no"), False, id="a change that has superseded ours"),
+        pytest.param("meanwhile", False, OutageError("no", ["default"]), True, id="ours does not serve"),
+        pytest.param("meanwhile", True, ConnectionLostError("no"), True, id="our change, which continues"),
+        pytest.param("meanwhile", True, KeyboardInterrupt(), True, id="our change, after Ctrl-C"),
+        pytest.param("before", False, KeyboardInterrupt(), False, id="Ctrl-C before our change"),
+        pytest.param("afterwards", True, CommandError("no"), True, id="a later change"),
+    ],
+)
+def test_rollback_after_a_failed_apply(
+    server: Server,
+    monkeypatch: pytest.MonkeyPatch,
+    skew: float,
+    begins: str,
+    is_deploying: bool,
+    error: BaseException,
+    is_undone: bool,
+) -> None:
+    server.skew, server.is_deploying = skew, is_deploying
+
+    server.change()
+    fail_apply(monkeypatch, error, server if begins == "meanwhile" else None)
+    if begins == "afterwards":
+        server.change()
+
+    assert run("rollback") == 0
+    assert bool(server.rollbacks) is is_undone
 
 
 @pytest.mark.parametrize(
@@ -111,16 +148,45 @@ def rollbacks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Any]:
 def test_rollback_after_a_typo(rollbacks: list[Any], command: str, is_undone: bool) -> None:
     Path("lb.toml").write_text("x = =")
 
-    CliRunner().invoke(commands, [*command.split(), *URL])
-    assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == 0
+    run(command)
+    assert run("rollback") == 0
     assert bool(rollbacks) is is_undone
+
+
+@pytest.mark.parametrize(("answer", "is_undone"), [("y", True), ("", False)])
+def test_a_person_is_only_asked(
+    rollbacks: list[Any], monkeypatch: pytest.MonkeyPatch, answer: str, is_undone: bool
+) -> None:
+    monkeypatch.setattr(rollback._Choices, "can_ask", True)
+    assert run("up --dryrun") == 2
+
+    result = CliRunner().invoke(commands, ["rollback", *URL], input=f"{answer}\n")
+    assert (result.exit_code, bool(rollbacks)) == (int(not is_undone), is_undone)
+
+
+def test_misspelled_destination_concerns_every_destination(rollbacks: list[Any]) -> None:
+    Path("lb.toml").write_text('[project]\nname = "shop"\n[service.default]\ncommand = "serve"')
+    Path("lb.staging.toml").write_text("")
+
+    assert run("up --destinaton staging") == 2
+    assert (run("rollback --destination staging --service default"), rollbacks) == (1, [])
+
+
+def test_records_of_earlier_releases_are_ignored(rollbacks: list[Any]) -> None:
+    file, _ = locate_record(URL[1], "")
+    get_record_folder().mkdir(parents=True)
+    for name in (file.stem, f"{file.stem}-0", f"{file.stem}.0.early"):
+        file.with_name(name).write_text('{"started_at": 1e12, "ended_at": null}')
+    file.write_text("{")
+
+    assert (run("rollback"), len(rollbacks)) == (0, 1)
 
 
 def test_rollback_after_a_killed_command(rollbacks: list[Any]) -> None:
     # The command blocks when it reads its file, as it would in a build.
-    os.mkfifo("server.toml")
-    argv = [sys.executable, "-m", "loadbalancer", "apply", "server.toml", *URL]
-    with subprocess.Popen(argv) as command, open("server.toml", "w"):
+    os.mkfifo("pipe.toml")
+    argv = [sys.executable, "-m", "loadbalancer", "apply", "pipe.toml", *URL]
+    with subprocess.Popen(argv) as command, open("pipe.toml", "w"):
         # A command that is still running has not failed.
         CliRunner().invoke(commands, ["rollback", *URL])
         command.kill()
@@ -139,26 +205,23 @@ def test_rollback_in_a_project_refuses_after_a_misspelled_address(
         raise NotRunningError("nothing listens there")
 
     monkeypatch.setattr(AdminClient, "apply", apply)
-    Path("server.toml").write_text("replicas = 1")
     if is_project:
         Path("lb.toml").write_text('[project]\nname = "shop"\n[service.default]\ncommand = "serve"')
 
     assert CliRunner().invoke(commands, ["apply", "server.toml", option, "unix:misspelled"]).exit_code
 
-    rollback = ["rollback", "--service", "default", *URL]
-    assert CliRunner().invoke(commands, rollback).exit_code == is_project
+    assert run("rollback --service default") == is_project
     assert bool(rollbacks) is not is_project
 
-    assert CliRunner().invoke(commands, [*rollback, "--last-successful"]).exit_code == 0
+    assert run("rollback --service default --last-successful") == 0
     assert rollbacks
 
 
 @pytest.mark.parametrize(("not_serving", "is_undone"), [("default", True), ("api", False)])
 def test_rollback_after_an_outage_undoes_only_a_change_of_that_service(
-    rollbacks: list[Any], not_serving: str, is_undone: bool
+    rollbacks: list[Any], monkeypatch: pytest.MonkeyPatch, not_serving: str, is_undone: bool
 ) -> None:
-    with pytest.raises(OutageError), remember_failure(AdminClient(URL[1])):
-        raise PreexistingOutageError("it does not serve", [not_serving])
+    fail_apply(monkeypatch, PreexistingOutageError("it does not serve", [not_serving]))
 
     assert CliRunner().invoke(commands, ["rollback", *URL]).exit_code == (0 if is_undone else 1)
     assert bool(rollbacks) is is_undone
@@ -166,44 +229,54 @@ def test_rollback_after_an_outage_undoes_only_a_change_of_that_service(
 
 
 def test_change_that_began_during_a_failed_build_is_a_teammates(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    client = AdminClient(URL[1])
-    with suppress(CommandError), remember_failure(client):
-        changed_at = time.time()
+    def build(*arguments: object, **options: object) -> None:
+        server.change()
         raise CommandError("the image does not build")
 
-    assert has_failed_since(client, changed_at)
+    monkeypatch.setattr(deploy, "confirm_discarded_files", build)
+    assert run("deploy") == 1
+    assert (run("rollback"), server.rollbacks) == (0, [])
 
 
-def test_success_of_one_service_keeps_the_failure_of_another(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("history", "status", "is_undone"),
+    [
+        ("api fails", 0, False),
+        ("web fails", 0, True),
+        ("api fails, api succeeds", 0, True),
+        ("api fails, web succeeds", 1, False),
+        ("api fails, web fails", 1, False),
+        ("api fails, web fails, web succeeds", 1, False),
+        ("api fails, web succeeds, all succeed", 0, True),
+    ],
+)
+def test_command_for_one_service_hides_no_failure_of_another(
+    rollbacks: list[Any], monkeypatch: pytest.MonkeyPatch, history: str, status: int, is_undone: bool
 ) -> None:
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    client = AdminClient(URL[1])
-    with pytest.raises(CommandError), remember_failure(client, ["api"]):
-        raise CommandError("the image does not build")
+    monkeypatch.setattr(deploy, "confirm_discarded_files", lambda *arguments, **options: None)
+    monkeypatch.setattr(
+        "loadbalancer.cli.follow.deploy_progress.wait_for_deployment", lambda *arguments: None
+    )
+    monkeypatch.setattr("loadbalancer.cli.commands.config._apply", lambda *arguments, **options: None)
 
-    with remember_failure(client, ["web"]):
-        pass
-    assert has_failed_since(client, 0, "api")
-    assert not has_failed_since(client, 0, "web")
+    for service, result in map(str.split, history.split(", ")):
+        error = CommandError("no") if result == "fails" else None
+        monkeypatch.setattr(AdminClient, "deploy", Mock(side_effect=error))
+        assert run("apply server.toml" if service == "all" else f"deploy --service {service}") == bool(error)
 
-    with remember_failure(client):
-        pass
-    assert not has_failed_since(client, 0, "api")
+    assert (run("rollback --service api"), bool(rollbacks)) == (status, is_undone)
 
 
 @pytest.mark.parametrize(("state", "exit_code"), [("serving", 0), ("down", 1)])
 def test_nothing_to_undo_is_a_success_only_while_the_service_serves(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, state: str, exit_code: int
+    monkeypatch: pytest.MonkeyPatch, state: str, exit_code: int
 ) -> None:
     def undo_change(client: AdminClient, request: Any) -> Any:
         assert request["check"]
         return make_rollback() | {"has_failed": not request.get("last_successful")}
 
-    monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(AdminClient, "undo_change", undo_change)
     monkeypatch.setattr(
         AdminClient, "get_status", lambda client, **options: make_status("default", state=state, up=0, N=0)
@@ -216,13 +289,13 @@ def test_nothing_to_undo_is_a_success_only_while_the_service_serves(
     assert CliRunner().invoke(commands, ["rollback", "--last-successful", "--dry-run", *URL]).exit_code == 0
 
 
-def test_change_of_compose_counts_until_the_next_deployment(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+def test_change_of_compose_counts_until_the_next_deployment(server: Server) -> None:
     client = AdminClient("docker://shop-web")
+    server.skew = 3600
 
-    remember_compose_change(client, 20, ["cache"])
-    assert list_compose_changes_since(client, 10) == ["cache"]
-    assert list_compose_changes_since(client, 30) == []
+    server.change()
+    remember_compose_change(server.client_time, ["cache"])
+    assert list_compose_changes_since(client, server.changed_at) == ["cache"]
+
+    server.change()
+    assert list_compose_changes_since(client, server.changed_at) == []
