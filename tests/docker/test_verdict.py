@@ -101,6 +101,7 @@ def test_compose_project_behind_its_own_proxy(project: UserProject) -> None:
     # The name in the proxy's configuration is invalid, so the lookup fails without a query.
     site.write("two", upstream="web..")
     site.check("up", target="two", status=1)
+    assert "frontend" in project.loadbalancer("status")
 
 
 @pytest.mark.long

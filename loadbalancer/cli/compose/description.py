@@ -43,6 +43,17 @@ def describe_plan(plan: Plan, changes: Mapping[str, ContainerChange]) -> Iterato
     if plan.after:
         yield f"Compose starts afterwards: {', '.join(plan.after)}"
 
+    # The steps above say what happens now. The rest says what is different from then on, by topic.
+    new = [web for web in plan.webs if changes[web.web.service] is not ContainerChange.KEEP]
+    for web in new:
+        yield f"Requests to {web.web.service}:"
+        yield from (f"  {line}" for line in _describe_requests(plan, web))
+        yield f"Docker's commands and {web.web.service}:"
+        yield from (f"  {line}" for line in _describe_commands(plan, web))
+
+    if new:
+        yield "warning: the load balancer gets the Docker socket, which gives it root access to the machine"
+
 
 def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator[str]:
     name = web.web.service
@@ -53,27 +64,35 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
     if change is ContainerChange.KEEP:
         return
 
+    for proxy in plan.fronts:
+        yield f"{proxy} stays in front, and is restarted to look {name} up again"
+    if change is not ContainerChange.RECREATE:
+        yield "this and every later version gets new containers, without the files written outside volumes"
+
+
+def _describe_requests(plan: Plan, web: WebPlan) -> Iterator[str]:
+    name = web.web.service
     service = plan.model["services"][name]
     if relayed := definitions.list_relayed_ports(web):
-        yield f"it relays these TCP ports to a replica: {', '.join(map(str, relayed))}"
+        yield f"the load balancer relays these TCP ports to a replica: {', '.join(map(str, relayed))}"
     if len(plan.model["services"]) > 1:
         yield f"other services reach no further port of {name}; if one needs another, add it to `expose`"
         if hostname := service.get("hostname"):
             yield f"the hostname {hostname} also names the replicas, so calls to it bypass the load balancer"
     if web.settings.uses_https:
         ports = ", ".join(re.sub(r":\d+", "", port) for port in definitions.list_https_ports(web))
-        yield f"it serves HTTPS, and publishes {ports} instead of the service's port"
+        yield f"the load balancer serves HTTPS, and publishes {ports} instead of the service's port"
     if definitions.is_behind_proxy(plan, web) and "trusted_proxies" not in web.settings.own:
-        yield "it trusts the forwarding headers of proxies at private addresses"
+        yield "the load balancer trusts the forwarding headers of proxies at private addresses"
     elif not web.settings.uses_https and "trusted_proxies" not in web.settings.own:
         yield (
-            "it replaces X-Forwarded-For and X-Forwarded-Proto; if a proxy on the host or elsewhere sets "
-            f"them, add trusted-proxies to {EXTENSION}"
+            "the load balancer replaces X-Forwarded-For and X-Forwarded-Proto; if a proxy on the host or "
+            f"elsewhere sets them, add trusted-proxies to {EXTENSION}"
         )
     if plan.proxies:
         yield (
-            f"it adds the address of {plan.proxies[0]} to X-Forwarded-For, so an application that counts "
-            "its proxies must trust one more"
+            f"the load balancer adds the address of {plan.proxies[0]} to X-Forwarded-For, so an application "
+            "that counts its proxies must trust one more"
         )
     options = web.web.options
     yield (
@@ -83,11 +102,13 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
     if "idle_timeout" not in web.settings.own:
         idle = GlobalOptions.model_fields["idle_timeout"].default
         yield f"a client may pause a download for {idle:g} s (idle-timeout)"
-    for proxy in plan.fronts:
-        yield f"{proxy} stays in front, and is restarted to look {name} up again"
+
+
+def _describe_commands(plan: Plan, web: WebPlan) -> Iterator[str]:
+    name = web.web.service
+    service = plan.model["services"][name]
     if stopped := ", ".join(_list_stopped_after_reboot(plan)):
         yield f"{name} starts again after a reboot, but these services need a `restart` policy: {stopped}"
-    yield "the Docker socket is mounted into the load balancer, which gives it root access to the machine"
     yield f"`docker compose exec {name}` will enter the load balancer; use `loadbalancer exec` instead"
     if targets := [volume["target"] for volume in service.get("volumes", ()) if volume.get("source")]:
         yield (
@@ -100,8 +121,6 @@ def _describe_web(plan: Plan, web: WebPlan, change: ContainerChange) -> Iterator
         "unless you pass --no-deps"
     )
     yield "`docker compose down` will need --remove-orphans to remove the replicas and to free their volumes"
-    if change is not ContainerChange.RECREATE:
-        yield "this and every later version gets new containers, without the files written outside volumes"
 
 
 def _list_stopped_after_reboot(plan: Plan) -> Iterator[str]:

@@ -4,7 +4,6 @@ Nothing here asks a question. It looks at the engine again only where an earlier
 """
 
 import copy
-import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -46,7 +45,8 @@ from loadbalancer.cli.compose.steps.shared_ports import PORT_LABEL, SharedPorts
 from loadbalancer.cli.compose.steps.transaction import Transaction, UndoRecord
 from loadbalancer.cli.errors import CommandError, DetachedError, raise_together
 from loadbalancer.cli.follow.verdict import RequiredChecks, judge_result
-from loadbalancer.cli.output.hints import format_command
+from loadbalancer.cli.output.hints import format_command, set_only_service
+from loadbalancer.cli.output.messages import print_warning
 from loadbalancer.cli.output.steps import print_step_output
 from loadbalancer.cli.project.deployment import ProjectDeployment
 from loadbalancer.cli.project.file import ServiceTable
@@ -107,6 +107,8 @@ class Execution:
     def run(self, on_replaced: Callable[[list[str]], None]) -> None:
         """Raise `CommandError` if a step fails. A web service that has served then keeps its version."""
         change, plan = self._change, self._plan
+        if len(change.choices.webs) == 1:
+            set_only_service(change.webs[0].table.name)
 
         # These outlast a failure, or a bare `up` after the fix would deploy with other variables.
         write_choices(self._project.name, change.choices)
@@ -492,10 +494,7 @@ class Execution:
                 return
 
             if is_shared:
-                print(
-                    f"warning: {table.name}: changes alone, because its load balancer is too old",
-                    file=sys.stderr,
-                )
+                print_warning(f"{table.name}: changes alone, because its load balancer is too old")
             self._deploy_alone(table, client)
         yield
 
@@ -531,10 +530,7 @@ def _warn_about_exits(project: ComposeProject, containers: Sequence[Container]) 
         if status := container["State"]["ExitCode"]:
             name = get_service(container)
             command = project.format_command("logs", name)
-            print(
-                f"warning: {name} has exited with status {status}; for its output, run: {command}",
-                file=sys.stderr,
-            )
+            print_warning(f"{name} has exited with status {status}; for its output, run: {command}")
 
 
 def print_version_plan(project: ComposeProject, container: str, table: ServiceTable) -> list[PlanNote]:

@@ -14,6 +14,7 @@ The modules, in reading order:
 - `rollback_plan`: prints the plan of a rollback.
 - `nothing_to_undo`: what `rollback` says and checks after a failed change.
 - `status`: prints the status, once or live.
+- `status_verdict`: makes the status agree with `verdict` about what serves.
 - `status_render`: renders the status for a terminal.
 - `versions`: prints the versions of a service.
 - `project_changes`: prints the changes of a project across its services.

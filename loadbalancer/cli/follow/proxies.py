@@ -6,7 +6,7 @@ a moment later, and the load balancer behind it notices nothing.
 
 import json
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any
 
 from loadbalancer.cli.address import CONTAINER_SCHEME
@@ -35,8 +35,12 @@ Container = Mapping[str, Any]
 """The output of `docker container inspect`."""
 
 
-def find_proxy_failure(address: str) -> str:
-    """Return why a proxy in front of the load balancer at `address` passes no request on, or ""."""
+def find_proxy_failure(address: str, timeout: float = LISTEN_TIMEOUT_SECONDS) -> str:
+    """Return why a proxy in front of the load balancer at `address` passes no request on, or "".
+
+    Args:
+        timeout: The seconds for which a running proxy may refuse connections. With 0, it is tried once.
+    """
     if not address.startswith(CONTAINER_SCHEME):
         return ""
 
@@ -47,7 +51,7 @@ def find_proxy_failure(address: str) -> str:
 
     (own,) = _inspect(name)
     for proxy in proxies:
-        if failure := _wait_for_proxy(own, proxy):
+        if failure := _wait_for_proxy(own, proxy, timeout):
             project = own["Config"]["Labels"][_PROJECT_LABEL]
             command = f"docker compose --project-name {project} logs {proxy}"
             return f"{proxy}, which is in front of it, {failure}; for its output, run: {command}"
@@ -62,7 +66,7 @@ def _read_proxies(load_balancer: str) -> list[str]:
     return []
 
 
-def _wait_for_proxy(own: Container, proxy: str) -> str:
+def _wait_for_proxy(own: Container, proxy: str, timeout: float) -> str:
     """Wait until a container of the service `proxy` accepts connections, or return why none does."""
     labels = {
         _PROJECT_LABEL: own["Config"]["Labels"][_PROJECT_LABEL],
@@ -74,8 +78,8 @@ def _wait_for_proxy(own: Container, proxy: str) -> str:
     if not ids:
         return "has no container"
 
-    with Step(f"waiting for {proxy}"):
-        for _ in waiting.poll(LISTEN_TIMEOUT_SECONDS):
+    with Step(f"waiting for {proxy}") if timeout else nullcontext():
+        for _ in waiting.poll(timeout):
             containers = _inspect(*ids)
             running = [container for container in containers if container["State"]["Status"] == "running"]
             if not running:
@@ -83,7 +87,7 @@ def _wait_for_proxy(own: Container, proxy: str) -> str:
             if any(_accepts_connections(own, container) for container in running):
                 return ""
 
-    return f"has accepted no connection within {LISTEN_TIMEOUT_SECONDS:g} s"
+    return f"has accepted no connection within {timeout:g} s" if timeout else "accepts no connection"
 
 
 def _describe_state(state: Mapping[str, Any]) -> str:

@@ -10,7 +10,7 @@ import click
 from loadbalancer.api.advice import format_keys
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.cli.follow.outcome import name_version, shorten_commit
-from loadbalancer.util.printable import make_printable
+from loadbalancer.cli.output.messages import print_message
 
 if TYPE_CHECKING:
     from loadbalancer.api.deployments import (
@@ -43,7 +43,7 @@ def print_plan(plan: RollbackResult, *, is_dry_run: bool, restores_access: bool)
 
     # The plan is the result of a dry run, and otherwise only a part of the progress.
     for line in lines:
-        print(make_printable(line), file=sys.stdout if is_dry_run else sys.stderr, flush=True)
+        print_message(line, sys.stdout if is_dry_run else sys.stderr)
 
 
 def _predict_result(planned: ServiceRollback, *, restores_access: bool) -> list[str]:

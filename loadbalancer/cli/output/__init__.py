@@ -4,6 +4,7 @@ The modules, in reading order:
 
 - `terminal`: tables and text for 80-column terminals.
 - `steps`: prints steps with their times, and a spinner on a terminal.
+- `messages`: prints warnings and notes, wrapped for a terminal.
 - `stdout`: writes raw output, and reports its failures.
 - `hints`: writes the commands that a message suggests, with the running command's options.
 - `plan_notes`: the notes of a plan, and their confirmation.

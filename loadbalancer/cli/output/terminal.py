@@ -56,14 +56,14 @@ def make_table(
     return result
 
 
-def make_labeled_grid(*lines: tuple[str, str | None]) -> Table:
-    """Create an indented two-column grid from (label, content) pairs, omitting those with empty content."""
+def make_labeled_grid(*lines: tuple[str, str | None], indent: str = "  ") -> Table:
+    """Create a two-column grid from (label, content) pairs, omitting those with empty content."""
     grid = Table.grid(padding=(0, 1))
     grid.add_column(no_wrap=True, min_width=10)
     grid.add_column(overflow="fold")
     for label, content in lines:
         if content:
-            grid.add_row(make_text(f"  {label}"), make_text(content))
+            grid.add_row(make_text(indent + label), make_text(content))
     return grid
 
 

@@ -64,8 +64,8 @@ def _observe(name: str, controller: ServiceController) -> DependencyState:
     if service.fleet.replica_set.phase is FleetPhase.CLOSING:
         return DependencyState(name, is_healthy=False, failure="it is stopping")
 
-    # A first version that waits for the other services of its change is not current yet, but it does serve.
-    if not (controller.has_version or service.rollouts.is_complete):
+    # A first version that is baking, or waits for the rest of its change, is not current yet, but does serve.
+    if not (controller.has_version or service.rollouts.is_complete or _is_baking(controller)):
         failure = "" if service.deployer.is_running else strip_log_tail(controller.status.message)
         return DependencyState(name, is_healthy=False, failure=failure)
     members = service.fleet.replica_set.all_members()
@@ -80,14 +80,17 @@ def _observe(name: str, controller: ServiceController) -> DependencyState:
     )
 
 
+def _is_baking(controller: ServiceController) -> bool:
+    deployment = controller.service.desired.running
+    return deployment is not None and deployment.stage is DeploymentStage.BAKING
+
+
 def _is_changing(controller: ServiceController) -> bool:
     service = controller.service
 
     # A service that waits for the others in its change must not make them wait in turn.
     if service.deployer.is_running:
-        deployment = service.desired.running
-        is_baking = deployment is not None and deployment.stage is DeploymentStage.BAKING
-        return not (is_baking or service.rollouts.is_waiting_for_group)
+        return not (_is_baking(controller) or service.rollouts.is_waiting_for_group)
 
     # One `apply` changes all services at once, and this one may not have had its turn yet.
     return controller.wanted is not None and controller.change is None and controller.failure is None

@@ -49,6 +49,16 @@ class ServiceChangeRequest:
     force: bool = False
     has_other_code: bool = False
 
+    @property
+    def deploys_first_version(self) -> bool:
+        """Whether a first version needs a deployment, instead of just starting.
+
+        Only a deployment can withdraw the version, if another service of the group fails or a worker crashes.
+        """
+        # Nobody knows yet whether a Procfile has workers, because it is read during the preparation.
+        has_procfile = bool(self.project and self.spec.procfile)
+        return bool(self.group) or has_procfile or needs_first_bake(self.spec, self.project)
+
     def to_version_request(self) -> VersionRequest:
         return VersionRequest(
             spec=self.spec,
@@ -60,6 +70,15 @@ class ServiceChangeRequest:
             commit=self.commit,
             commit_subject=self.commit_subject,
         )
+
+
+def needs_first_bake(spec: ServiceSpec, project: str) -> bool:
+    """Return whether the first version of a service is watched for the bake time.
+
+    It has no traffic to protect, and the page check shows whether its web replicas work. But only time shows
+    whether a worker stays up, and `up` must not report success for one that keeps crashing.
+    """
+    return bool(project) and any(process.replicas for process in spec.processes)
 
 
 def request_options(options: ResolvedConfig) -> ServiceChangeRequest:

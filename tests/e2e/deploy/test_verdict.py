@@ -147,3 +147,20 @@ def test_result_is_what_a_client_gets(shop: Shop, command: str, fault: str) -> N
     assert (served == "target") is (fault == "none")
     output = result.stdout + result.stderr if result.returncode else result.stderr + result.stdout
     assert_agrees(result.returncode, output, gets_target=served == "target", gets_any=bool(served))
+
+
+@pytest.mark.parametrize("fault", ["none"])
+@pytest.mark.parametrize("command", ["up", pytest.param("apply", marks=pytest.mark.long)])
+def test_retry_status_and_rollback_agree_after_an_outage(shop: Shop, tmp_path: Path, command: str) -> None:
+    shop.configure(command, "other")
+    (tmp_path / "5xx").touch()
+    assert shop.configure(command, "target").returncode == 1
+    assert shop.configure(command, "target").returncode == 1
+
+    status = shop.run("status", "--json")
+    assert (status.returncode, json.loads(status.stdout)["status"]["level"]) == (0, "bad")
+
+    # The retry had nothing to change, so the rollback undoes the change before it.
+    (tmp_path / "5xx").unlink()
+    assert shop.run("rollback", "--service", "shop").returncode == 0
+    assert shop.visit() == "other"

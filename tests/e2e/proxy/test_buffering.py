@@ -126,7 +126,7 @@ def test_status_shows_the_decision(lb: LoadBalancer) -> None:
     console = Console(width=120)
     with console.capture() as capture:
         console.print(render_status(json.loads(run_command(lb, "status", "--json").stdout), {}))
-    assert "buffering: on (auto)" in capture.get()
+    assert "Buffering: on" in " ".join(capture.get().split())
 
 
 async def test_http3_is_buffered() -> None:

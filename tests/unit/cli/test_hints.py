@@ -47,6 +47,12 @@ def test_command_gets_the_options_that_it_takes(target: CommandTarget, name: str
     assert format_command(name) == f"loadbalancer {name}{options}"
 
 
+def test_command_omits_the_only_service_of_a_project() -> None:
+    set_target(CommandTarget(has_project=True, only_service="shop"))
+    assert format_command("logs", service="shop") == "loadbalancer logs"
+    assert format_command("logs", service="blog") == "loadbalancer logs --service blog"
+
+
 def test_only_listed_commands_are_completed() -> None:
     advice = Message(
         "run `", Command("up", project="shop.test"), "` or `", Command("rollback", ["2"], "web-test")

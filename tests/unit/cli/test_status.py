@@ -39,8 +39,8 @@ def test_piped_status_lists_every_service_of_the_project(monkeypatch: pytest.Mon
     scope = mock.Mock(services=names, project=mock.Mock(services=names), is_server_empty=False)
     scope.list_default_services.return_value = ["shop"]
     services = [
-        {"service": name, "level": "good", "state": "serving", "certificate": None}
-        | {"workers": [{"replicas": [make_row(f"{name}-worker-1", 0)]}]}
+        {"service": name, "level": "good", "state": "serving", "certificate": None, "up": 0, "version": 1}
+        | {"workers": [{"desired": 1, "up": 1, "replicas": [make_row(f"{name}-worker-1", 0)]}]}
         for name in (*names, "foreign")
     ]
     report = {"level": "good", "verdict": "", "problems": [], "certificates": [], "services": services}

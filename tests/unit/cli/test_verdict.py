@@ -2,13 +2,15 @@
 
 from contextlib import nullcontext
 from typing import Any
+from unittest.mock import Mock
 
 import click
 import pytest
 
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.operator import operator_commands
-from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.cli.follow import status_verdict
 from loadbalancer.cli.follow.verdict import is_starting, judge_result
 from tests.support.cli.responses import make_status
 from tests.support.verdicts import COMMANDS
@@ -45,6 +47,9 @@ def test_every_command_that_chooses_a_version_is_in_the_table() -> None:
         ("failing", "passed", "unchanged", "serves"),
         ("failing", "passed", "must serve", "serves"),
         ("failing", None, "must serve", "fails"),
+        ("failing", "warning", "must serve", "fails"),
+        ("busy", None, "must serve", "fails"),
+        ("busy", None, "changed", "serves"),
         ("serving", "failed", "changed", "fails"),
         ("serving", "failed", "unchanged", "warns"),
         ("serving", "failed", "must serve", "fails"),
@@ -74,6 +79,55 @@ def test_only_present_trouble_of_a_changed_service_fails(
     output = capsys.readouterr()
     assert bool(output.out) is (result == "serves")
     assert output.err or result != "warns"
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(
+    ("role", "status", "result"),
+    [("changed", 500, "fails"), ("changed", 404, "is serving"), ("unchanged", 500, "is running")],
+)
+def test_earlier_server_is_judged_by_the_checks_of_its_deployment(
+    role: str, status: int, result: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    checks = [{"outcome": "warning", "status": status, "message": "GET /"}]
+    monkeypatch.setattr(AdminClient, "get_status", lambda client, **options: make_status("shop"))
+    monkeypatch.setattr(AdminClient, "check_pages", Mock(side_effect=EndpointNotFoundError("no")))
+    monkeypatch.setattr(AdminClient, "get_deployment", lambda _: {"to": {"version": 1}, "checks": checks})
+    changed, unchanged = (["shop"], []) if role == "changed" else ([], ["shop"])
+
+    with pytest.raises(CommandError) if result == "fails" else nullcontext():
+        judge_result(AdminClient(""), changed, unchanged)
+
+    assert result in (capsys.readouterr().out or "fails")
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(
+    ("fields", "page", "proxy", "verdict"),
+    [
+        ({}, "passed", "", "unchanged"),
+        ({}, "failed", "", "Not serving"),
+        ({}, "passed", "nginx has exited", "Not serving"),
+        ({"state": "paused"}, "failed", "nginx has exited", "unchanged"),
+        ({"state": "failing", "level": "bad"}, "passed", "", "Serving, but something needs attention"),
+        ({"state": "failing", "level": "bad"}, "warning", "", "unchanged"),
+        ({"state": "impaired", "workers": [{"desired": 1, "up": 0}]}, "passed", "", "Not serving"),
+        ({"workers": [{"desired": 1, "up": 0}]}, "passed", "", "unchanged"),
+    ],
+)
+def test_status_judges_as_up_does(
+    fields: Any, page: str, proxy: str, verdict: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fields = {"level": "good"} | fields
+    report = make_status("shop", **fields) | {"level": fields["level"], "verdict": "unchanged"}
+    check_pages = Mock(return_value={"checks": [{"outcome": page, "message": "GET /"}]})
+    monkeypatch.setattr(AdminClient, "check_pages", check_pages)
+    monkeypatch.setattr(status_verdict, "find_proxy_failure", lambda address, timeout: proxy)
+
+    status_verdict.StatusJudge(AdminClient(""), is_service_named=True, is_project=True).judge(report)
+
+    assert report["verdict"] == verdict
+    assert not proxy or report["problems"][0]["trouble"] == proxy
 
 
 @pytest.mark.parametrize(

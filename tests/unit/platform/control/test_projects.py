@@ -310,3 +310,24 @@ async def test_rollback_keeps_an_added_service_that_the_configuration_names(
     assert (result["removed"], result["kept"]) == ([], ["cache"])
     assert world.running_images() == {"web": ["shop:1"], "cache": ["cache:1"]}
     assert not (await up(world, "blog", "blog"))["failures"]
+
+
+@pytest.mark.parametrize(("workers", "state"), [(1, "rolled-back"), (0, "idle")])
+@scenario
+async def test_first_version_is_baked_only_for_its_workers(
+    world: ControlPlaneRig, workers: int, state: str
+) -> None:
+    await world.start("")
+    options: dict[str, Any] = {"image": "shop:1", "host": "shop", "replicas": 1}
+    options |= {"process": {"worker": {"command": "work", "replicas": workers}}}
+    body = {"services": {"web": {"options": options}}, "names": ["web"]}
+    await world.admin_request("PUT", "/lb/projects/shop", body)
+
+    # A worker counts as healthy after 5 s. Without one, the version needs no deployment at all.
+    await advance_time(7)
+    engine = world.engines["web"]
+    for container in list(engine.running.values()):
+        engine.terminate(container, "exited with code 1")
+    await world.settle()
+
+    assert (await world.call("GET", "/web/deploy"))["state"] == state

@@ -82,7 +82,7 @@ async def test_status_shows_workers_cron_commit_and_usage(world: ControlPlaneRig
     rows = {words[0]: words for line in capture.get().splitlines() if (words := line.split())}
     assert rows["shop-worker-1"][-2:] == ["64M", "50%"]
     assert {"succeeded", "03:00"} <= {*rows["nightly"]}
-    assert "01234567-dirty" in rows["version"]
+    assert "01234567-dirty" in rows["Commit:"]
 
 
 @scenario
