@@ -98,6 +98,7 @@ REMOVED = {
     "loadbalancer.cli.project.python_rules.add_python_data",
     "loadbalancer.cli.compose.comparison.list_discarded_files",
     "loadbalancer.cli.compose.discarded_files.check_switch",
+    "loadbalancer.cli.commands.failed_commands.has_failed_since",
     "server.ratings.table.number",
 }
 """Internal classes and functions of a release that no longer exist under any name."""

@@ -152,9 +152,8 @@ class ServiceStartup:
         failure = None
         now = to_datetime(self._wall_clock())
 
-        # Such a first version must be able to return if another service fails, so `Service.configure` deploys
-        # it.
-        if request.group:
+        # `Service.configure` deploys such a version.
+        if request.deploys_first_version:
             await self.remove_instances()
             return desired, None
 
