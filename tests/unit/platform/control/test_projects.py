@@ -1,5 +1,6 @@
 """Projects that share a load balancer, and that leave it and come back."""
 
+import asyncio
 from typing import Any
 
 import pytest
@@ -320,14 +321,13 @@ async def test_first_version_is_baked_only_for_its_workers(
     await world.start("")
     options: dict[str, Any] = {"image": "shop:1", "host": "shop", "replicas": 1}
     options |= {"process": {"worker": {"command": "work", "replicas": workers}}}
-    body = {"services": {"web": {"options": options}}, "names": ["web"]}
-    await world.admin_request("PUT", "/lb/projects/shop", body)
+    sending = asyncio.create_task(send_up(world, "shop", "web", {"options": options}))
 
     # A worker counts as healthy after 5 s. Without one, the version needs no deployment at all.
     await advance_time(7)
     engine = world.engines["web"]
     for container in list(engine.running.values()):
         engine.terminate(container, "exited with code 1")
-    await world.settle()
+    await sending
 
     assert (await world.call("GET", "/web/deploy"))["state"] == state
