@@ -110,14 +110,15 @@ def _find_present_outage(observation: Observation) -> str:
 
 def _add_outage(report: StatusReport, row: ServiceSummary, outage: str) -> None:
     report["level"] = row["level"] = "bad"
-    if row["state"] in ("serving", "impaired", "asleep"):
-        row["state"] = "failing"
 
     # A worker that is down has its own problem already, which only needs to count as an outage.
     for problem in select_problems(report, row["service"]):
         if name_keys(problem["trouble"]) == outage:
             problem["level"] = "bad"
             return
+
+    if row["state"] not in _IDLE_STATES and row["state"] != "down":
+        row["state"] = "failing"
 
     subject = "the service" if row["service"] == DEFAULT_SERVICE else row["service"]
     added: StatusProblem = {
