@@ -47,7 +47,7 @@ def write_shop(directory: Path, status: int) -> Path:
     return write_files(directory / "shop", {"app.py": APP.replace("STATUS", str(status)), "lb.toml": TABLE})
 
 
-def test_up_fails_for_a_failing_service_only_if_it_has_changed_it(lb: LoadBalancer, tmp_path: Path) -> None:
+def test_up_fails_until_a_failing_service_is_repaired(lb: LoadBalancer, tmp_path: Path) -> None:
     shop = write_shop(tmp_path, 500)
     assert run_up(lb, shop).error_code is ErrorCode.DEPLOYMENT_FAILED
     assert {lb.call("GET", "/").status for _ in range(20)} == {500}
@@ -56,7 +56,7 @@ def test_up_fails_for_a_failing_service_only_if_it_has_changed_it(lb: LoadBalanc
         "the status counts the failed requests",
     )
     unchanged = run_up(lb, shop)
-    assert (unchanged.returncode, url_of(lb) in unchanged.stdout) == (0, False)
+    assert (unchanged.returncode, url_of(lb) in unchanged.stdout) == (1, False)
     assert "500" in unchanged.stderr
 
     assert_succeeds(run_up(lb, write_shop(tmp_path, 200)))
