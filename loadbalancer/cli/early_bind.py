@@ -37,12 +37,14 @@ def guess_bind_target(argv: Sequence[str], environ: Mapping[str, str]) -> BindTa
         name, equals, value = argument.partition("=")
         if name in values:
             values[name] = value if equals else next_argument
+
     host, port, workers, config = values.values()
     try:
         target = host or DEFAULT_HOST, int(port or DEFAULT_PORT), int(workers or DEFAULT_WORKERS)
         socket.getaddrinfo(target[0], target[1], flags=socket.AI_NUMERICHOST)  # A DNS lookup could be slow.
     except (ValueError, OverflowError, OSError):
         return None
+
     is_valid = 0 < target[1] < 1 << 16 and 0 < target[2] <= 64
     return target if is_valid and not config and not {"--help", "-h"} & {*argv} else None
 

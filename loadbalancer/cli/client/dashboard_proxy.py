@@ -58,8 +58,10 @@ async def _forward(request: web.BaseRequest, admin: AdminConnection) -> web.Stre
         return _fail(HTTPStatus.NOT_FOUND, "the dashboard is at /lb/")
     if request.path == "/lb/session":  # The connection sends the token, so the page need not ask for it.
         return web.json_response({"message": {"required": False, "valid": True}, "status": "successful"})
+
     headers = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
     body = await request.read() or None
+
     response = web.StreamResponse()
     try:
         async with admin.request(request.method, request.path_qs, headers=headers, data=body) as upstream:

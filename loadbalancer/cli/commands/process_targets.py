@@ -27,6 +27,7 @@ class ProcessTarget:
             types = []
             if not self.process:
                 return [*client.list_members()["replicas"]]
+
         selected = [kind for kind in types if self.process in ("", kind["name"])]
         if self.process and not selected:
             known = ", ".join(kind["name"] for kind in types) or "none"
@@ -34,6 +35,7 @@ class ProcessTarget:
                 f"the service has no process type '{self.process}'; available types: {known}",
                 code=ErrorCode.UNKNOWN_PROCESS_TYPE,
             )
+
         members = [replica for kind in selected for replica in kind["replicas"]]
         return [replica["hostname"] for replica in members if replica["state"] != "draining"]
 
@@ -45,17 +47,21 @@ def parse_scale_argument(argument: str, client: AdminClient) -> tuple[ProcessTar
         raise click.UsageError(f"'{number}' is not a whole number")
     if not name:
         return ProcessTarget(select_service(client, is_change=True).service), int(number)
+
     service, dot, process = name.partition(".")
     if dot and not (service and process):
         raise click.UsageError(f"'{name}' must have the form SERVICE.TYPE")
+
     if client.service:
         if dot or name == client.service:
             raise click.UsageError("the service is specified twice; omit --service")
         return ProcessTarget(client.service, name), int(number)
+
     if (scope := get_scope()) is None:
         return ProcessTarget(service, process), int(number)
     if target := _find_other_target(name, client) or find_process_target(name, client):
         return target, int(number)
+
     raise CommandError(
         f"the project {scope.project.name} has no service or process type '{name}'; its services are "
         f"{', '.join(scope.services)}, and `{format_command('services')}` lists all others",
@@ -70,6 +76,7 @@ def find_process_target(argument: str, client: AdminClient) -> ProcessTarget | N
     """
     service, _, process = argument.partition(".")
     scope = get_scope()
+
     if scope is not None:
         if process and (target := _find_other_target(argument, client)):
             return target
@@ -82,10 +89,12 @@ def find_process_target(argument: str, client: AdminClient) -> ProcessTarget | N
             else [row["service"] for row in client.list_services()["services"]]
         )
         return ProcessTarget(service, process) if service in known else None
+
     candidates = scope.services if scope else [client.service]
     matches = [name for name in candidates if _has_process_type(client.for_service(name), argument)]
     if scope is not None and len(matches) > 1:
         matches = [name for name in scope.list_default_services() if name in matches] or matches
+
     if len(matches) > 1:
         choices = " or ".join(f"{name}.{argument}" for name in matches)
         raise CommandError(

@@ -99,8 +99,10 @@ def find_project(destination: str = "") -> Project | None:
     file = find_project_directory() / PROJECT_FILE
     if destination:
         return read_project(file, destination)
+
     if not (os.path.isfile(file) and os.access(file, os.R_OK)):
         return None
+
     try:
         table = read_toml(file)
     except ValueError:
@@ -110,6 +112,7 @@ def find_project(destination: str = "") -> Project | None:
     else:
         if table.keys().isdisjoint(("project", "service")):
             return None
+
     return read_project(file)
 
 
@@ -118,6 +121,7 @@ def read_project(file: Path, destination: str = "", name: str | None = None) -> 
     table = _read_file(file, "to write one for the application in this directory, run: loadbalancer init")
     chosen = name or table.get("project", {}).get("name")
     full_name = choose_project_name(file, chosen)
+
     production = table
     overlay = {}
     if destination:
@@ -125,12 +129,14 @@ def read_project(file: Path, destination: str = "", name: str | None = None) -> 
             locate_destination(file, destination), f"create it with the keys that differ from {file.name}"
         )
         table = merge_tables(table, overlay)
+
         own_name = overlay.get("project", {}).get("name", full_name)
         if name or own_name == full_name:
             full_name = f"{full_name}.{destination}"
         else:
             chosen = own_name
             full_name = own_name
+
     server = table.get("project", {}).get("server", "")
     return Project(file, table, full_name, bool(chosen), server, destination, production, overlay)
 
@@ -182,6 +188,7 @@ def _read_file(file: Path, remedy: str) -> dict[str, Any]:
         table = read_toml(file)
     except ValueError as error:
         raise CommandError(str(error), code=ErrorCode.INVALID_CONFIG_FILE) from None
+
     project = table.get("project", {})
     if isinstance(project, dict):
         errors = [
@@ -191,6 +198,7 @@ def _read_file(file: Path, remedy: str) -> dict[str, Any]:
         ]
     else:
         errors = [f"project in {file}: must be the table [project], with the keys name and server"]
+
     if errors:
         raise CommandError("\n".join(errors), code=ErrorCode.INVALID_CONFIG_FILE)
     return table
