@@ -48,13 +48,16 @@ def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -
     for name in plan.services:
         yield from _compare_mounts(project, plan, observed, name)
         yield from _compare_networks(plan, observed, name)
+
     for name in plan.after:
         yield from _compare_former_worker(project, name, observed.list_workers(name))
+
     for web in plan.webs:
         own = observed.find_load_balancer(web.fleet)
         if own is not None and get_service(own) != web.web.service:
             message = f"is treated as {get_service(own)} renamed, and keeps its versions and its data"
             yield PlanNote(service=web.web.service, code="notice", message=message)
+
         yield from _compare_hostname(plan, web, observed)
         yield from _list_abandoned_volumes(web, observed)
         yield from _list_undeleted_volumes(web, observed)
@@ -129,10 +132,12 @@ def _compare_mounts(
     planned = {mount.target: mount for mount in mounts.list_planned_mounts(plan.model, name)}
     kept = {mount.source for mount in planned.values() if mount.source}
     is_same_directory = project.stored.directory in (None, project.directory)
+
     for mount in _list_current_mounts(project, plan, observed, name):
         new = planned.get(mount.target)
         if not mount.is_writable or mount.source in kept:
             continue
+
         old = mounts.describe_source(mount)
         if new is not None and new.source != mount.source:
             message = f"would find {mounts.describe_source(new)} at {mount.target}, but its data is in {old}"
@@ -151,12 +156,14 @@ def _list_current_mounts(
     """Return the mounts of a service's containers, or else the mounts that its last containers had."""
     if containers := observed.list_containers(plan, name):
         return mounts.list_container_mounts(containers)
+
     if found := plan.find_process(name):
         web, kind = found
         saved = observed.saved.get(web.fleet)
         spec = saved.get_version(saved.current).spec if saved and saved.current else None
         if spec is not None and (kind == WEB or spec.get_process(kind)):
             return list_data_mounts(spec.for_process(kind).all_volumes)
+
     # After `down`, only the directory tells where the relative paths used to lead.
     previous = project.stored.directory
     return [
@@ -185,16 +192,19 @@ def _compare_networks(plan: Plan, observed: ObservedProject, name: str) -> Itera
 def _compare_replicas(process: ProcessPlan, containers: list[Container]) -> Iterator[PlanNote]:
     existing = len({get_labels(container).get(LABEL_NUMBER, container["Id"]) for container in containers})
     current = mounts.list_container_mounts(containers)
+
     targets = ", ".join(
         mount.target for mount in current if not mount.source and mount.target in process.anonymous_volumes
     )
     if targets and process.count > existing:
         message = f"an added replica does not see the data at {targets}; to share it, use a named volume"
         yield make_data_note(process.service, "detaches_data", message, is_edited=True)
+
     running = sum(map(is_running, containers))
     if process.count < running and LABEL_NUMBER not in get_labels(containers[0]):
         message = f"goes from {running} containers to {process.count}; to keep them, set `deploy.replicas`"
         yield PlanNote(service=process.service, code="notice", message=message)
+
     written = mounts.collect_written_sources(current)
     if written and process.reason and process.scaled_to and process.count > 1:
         message = (

@@ -57,6 +57,7 @@ def check_ports(services: Mapping[str, Service], observed: ObservedProject, imag
         needed = {port: ip for port, ip in list_published_ports(service).items() if port not in bound}
         if not needed or not count_replicas(service) or service.get("network_mode") == "host":
             continue
+
         options = [_format_option(port, ip) for port, ip in needed.items()]
         try:
             run_docker("run", "--rm", "--entrypoint=true", *options, image)

@@ -105,14 +105,17 @@ def list_notes(
         # With the same options, Compose would select another project than the remembered one.
         is_doubtful = bool(project.options.project_name) and not is_named
         yield PlanNote(service=None, code="notice", message=message, needs_confirmation=is_doubtful)
+
     if project.stored.webs:
         return
+
     files = {*map(os.path.basename, normalize_files(list_selected_files(project.options)))}
     planned = mounts.collect_written_sources(
         mount
         for name in project.model["services"]
         for mount in mounts.list_planned_mounts(project.model, name)
     )
+
     for name, choices in others.items():
         containers = [
             container for container in observed.other_projects if get_labels(container)[LABEL_PROJECT] == name
@@ -125,6 +128,7 @@ def list_notes(
                 f"with volumes of its own; to update {name}, pass --project-name {name}"
             )
             yield make_data_note(None, "detaches_data", message, is_edited=False)
+
         written = mounts.collect_written_sources(mounts.list_container_mounts(filter(is_running, containers)))
         if shared := planned & written:
             message = f"the project {name} also writes to {', '.join(sorted(shared))}"

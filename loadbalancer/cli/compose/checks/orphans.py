@@ -72,19 +72,23 @@ def list_notes(orphan: Orphan, plan: Plan, observed: ObservedProject, *, removes
         ProjectRefusedError: The orphan stays, and has a port that a service needs.
     """
     yield from _list_lost_volumes(orphan, plan, observed)
+
     prefix = "is no longer in the project"
     if removes:
         message = f"{prefix}, so its containers are removed; its volumes stay"
         yield PlanNote(service=orphan.service, code="notice", message=message)
         return
+
     for name, port in orphan.ports.items():
         raise ProjectRefusedError(
             f"{orphan.service} {prefix}, but still has port {port}, which {name} needs; {_REMEDY}",
             code=ErrorCode.LISTEN_FAILED,
         )
+
     for name, volume in orphan.volumes.items():
         message = f"{prefix}, but still runs, and {name} would write to {volume} too; {_REMEDY}"
         yield make_data_note(orphan.service, "shares_data", message, is_edited=False)
+
     if not orphan.volumes and not is_variable_on("COMPOSE_IGNORE_ORPHANS"):
         message = f"{prefix}, but still has a container; {_REMEDY}"
         yield PlanNote(service=orphan.service, code="notice", message=message)

@@ -58,6 +58,7 @@ def list_changed_files(project: ComposeProject, plan: Plan, observed: ObservedPr
             if not mount.is_writable or mount.source.endswith(_CONFIGURATION_ENDINGS)
             if _is_file_newer(mount.source, container["State"]["StartedAt"])
         }
+
         if changed:
             command = (
                 "loadbalancer restart" if plan.find_process(name) else project.format_command("restart", name)

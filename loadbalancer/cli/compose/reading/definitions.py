@@ -63,16 +63,19 @@ def build_own_model(plan: Plan, web: WebPlan, image: str, engine_socket: str) ->
     name = web.web.service
     original = plan.model["services"][name]
     volume = get_state_volume(web.original_service)
+
     service = {key: original[key] for key in (*_ADDRESS_KEYS, "hostname", "networks") if key in original}
     if web.settings.uses_https:
         others = [port for port in original.get("ports", ()) if _stays_published(web, port["target"])]
         service["ports"] = [*list_https_ports(web), *others]
+
     # With `nocopy`, a new volume gets its files from the first replica's image.
     mounts: list[dict[str, Any]] = [
         {"type": "volume", "target": target, "volume": {"nocopy": True}}
         for target in web.web.anonymous_volumes
         if can_hold_volume(target)
     ]
+
     service |= {
         "image": image,
         "pull_policy": "never",
@@ -85,9 +88,11 @@ def build_own_model(plan: Plan, web: WebPlan, image: str, engine_socket: str) ->
         "sysctls": {"net.ipv4.ip_unprivileged_port_start": "0"},
         "logging": {"driver": "json-file", "options": {"max-size": "10m", "max-file": "3"}},
     }
+
     networks = [plan.model["networks"][network] for network in sorted(original.get("networks", ()))]
     digest = hashlib.sha256(json.dumps([service, networks], sort_keys=True).encode()).hexdigest()
     service["labels"] = {**original.get("labels", {}), SERVICE_LABEL: web.web.name, DIGEST_LABEL: digest}
+
     return {
         **_with_services(plan.model, {name: service}),
         "volumes": {**plan.model.get("volumes", {}), volume: {}},
@@ -128,6 +133,7 @@ def build_environment(plan: Plan, web: WebPlan) -> dict[str, str]:
         "admin_listen": ADMIN_LISTEN,
         "admin_paths": "none",
     }
+
     if web.settings.uses_https:
         options |= {"port": 443, "http_port": 80}
     elif "port" in web.settings.own:
@@ -135,11 +141,14 @@ def build_environment(plan: Plan, web: WebPlan) -> dict[str, str]:
             f"{EXTENSION}.port: applies only to HTTPS; publish the port in the Compose service",
             code=ErrorCode.CONFLICTING_OPTIONS,
         )
+
     if is_behind_proxy(plan, web):
         options["trusted_proxies"] = PRIVATE_NETWORKS
+
     options |= web.settings.own
     if web.settings.uses_https:
         options["http_port"] = _get_redirect_port(web)
+
     variables = {
         f"LB_{name.upper()}": _format_value(value) for name, value in options.items() if value is not None
     }

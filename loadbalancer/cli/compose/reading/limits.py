@@ -28,6 +28,7 @@ def check_keys(model: Model, managed: Collection[str]) -> None:
 def _list_replica_problems(model: Model, service: Service) -> Iterator[tuple[str, str]]:
     if service.get("network_mode"):
         yield "network_mode", "a replica needs an address of its own; use `networks` instead"
+
     fixed = "the replicas cannot share a fixed address; remove it, and use the service's name"
     if service.get("mac_address"):
         yield "mac_address", fixed
@@ -35,11 +36,13 @@ def _list_replica_problems(model: Model, service: Service) -> Iterator[tuple[str
         for key in _FIXED_ADDRESSES:
             if (attachment or {}).get(key):
                 yield f"networks.{network}.{key}", fixed
+
     for key in ("post_start", "pre_stop", "pre_start"):
         if service.get(key):
             yield key, "Compose runs this hook only in its own containers; move it into the entry point"
     if service.get("use_api_socket"):
         yield "use_api_socket", "Compose copies credentials only into its own containers; mount the socket"
+
     for key in ("secrets", "configs"):
         for source in (entry["source"] for entry in service.get(key, ())):
             if model[key][source].keys() & {"environment", "content"}:

@@ -33,12 +33,14 @@ def choose_http_port(
             not TCP.
     """
     declared = _read_declared_ports(name, service)
+
     if (given := settings.options.get("replica_port")) is not None:
         if not str(given).isdecimal():
             raise ProjectRefusedError(
                 f"{EXTENSION}.replica-port: must be a number", code=ErrorCode.INVALID_OPTION
             )
         return int(given)
+
     routed = _read_label_ports(service, _TRAEFIK_PORT_LABEL)
     sources = [*declared.items(), ("labels", routed), ("expose", _parse_tcp_ports(image_ports or ()))]
     for key, ports in sources:
@@ -52,6 +54,7 @@ def choose_http_port(
             raise limits.make_refusal(
                 name, key, f"any of {found} may be the HTTP port; name it with replica-port in {EXTENSION}"
             )
+
     if image_ports is None:
         return None
     if len(unusual := {port for _, ports in sources for port in ports}) == 1:

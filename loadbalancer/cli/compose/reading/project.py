@@ -140,6 +140,7 @@ class ComposeProject:
             )
         finally:
             found = self.remove_services(names)
+
         if not all(found.values()):
             raise CommandError(
                 "another command has removed the containers that Compose created, and nothing was deployed; "
@@ -165,6 +166,7 @@ def load_project(given: ComposeOptions) -> ComposeProject:
     """
     if "-" in given.files:
         raise ProjectRefusedError("--file: standard input cannot be read again; name a file")
+
     named = given.project_name or os.environ.get("COMPOSE_PROJECT_NAME")
     known = {name: read_choices(name) for name in ([named] if named else read_remembered_projects())}
     candidates = [name for name, choices in known.items() if choices.applies_to(given)]
@@ -174,10 +176,12 @@ def load_project(given: ComposeOptions) -> ComposeProject:
             "--project-name, or remove one and its versions with: "
             "loadbalancer down WEB_SERVICE --project-name NAME"
         )
+
     stored = known[candidates[0]] if candidates else Choices()
     options = given.with_defaults(stored.options)
     _check_remembered_files(options, given)
     model = _read_model(options)
+
     if [model["name"]] != candidates:
         stored = known.get(model["name"]) or read_choices(model["name"])
         its_options = given.with_defaults(stored.options if stored.applies_to(given) else ComposeOptions())
@@ -186,6 +190,7 @@ def load_project(given: ComposeOptions) -> ComposeProject:
             options = its_options
             _check_remembered_files(options, given)
             model = _read_model(options)
+
     return ComposeProject(options, model, stored)
 
 

@@ -28,22 +28,26 @@ def select_webs(model: Model, stored: Webs, names: Sequence[str], workers: Seque
             raise ProjectRefusedError(
                 f"the project has no service {name}{hint}", code=ErrorCode.UNKNOWN_SERVICE
             )
+
     if missing := stored.keys() - services.keys():
         raise ProjectRefusedError(
             f"the web service {min(missing)} is no longer in the project; if you have renamed it, pass the "
             f"new name; to remove its load balancer, run: loadbalancer down {min(missing)}",
             code=ErrorCode.UNKNOWN_SERVICE,
         )
+
     chosen = names or [*stored] or [_guess_web(model, workers)]
     if workers and len(chosen) > 1:
         raise ProjectRefusedError(
             f"a worker belongs to one web service, so name only that: loadbalancer up {chosen[0]} --worker …"
         )
+
     webs = {
         web: tuple(sorted({name for name in workers or stored.get(web, ()) if name in services}))
         for web in chosen
     }
     _check_roles({**stored, **webs})
+
     # A service needs those on which it depends, and they have fewer dependencies than it has.
     return {web: webs[web] for web in sorted(webs, key=lambda web: _count_dependencies(model, web))}
 

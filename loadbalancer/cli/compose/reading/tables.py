@@ -42,13 +42,16 @@ def read_table(plan: Plan, web: WebPlan, directory: str) -> ServiceTable:
     processes = {name: table for name, table in web.settings.processes.items() if name not in workers}
     processes |= {worker.name: worker.options for worker in web.workers}
     options = copy.deepcopy({**web.web.options, **({"process": processes} if processes else {})})
+
     if (hosts := split_lines(options.get("host"))) and isinstance(hosts, list | tuple):
         options["host"] = [*hosts, *(name for name in _list_internal_hosts(plan, web) if name not in hosts)]
+
     table = ServiceTable(web.web.name, Path(directory, EXTENSION), options)
     try:
         project_file.resolve_paths(table)
     except CommandError as error:
         raise ProjectRefusedError(str(error), code=error.code) from None
+
     set_templates(table, web, {process.service: _PLACEHOLDER for process in web.processes})
     definitions.check_https_ports(plan, web)
     load_spec(plan, web, table)

@@ -23,18 +23,22 @@ def find_anonymous_volumes(web: WebPlan, observed: ObservedProject) -> dict[str,
     """
     if not web.web.anonymous_volumes:
         return {}
+
     fleet = f"{web.fleet}.{web.web.name}"
     volumes: dict[str, str] = {}
     for marker in _list_markers(fleet):
         volumes |= marker.mounts
+
     first = [
         replica
         for replica in observed.list_replicas(web.fleet, WEB)
         if get_labels(replica)[LABEL_NUMBER] == "1"
     ]
     own = observed.find_load_balancer(web.fleet)
+    # If several containers have a volume at one mount point, the last one wins.
     for container in filter(None, (*first, own, *observed.list_plain(web.web.service)[:1])):
         volumes |= anonymous_volumes.find_unnamed_mounts(container)
+
     existing = run_docker("volume", "ls", "--quiet").split()
     return {target: name for target, name in volumes.items() if name in existing}
 
@@ -91,6 +95,7 @@ def identify_workers(project: ComposeProject, web: WebPlan, templates: dict[str,
             for network, attachment in service.get("networks", {}).items()
             for alias in (*hostnames, *(attachment or {}).get("aliases", ()))
         )
+
         templates[name][COMPOSE_SERVICE_KEY] = ComposeService(
             name=name,
             config_hash=hashes[name],

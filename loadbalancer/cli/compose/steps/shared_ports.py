@@ -137,6 +137,7 @@ class SharedPorts:
         for web in filter(wants_shared_ports, plan.webs):
             if self._server is None:
                 return
+
             name = web.web.service
             if port := self._ports.get(web.fleet):
                 target = "the project's proxy at " if plan.proxies else ""
@@ -229,6 +230,7 @@ class SharedPorts:
                         code=ErrorCode.SERVICE_IN_USE,
                     )
             client.update_project(self._owner, _build_request(web, port), check=True)
+
         if web.settings.uses_https and not server.has_https:
             raise ProjectRefusedError(
                 f"{EXTENSION} asks for HTTPS, but the server's load balancer serves only plain HTTP; run "

@@ -41,6 +41,7 @@ def create_successor(
     """
     name = get_container_name(model, service)
     definition = {**model["services"][service], "container_name": name}
+
     # Otherwise the template takes the final name, which proves that the name is free.
     if name in map(get_name, replaced):
         del definition["container_name"]
@@ -48,6 +49,7 @@ def create_successor(
         {**model, "services": {**model["services"], service + TEMPLATE_SUFFIX: definition}},
         [service + TEMPLATE_SUFFIX],
     )
+
     template = ContainerTemplate.model_validate(original)
     request = template.build_request()
     request["Image"] = template.image
@@ -58,15 +60,18 @@ def create_successor(
         # A load balancer that sees this label leaves its replicas running when it stops.
         compose_labels.LABEL_REPLACE: replaced[0]["Id"],
     }
+
     endpoints = request["NetworkingConfig"]["EndpointsConfig"]
     temporary = {get_name(original), get_service(original), original["Id"][:12]}
     for network, endpoint in endpoints.items():
         aliases = original["NetworkSettings"]["Networks"][network].get("Aliases") or ()
         endpoint["Aliases"] = [name, service, *(alias for alias in aliases if alias not in temporary)]
+
     # Before Engine 25, a container can be created with only one network.
     first, *further = template.networks
     request["HostConfig"]["NetworkMode"] = first
     request["NetworkingConfig"] = {"EndpointsConfig": {first: endpoints[first]}}
+
     pending = name + PENDING_SUFFIX
     _post(f"/containers/create?name={pending}", request)
     for network in further:
@@ -78,6 +83,7 @@ def _post(path: str, body: Mapping[str, Any]) -> None:
     content = json.dumps(body)
     # With HTTP/1.0, the response is not chunked, and ends with the connection.
     head = f"POST {path} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {len(content)}\r\n\r\n"
+
     # The CLI may log a harmless error when the engine closes the connection first.
     argv = ["docker", "system", "dial-stdio"]
     with subprocess.Popen(
@@ -87,6 +93,7 @@ def _post(path: str, body: Mapping[str, Any]) -> None:
         with suppress(BrokenPipeError):
             cast("IO[bytes]", process.stdin).write((head + content).encode())
         response = cast("IO[bytes]", process.stdout).read().decode(errors="replace")
+
     if not response.partition(" ")[2].startswith("2"):
         reason = response.partition("\r\n\r\n")[2].strip() or "it did not respond"
         raise CommandError(
