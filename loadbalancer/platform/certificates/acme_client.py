@@ -208,6 +208,7 @@ class AcmeClient:
                 f"the --acme-root file {self.root} must be PEM text in UTF-8, not DER or UTF-16",
                 is_counted=False,
             )
+
         network = _AcmeNetwork(self._load_account_key(), self.root, self.clock)
         try:
             with network.session:
@@ -266,6 +267,7 @@ class AcmeClient:
             supported.add(ChallengeType.HTTP.value)
         if self.present_dns_record is not None:
             supported.add(ChallengeType.DNS.value)
+
         bodies = {
             ChallengeType(body.chall.typ): body
             for body in authorization.challenges
@@ -274,6 +276,7 @@ class AcmeClient:
         chosen = choose_challenge(bodies, failures)
         if chosen is None:
             raise IssuanceError("the CA offers no challenge type that this load balancer can use")
+
         body, key = bodies[chosen], acme_client.net.key
         response, validation = body.chall.response_and_validation(key)
         if chosen is ChallengeType.DNS and self.present_dns_record is not None:
@@ -287,6 +290,7 @@ class AcmeClient:
             name = ip_address(host).reverse_pointer if is_ip_address(host) else host
             data = pem.create_self_signed(host, self.clock, validation)
             stack.enter_context(self.publish_challenge(chosen, name, data))
+
         acme_client.answer_challenge(body, response)
 
 
@@ -319,6 +323,7 @@ def _describe_error(error: Exception) -> tuple[IssuanceFailure, str]:
             )
         case requests.RequestException():
             return IssuanceFailure.UNREACHABLE, f"cannot reach the CA ({type(error).__name__})"
+
     return (
         IssuanceFailure.INVALID_RESPONSE,
         f"the CA sent an invalid response ({type(error).__name__}: {error})",

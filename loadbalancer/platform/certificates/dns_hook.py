@@ -106,6 +106,7 @@ class DnsHook:
         value = self._storage.load_dns_record(subject)
         if not value:
             return
+
         try:
             await self._run("cleanup", subject, value)
         except IssuanceError as error:
@@ -118,6 +119,7 @@ class DnsHook:
                 reason_code=error.code,
                 remedy=f"delete the TXT record {get_record_name(subject)} with the value {value}",
             )
+
         self._storage.delete_dns_record(subject)
 
     async def _run(self, action: HookAction, subject: str, value: str) -> None:
@@ -135,6 +137,7 @@ class DnsHook:
                 f"cannot run the --acme-dns-command '{mask_program(argv[0])}': {error.strerror}",
                 code=IssuanceFailure.DNS_COMMAND_FAILED,
             ) from None
+
         code = IssuanceFailure.DNS_COMMAND_FAILED
         if status is None:
             code = IssuanceFailure.DNS_COMMAND_TIMEOUT

@@ -125,6 +125,7 @@ def create_subject_provider(
                 return True
         except ValueError:
             pass
+
         if host not in split_subject(addresses) and not selector.has_manual_certificate(host):
             log.warning(
                 "no certificate for this host",

@@ -107,6 +107,7 @@ class CertificateInfo:
         hint = REPLACE_HINT if self.source == "file" else ISSUANCE_HINT
         expires_at = format_rfc3339(self.validity.not_after) if self.validity is not None else None
         renew_at = format_rfc3339(self.renew_at) if self.renew_at is not None else None
+
         return CertificateState(
             self.name,
             self.hosts,

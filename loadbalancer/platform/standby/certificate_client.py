@@ -122,18 +122,22 @@ class CertificateClient:
                     max_msg_size=MAX_MESSAGE_BYTES,
                 )
             stack.push_async_callback(socket.close)
+
             greeting = await _receive(socket, cipher, Greeting)
             if greeting.authority != self._storage.path.name:
                 return greeting.authority
+
             shares_directory = self._storage.has_marker(greeting.marker)
             stack.callback(self._publish_challenges, [])
             requested: list[str] = []
+
             while True:
                 subjects = [*filter(SUBJECT_PATTERN.fullmatch, self._list_subjects())]
                 if shares_directory:
                     report = CertificateReport(subjects=subjects, shares_directory=True)
                 else:
                     report = await asyncio.to_thread(self._build_report, subjects, requested)
+
                 await socket.send_bytes(cipher.encrypt(report))
                 update = await _receive(socket, cipher, CertificateUpdate)
                 await self._apply(update)

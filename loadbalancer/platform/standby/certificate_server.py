@@ -168,8 +168,10 @@ class CertificateServer:
             standby.report = await self._exchange(update, receive, send)
             standby.confirmed_version = version
             self._confirmed.interrupt()
+
             if await asyncio.to_thread(self._adopt_records, standby):
                 self.notify_change()
+
             # An update repeats itself while a subject is locked or the standby cannot write.
             is_idle = update == previous or not (update.requested or update.records)
             standby.is_merged |= is_idle or not update.requested
@@ -190,6 +192,7 @@ class CertificateServer:
     def _build_update(self, standby: _Standby, challenges: list[ChallengeResponse]) -> CertificateUpdate:
         if standby.report.shares_directory:
             return CertificateUpdate(requested=[])
+
         theirs = standby.report.digests
         records = self._replicator.read_records()
         differing = []
@@ -198,6 +201,7 @@ class CertificateServer:
                 standby.compared[name] = theirs[name]
             else:
                 differing.append(name)
+
         unknown = {name for name, digest in theirs.items() if digest != standby.compared.get(name)}
         outdated = [name for name in differing if name not in unknown]
         return CertificateUpdate(

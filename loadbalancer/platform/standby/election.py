@@ -75,6 +75,7 @@ class LeaderElection:
         self.is_candidate = True
         """Whether this load balancer is willing to become the leader. This is false once it is shutting down.
         """
+
         self._is_holder_known = False
         self._confirmed_at = -math.inf
         """The start time of the last read which confirmed that this load balancer holds the leader lock."""
@@ -82,6 +83,7 @@ class LeaderElection:
         """The time at which this load balancer, having acquired the leader lock, may start to manage
         replicas.
         """
+
         self._silent_seconds = 0.0
         self._was_reached = False
         """Whether the current leader has ever accepted a connection from this load balancer. If it has not,
@@ -89,6 +91,7 @@ class LeaderElection:
         """
         self._is_holder_resigning = False
         """Whether the current leader has asked a standby to take over."""
+
         self._is_holder_gone = True
         """Whether the load balancer that last held the leader lock is known to have stopped changing
         replicas.
@@ -134,6 +137,7 @@ class LeaderElection:
             holder: The load balancer that holds the lock, or None if the lock is free.
         """
         self._is_holder_known = True
+
         if holder == self._identity:
             self._confirmed_at = sent_at
             if self.role is ElectionRole.STANDBY:  # The acquisition succeeded, but its response was lost.
@@ -149,6 +153,7 @@ class LeaderElection:
             self.role = ElectionRole.STANDBY
         elif self.role is ElectionRole.STANDBY and self.holder is not None:
             self._free_at = now + LEADER_TIMEOUT_SECONDS
+
         self.holder = holder
 
     def record_acquisition(self, sent_at: float, now: float, *, won: bool) -> None:

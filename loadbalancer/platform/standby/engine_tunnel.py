@@ -119,6 +119,7 @@ async def _open_tunnel(
     loop = asyncio.get_running_loop()
     token = new_token()
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
+
     try:
         with socket.create_server((host, 0), family=family) as listener:
             listener.setblocking(False)
@@ -126,6 +127,7 @@ async def _open_tunnel(
             request = TunnelRequest(
                 port=port, token=token, signature=_sign_request(leader, offer, port, token)
             )
+
             async with asyncio.timeout(CONNECT_TIMEOUT_SECONDS):
                 await send({"type": "websocket.send", "bytes": None, "text": request.model_dump_json()})
                 while True:

@@ -123,6 +123,7 @@ class FailoverManager:
         self._registry = registry
         self._local_admin = local_admin
         self._clock = asyncio.get_running_loop().time
+
         self._term: LeaderTerm | None = None
         """The components that run while this load balancer is the leader, or None while it is a standby. They
         may still be starting.
@@ -135,6 +136,7 @@ class FailoverManager:
         terms as leader close immediately.
         """
         self._admin_proxy = AdminProxy(self)
+
         self._poll_mutex = asyncio.Lock()
         self._polled_at = -LOCK_POLL_SECONDS
         self._poll_failed_at = -LOCK_POLL_SECONDS
@@ -142,6 +144,7 @@ class FailoverManager:
         unavailable.
         """
         self._standbys_expected_until = -math.inf
+
         self._changed = asyncio.Event()
         """Set to trigger an election step immediately."""
         self._takeover_tasks = BackgroundTasks(BackendError)
@@ -154,6 +157,7 @@ class FailoverManager:
             SupervisedTask(self._follow_leader, "leader connection"),
             SupervisedTask(self._run_discovery, "fallback discovery"),
         ]
+
         self.takeover: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         """Resolves when this load balancer's role changes, the leader lock changes hands, or a leader term
         starts. A new future then replaces it.
@@ -214,6 +218,7 @@ class FailoverManager:
                     )
                 log.info("standing by", code=LogCode.STANDBY_STARTED, active=str(leader))
                 break
+
             if leader is not None:
                 self._election.record_exit(leader)
             await self._step_election()
@@ -221,6 +226,7 @@ class FailoverManager:
             await self._become_leader(serving)
             if not allow_standby:  # A load balancer that starts alone should stop without a delay.
                 self._standbys_expected_until = -math.inf
+
         for task in self._tasks:
             task.start()
         if self._election.role is ElectionRole.STANDBY:
@@ -267,6 +273,7 @@ class FailoverManager:
                 await self._step_election()
             if self._election.role is ElectionRole.ACTIVE:
                 await self._become_leader()
+
         await self._wait_for_standbys(leader_server)
         leader_server.is_resigning = True
         deadline = self._clock() + HANDOFF_TIMEOUT_SECONDS
@@ -277,6 +284,7 @@ class FailoverManager:
         ):
             await asyncio.sleep(ELECTION_STEP_SECONDS)
             await self._poll_lock()
+
         if self._term is None:
             return
         try:
@@ -324,6 +332,7 @@ class FailoverManager:
                 raise EngineUnavailableError(
                     "cannot read the leader lock: the Docker Engine is not responding"
                 )
+
             before = self._election.role, self._election.holder
             sent_at = self._polled_at = self._clock()
             try:
@@ -332,6 +341,7 @@ class FailoverManager:
             except EngineUnavailableError:
                 self._poll_failed_at = self._clock()
                 raise
+
             self._election.record_holder(sent_at, self._clock(), holder)
             self._notify_if_changed(before)
 

@@ -98,6 +98,7 @@ class LeaderClient(RotationClient):
             reason = str(error) or type(error).__name__
         finally:
             seconds = stopwatch.stop()
+
         # The kernel has accepted the connection, unless a stall kept the connect timeout from firing.
         if is_unanswered and seconds > CONNECT_TIMEOUT_SECONDS:
             self._election.record_connection()

@@ -46,6 +46,7 @@ class LeaderServer:
     ) -> None:
         self._is_leader = is_leader
         self._registry = registry
+
         self._metrics: defaultdict[str, ServiceMetrics] = defaultdict(ServiceMetrics)
         """The request counts, including those in flight, that the standbys report, by service name. They are
         kept apart from the leader's metrics, because each standby exports its own.
@@ -53,11 +54,13 @@ class LeaderServer:
         self._response_counts: Counter[str] = Counter()
         self._candidates: set[UpstreamLeaseManager] = set()
         self._status_received = asyncio.Event()
+
         self._change_count = 0
         """How often the set of services has changed since startup. While this is 0, no services are sent to
         standbys, which use their own configuration.
         """
         registry.on_change.append(self._count_change)
+
         self._on_config_json = on_config_json
         self.is_resigning = False
         """Whether this load balancer is asking a standby to take over."""
@@ -93,6 +96,7 @@ class LeaderServer:
         lease_manager = UpstreamLeaseManager(self._registry, self._metrics.__getitem__)
         address = scope["client"][0] if scope["client"] else "unknown"
         log.info("standby connected", code=LogCode.STANDBY_CONNECTED, address=address)
+
         try:
             await run_with_helpers(
                 self._receive_messages(lease_manager, receive), self._send_updates(lease_manager, send)
@@ -106,6 +110,7 @@ class LeaderServer:
         finally:
             self._candidates.discard(lease_manager)
             lease_manager.release_all()
+
         log.info("standby disconnected", code=LogCode.STANDBY_DISCONNECTED, address=address)
 
     async def _receive_messages(
@@ -116,6 +121,7 @@ class LeaderServer:
                 event = await receive()
             if event["type"] != "websocket.receive":
                 return
+
             message = STANDBY_MESSAGE_ADAPTER.validate_json(event["text"] or event["bytes"] or b"")
             if isinstance(message, WorkerReport):
                 lease_manager.apply_report(message)
@@ -133,6 +139,7 @@ class LeaderServer:
     async def _send_updates(self, lease_manager: UpstreamLeaseManager, send: ASGISendCallable) -> None:
         clock = asyncio.get_running_loop().time
         sent_at, leaving, changes = -KEEP_ALIVE_SECONDS, False, 0
+
         while self._is_leader():
             updates = []
             rotations = [
@@ -143,11 +150,14 @@ class LeaderServer:
                 current = [registered.service for registered in self._registry.services.values()]
                 services = [ServiceMessage.from_service(service, include_secrets=True) for service in current]
                 updates = [LeaderUpdate(services=services, rotations=rotations, leaving=self.is_resigning)]
+
             updates += [LeaderUpdate(rotation=rotation, leaving=self.is_resigning) for rotation in rotations]
             if not updates and (leaving != self.is_resigning or clock() - sent_at >= KEEP_ALIVE_SECONDS):
                 updates = [LeaderUpdate(leaving=self.is_resigning)]
+
             for update in updates:
                 sent_at, leaving = clock(), self.is_resigning
                 await send({"type": "websocket.send", "bytes": None, "text": update.model_dump_json()})
             await self._registry.next_snapshot(SYNC_INTERVAL_SECONDS)
+
         await send({"type": "websocket.close", "code": 1001, "reason": "not active any more"})
