@@ -27,6 +27,7 @@ async def reload_users(
     current = (
         {service.name: service.files.get("basic_auth") for service in just_read.services} if just_read else {}
     )
+
     services = []
     errors: list[str] = []
     for entry in desired.wanted:
@@ -44,6 +45,7 @@ async def reload_users(
                     errors.append(ServiceConfigProblem.of(entry.name, f"basic-auth-file: {reason}"))
                 reloaded = entry.model_copy(update={"options": entry.options | {"basic_auth": users}})
         services.append(reloaded)
+
     return desired.model_copy(update={"wanted": tuple(services)}), errors
 
 
@@ -75,6 +77,7 @@ def _read_valid_users(source: FileSource) -> tuple[list[str], list[str]]:
         lines, _ = parse_htpasswd("\n".join(data.decode(detect_encoding(data), "replace").splitlines()), path)
         lines = [line for line in lines if "\N{REPLACEMENT CHARACTER}" not in line]
         errors = [f"{path}: {error}"]
+
     inline = {line.partition(":")[0]: line for line in source.inline}
     by_name: dict[str, set[str]] = {}
     for line in lines:
@@ -82,5 +85,6 @@ def _read_valid_users(source: FileSource) -> tuple[list[str], list[str]]:
         if name in by_name or name in inline:
             errors.append(f"{path} has a duplicate entry for the user {name}")
         by_name.setdefault(name, set()).add(line)
+
     valid = [entries.pop() for name, entries in by_name.items() if len(entries) == 1 and name not in inline]
     return [*source.inline, *valid] or [LOCKED_ENTRY], errors

@@ -44,6 +44,7 @@ def log_restored_state(
             differs_from=", ".join(changed),
             remedy=f"{deploy_hint}to discard the saved state, {FRESH_START_ADVICE}",
         )
+
     if version.spec.files and not options.project:
         log.info(
             "replicas keep their deployed files",
@@ -51,6 +52,7 @@ def log_restored_state(
             remedy=f"to replace them, run: {cli_hint('deploy --folder FOLDER', name)}; to discard the "
             f"saved state, {FRESH_START_ADVICE}",
         )
+
     if "--replicas" in changed:
         missing = options.fleet.size - size
         resize_hint = cli_hint(f"add {missing}" if missing > 0 else f"rm {-missing}", name)
@@ -59,6 +61,7 @@ def log_restored_state(
             code=LogCode.REPLICAS_UNCHANGED,
             reason=f"there are {size} replicas, not {options.fleet.size}; to resize, run: {resize_hint}",
         )
+
     if has_moved_tag:
         log.warning(
             "replicas left unchanged",

@@ -105,8 +105,10 @@ async def _send_http2(
         *((name, value) for name, value in headers if name != "host"),
     ]
     response = await send_http2_request(instance.host, instance.port, None, head)
+
     if response.reset_code is not None:  # gRPC's C core treats a GET this way.
         return PageResponse(error="the stream was reset", is_grpc=True)
+
     status = int(response.headers[":status"])
     return PageResponse(
         status,

@@ -156,9 +156,11 @@ class StaticFilePublisher:
         files = self._describe(desired.current_version)
         if self._manager is None or files is None or files.image or files.folder:
             return
+
         try:
             if not await self._manager.has_changed(files):
                 return
+
             if desired.current == desired.last_version:
                 log.info("deploying edited static files", code=LogCode.STATIC_DIRECTORY_CHANGED)
                 await deploy()
@@ -182,6 +184,7 @@ class StaticFilePublisher:
         """Publish the plan for a desired state. See `order_versions` for `live`."""
         if self._manager is None:
             return
+
         plan = None
         if any(version.spec.static for version in desired.versions):
             current, other, retained = order_versions(desired, live)
@@ -199,6 +202,7 @@ class StaticFilePublisher:
                     _needs_replicas(desired, number) for number in (current, other or current)
                 ),
             )
+
         self._manager.retain(plan)
         self._publisher.publish_static(plan)
 

@@ -72,11 +72,13 @@ def describe_build(report: BuildReport) -> Iterator[str]:
             f"build-command has opened the persistent database {_list_files(report.databases)}; if it "
             "migrates the database, move that step to release-command, which runs after the build"
         )
+
     if report.uncopied:
         yield (
             f"build-command has looked into {_list_files(report.uncopied)}, but got none of the data, which "
             "is too large to copy for a build; if it needs the data, move that step to release-command"
         )
+
     if report.hidden:
         yield (
             f"build-command has written {_list_files(report.hidden)}, which the persistent data hides; to "

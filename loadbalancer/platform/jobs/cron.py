@@ -149,8 +149,10 @@ class CronScheduler:
         except BackendError:  # The store has logged it, and `status` shows it.
             await self._save_plan(jobs, may_start=False)
             return False
+
         if self._replica_set.phase is not FleetPhase.OPEN:
             return True  # A closed store accepts updates without saving them.
+
         for job in jobs:
             if (record := plan.starts.get(job.name)) is not None:
                 try:
@@ -205,6 +207,7 @@ class CronScheduler:
             schedule=job.schedule, timezone=job.timezone, handled_until=self._now()
         )
         last_run = self._running[job.name][0] if job.name in self._running else state.last_run
+
         return CronJobView(
             name=job.name,
             schedule=job.schedule,

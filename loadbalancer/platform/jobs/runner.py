@@ -286,6 +286,7 @@ class JobRunner:
         now = to_datetime(self._wall_clock())
         name = re.sub(r"[^a-zA-Z0-9]+", "-", request.name[:24]).strip("-")
         id = "-".join(filter(None, (request.kind, name, new_token(4))))
+
         has_peers = request.kind in (JobKind.RUN, JobKind.CRON)
         label = _JobLabel(kind=request.kind, name=request.name, timeout=request.timeout, started_at=now)
         instance = Instance(
@@ -348,6 +349,7 @@ class JobRunner:
             log.info("job adopted", code=LogCode.JOB_ADOPTED, **fields)
         else:
             log.info("job started", code=LogCode.JOB_STARTED, **fields)
+
         result: JobResult | None
         result = JobResult(JobStatus.FAILED, Reason("failed unexpectedly", ErrorCode.INTERNAL_ERROR))
         try:

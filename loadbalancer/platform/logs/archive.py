@@ -259,6 +259,7 @@ class LogArchive:
             while self._get_size_limit() and (self._writing or self._queue or self._unwritten_jobs):
                 await self._write_once()
                 self._is_failing = False
+
                 if self._queue.size < WRITE_BYTES and not self._is_closing:
                     if self._queue:
                         self._has_work.set()

@@ -159,6 +159,7 @@ class LogDatabase:
             import sqlite3  # A Python that was built without it must still serve.
         except ImportError:
             raise OSError("this Python was built without the module sqlite3") from None
+
         with self._lock:
             try:
                 if self._connection is None or not self.file.exists():
@@ -170,6 +171,7 @@ class LogDatabase:
                         self.file, timeout=LOCK_TIMEOUT_SECONDS, check_same_thread=False
                     )
                     self._connection.executescript(_SETUP)
+
                 yield self._connection
             except sqlite3.Error as error:
                 self._disconnect()
@@ -200,6 +202,7 @@ def _evict(connection: sqlite3.Connection, limit: int) -> None:
                 shares[share] -= freed
             else:
                 del shares[share]
+
     # Free pages are reused, so the file has to shrink only after the limit was lowered.
     while total > limit + JOURNAL_RESERVE_BYTES // 3:
         connection.executescript("PRAGMA incremental_vacuum(128)")

@@ -104,11 +104,13 @@ class ReplicaLogReader:
         snapshot = await self._archive.take_snapshot()
         if self._is_closed:
             return
+
         if len(self._followers) >= MAX_FOLLOWERS:
             self._followers.pop(0).close()
         follower = _Follower(selection)
         self._followers.append(follower)
         self._archive.on_append.append(follower.offer)
+
         formatter = _LineFormatter(timestamps=timestamps)
         try:
             async for lines in self._read_stored(snapshot, selection, tail, formatter):
@@ -154,6 +156,7 @@ class ReplicaLogReader:
     ) -> AsyncIterator[Lines]:
         if snapshot.problem:
             yield [f"(older output is missing: {snapshot.problem})"]
+
         try:
             if tail is not None:
                 for part in self._split_by_replica(selection):
@@ -163,9 +166,11 @@ class ReplicaLogReader:
                     if chunks:
                         yield formatter.format(chunks)
                 return
+
             evicted = await self._archive.read_eviction_time(selection.process) if snapshot.last_id else 0
             if evicted > selection.since:
                 yield [f"(output until {format_line_time(evicted)} may be missing, because of log-size)"]
+
             async for chunks in self._archive.read_all(snapshot, selection):
                 yield formatter.format(chunks)
         except BackendError as error:

@@ -121,20 +121,25 @@ class LogRecorder:
         if not isinstance(feed, BufferedFeed):
             with suppress(BackendError):  # The writer reports it. Repeating lines is better than losing them.
                 position = await self._archive.read_position(origin.instance)
+
         classifier = _LineClassifier(instance)
         budget: float = BURST_BYTES
         updated_at = clock()
         async for lines in feed.read(position):
             budget = min(budget + (clock() - updated_at) * BYTES_PER_SECOND, BURST_BYTES)
             updated_at = clock()
+
             for chunk in _group(origin, classifier.classify(lines)):
                 self._archive.append(chunk)
                 budget -= chunk.size
+
+            # A replica that has used up its budget is not read for a while, and its backlog is then skipped.
             if budget < 0:
                 await asyncio.wait({instance.exited}, timeout=MIN_PAUSE_SECONDS - budget / BYTES_PER_SECOND)
                 feed.skip_backlog()
                 if instance.exited.done():
                     budget = MAX_EXIT_BYTES
+
         for chunk in _group(origin, classifier.finish()):
             self._archive.append(chunk)
 

@@ -57,6 +57,7 @@ def update_project(
             former = FormerName(owner, entry.name)
             if renaming.get_former_name(entry) == former:
                 continue
+
             problem = f"the service {entry.name} belongs to the project {owner}"
             remedy = Message(
                 "rename the service, or if this is that project, run: ", Command("up", project=owner)
@@ -68,10 +69,12 @@ def update_project(
                 problem += ", which has removed it but keeps its versions"
                 remedy = Message(remedy, "; to delete the versions, run: ", Command("forget", [entry.name]))
             raise ConflictError(Message(f"{problem}; ", remedy), code=ErrorCode.SERVICE_IN_USE)
+
     routes = {route for entry in services for route in entry.routes}
     sample = wanted.get(DEFAULT_SERVICE) if runs_sample else None
     if sample is not None and not (sample.options and routes.isdisjoint(sample.routes)):
         del wanted[DEFAULT_SERVICE]
+
     named = index_by_name(services)
     others = {name: entry for name, entry in wanted.items() if name not in named}
     foreign = {

@@ -57,9 +57,11 @@ class RunSession:
                     if self.job.finished.done():
                         break
                     await wait_for_first(self._changed.future, self.job.finished)
+
                 if self._is_connected:
                     self._sent += len(data)
                     self._frames.put_nowait(FRAME_HEADER.pack(stream, len(data)) + data)
+
             if self.attachment is not None:
                 self.attachment.drained.set_result(None)
             await self.job.wait()

@@ -63,6 +63,7 @@ class ServiceStartup:
         self._jobs = jobs
         self._make_preparation = make_preparation
         self._wall_clock = wall_clock
+
         self._was_waiting = False
         """Whether the service was waiting for its first `deploy`. A restart does not end that wait."""
         self._recovery = ""
@@ -94,12 +95,14 @@ class ServiceStartup:
             and self._problem is NOT_STARTED_REASON
         ):
             return Reason(Reason.from_source(change.reason).summary, ReasonCode.AWAITING_DEPLOYMENT)
+
         if self._replica_set.phase is FleetPhase.OPENING or latest is None:
             return self._problem
         if latest is desired.in_progress and not latest.has_failed:
             return NOT_STARTED_REASON
         if latest.id <= self._explained_deployment or not latest.has_failed:
             return self._problem
+
         failure = Reason.from_source(latest.reason or "")
         return failure.wrap("its first deployment has failed: ", code=ReasonCode.AWAITING_DEPLOYMENT)
 
@@ -116,19 +119,23 @@ class ServiceStartup:
         options = self._switch.options
         now = to_datetime(self._wall_clock())
         self._was_waiting = False
+
         saved = None if fresh else await SavedFleet.load(self._backend.storage)
         if fresh or (saved is None and not found):
             return None
+
         saved = saved or SavedFleet()
         self._recovery = saved.recovery
         stored = upgrade_state(saved, options, now, found, serving, request)
         if not saved.is_partial and _has_nothing_to_resume(stored, new_options, found):
             self._was_waiting = not stored.current
             return None
+
         for instance in found:
             instance.complete_version(restore_inherited_version(instance, stored))
             instance.complete_version(restore_process_types(instance, stored))
             instance.complete_version(complete_version(instance.version, stored, options.spec))
+
         desired = recovery.adopt_instances(stored, found, serving, now)
         if compute_replica_count(desired, options.fleet) > options.fleet.capacity:
             check_capacity(compute_replica_count(desired, new_options.fleet), new_options.fleet)

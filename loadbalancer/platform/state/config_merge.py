@@ -202,6 +202,7 @@ def merge_spec(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec
         for field in OPTION_BY_FIELD
         if getattr(previous, field) != getattr(current, field)
     }
+
     if not changes.keys().isdisjoint(_SOURCE_FIELDS):
         # After a rollback, the running code may have been named by another of these fields.
         changes.update({field: getattr(current, field) for field in _SOURCE_FIELDS})
@@ -209,13 +210,16 @@ def merge_spec(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec
             changes["files"] = current.files
     if current.files and not current.code:  # `deploy --folder` names an uploaded folder without a digest.
         changes["files"] = current.files
+
     for trait in VERSION_OPTIONS.values():
         if not trait.needs_deployment:
             changes[trait.field] = getattr(current, trait.field)
+
         # After a rollback, an edit to one of the two would otherwise send one server's key to another.
         pair = (trait.field, VERSION_OPTIONS[trait.belongs_to].field) if trait.belongs_to else ()
         if not changes.keys().isdisjoint(pair):
             changes.update({field: getattr(current, field) for field in pair})
+
     return running.model_copy(update=changes)
 
 

@@ -147,6 +147,7 @@ def plan_cron(
         state = _follow_schedule(states.get(job.name), job, now)
         if job.name in finished:
             state = state.record(finished[job.name])
+
         records = []
         if job.name not in running and state.last_run and state.last_run.status == CronStatus.RUNNING:
             ending = {
@@ -157,6 +158,7 @@ def plan_cron(
         if state.next_time is not None and state.next_time <= until:
             records += _handle_due_times(state, now, until, is_running=job.name in running)
             state = state.model_copy(update={"handled_until": until})
+
         for record in records:
             state = state.record(record)
             if record.status == CronStatus.RUNNING:
@@ -164,6 +166,7 @@ def plan_cron(
             else:
                 plan.reports.append((job.name, record))
         plan.states[job.name] = state
+
     return plan
 
 
@@ -195,9 +198,11 @@ def _handle_due_times(
                 status=CronStatus.MISSED, time=missed[0], count=len(missed), until=deadline, reason=reason
             )
         )
+
     # Times are at least a minute apart, so `MAX_LATENESS` leaves at most one.
     if (due := find_next_time(state.schedule, state.timezone, deadline)) is None or due > until:
         return records
+
     if is_running:
         reason = "did not start, because the previous run had not finished"
         return [*records, CronRecord(status=CronStatus.SKIPPED, time=due, until=now, reason=reason)]

@@ -44,11 +44,13 @@ def _upgrade(stored: Json) -> Json:
         is_manual = last.get("reason") == LEGACY_MANUAL_REASON
         options = stored.get("bringing") if last["stage"] in _RUNNING_STAGES else None
         last = {**last, "options": options, "cause": "manual" if is_manual else last.get("cause")}
+
     # `good` is in the order of first service, so a user has rolled back those that follow the current one.
     rejected = good[good.index(current) + 1 :] if current in good else []
     if last and last["stage"] == "done" and {last["old"], current} <= {*good}:
         # The deployment started from `old`, so a user had rolled back the versions between the two.
         rejected = good[good.index(last["old"]) + 1 : good.index(current)] + rejected
+
     served = sorted(good, key=lambda number: number == current)
     return {
         **stored,
@@ -75,17 +77,21 @@ def add_earlier_format(state: Json) -> Json:
         "told": state.get("applied"),
         "asked": state.get("applied_replicas", 0),
     }
+
     if records:
         last = next((record for record in records if record["stage"] in _RUNNING_STAGES), records[-1])
         last = {**_LEGACY_DEFAULTS, **last, "old": last["old"] or last["new"]}
+
         if last["stage"] == "preparing":
             last.update(stage="rolled-back", reason="the load balancer stopped during the preparation")
         elif last.get("cause") == "manual" and last["stage"] != "failed":
             last["reason"] = LEGACY_MANUAL_REASON
         if last["stage"] in ("rolled-back", "failed"):
             last["old"] = current or last["old"]
+
         options = last.pop("options", None)
         earlier.update(deployment=last, bringing=options if last["stage"] in _RUNNING_STAGES else None)
+
     earlier |= _write_access_controls(state)
     return {"format": FORMAT, **{key: [] for key in REQUIRED_KEYS}, **state, **earlier}
 

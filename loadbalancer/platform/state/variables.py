@@ -22,6 +22,7 @@ def list_variables(
             source = "an earlier configuration" if name in version.configured_env else "deploy"
         variables.append(Variable(name=name, source=source, process=None))
     variables += _list_template_variables(version.spec, None)
+
     for process in version.spec.processes:
         if process.container_template is not None:
             variables += _list_template_variables(version.spec.for_process(process.name), process.name)
@@ -31,6 +32,7 @@ def list_variables(
             if table is not None and (name, value) in table.env:
                 source = files.get(f"{process.name}.{name}", "the configuration")
             variables.append(Variable(name=name, source=source, process=process.name))
+
     return variables
 
 

@@ -17,15 +17,18 @@ def list_cron_problems(service: str, hint_name: str, jobs: Iterable[CronJobView]
     for job in jobs:
         if (problem := job["problem"]) is None:
             continue
+
         runs = f"the run of {problem['time']}"
         if problem["count"] > 1:
             count = f"{'at least ' if problem['count'] >= MAX_COUNTED_TIMES else ''}{problem['count']}"
             runs = f"{count} runs between {problem['time']} and {problem['until']}"
+
         hint: str = Message("to start it now, run `", Command("cron run", [job["name"]], hint_name), "`")
         if problem["status"] == CronStatus.SKIPPED:
             hint = f"schedule it less often, or set cron.{job['name']}.timeout"
         elif problem["job"] and problem["status"] != CronStatus.INTERRUPTED:
             logs = Command("jobs logs", [problem["job"]], hint_name)
             hint = Message("to see its output, run `", logs, "`; ", hint)
+
         title = f"the cron job {job['name']}{hint_name and ' of '}{hint_name} needs attention"
         yield StatusProblem(Severity.WARN, title, f"{runs}: {problem['reason']}", hint, services=(service,))

@@ -302,6 +302,7 @@ def _diagnose_web(inputs: DiagnosisInputs) -> Diagnosis:
             "requests are queued",
             Message("run ", inputs.format_command("resume"), " to end the pause"),
         )
+
     if inputs.wait_reason is ServiceStatus.BUSY:
         return Diagnosis(
             ServiceStatus.BUSY,
@@ -309,9 +310,11 @@ def _diagnose_web(inputs: DiagnosisInputs) -> Diagnosis:
             "each has a long request or hangs, and is replaced after --response-timeout",
             _suggest_scale_up(inputs),
         )
+
     request_diagnosis = _diagnose_requests(inputs)
     if request_diagnosis is not None and request_diagnosis.state is ServiceStatus.FAILING:
         return request_diagnosis
+
     if inputs.blocker:
         message = f"no replica can be replaced: {inputs.blocker}"
         return Diagnosis(ServiceStatus.IMPAIRED, message, _choose_hint(inputs, inputs.blocker))
@@ -322,6 +325,7 @@ def _diagnose_web(inputs: DiagnosisInputs) -> Diagnosis:
             else ""
         )
         return _diagnose_replica(ServiceStatus.IMPAIRED, prefix, problem, inputs)
+
     return request_diagnosis or Diagnosis(ServiceStatus.SERVING)
 
 
@@ -333,17 +337,20 @@ def _diagnose_no_replicas(inputs: DiagnosisInputs) -> Diagnosis:
             prefix + inputs.blocker,
             "wait for the image pull and the pre-deploy commands to finish",
         )
+
     if inputs.blocker:
         hint = _choose_hint(inputs, inputs.blocker)
         return Diagnosis(ServiceStatus.DOWN, prefix + inputs.blocker, hint, output=inputs.blocker_output)
     if problem := _find_worst_problem(inputs):
         return _diagnose_replica(ServiceStatus.DOWN, prefix, problem, inputs)
+
     if inputs.desired:
         return Diagnosis(ServiceStatus.STARTING, prefix + "the first replicas are starting", "wait a moment")
     if inputs.wait_reason is ServiceStatus.ASLEEP:
         return Diagnosis(ServiceStatus.ASLEEP)
     if inputs.has_static_files:
         return _diagnose_requests(inputs) or Diagnosis(ServiceStatus.SERVING)
+
     return Diagnosis(
         ServiceStatus.STOPPED,
         prefix + "the service is scaled to 0",
@@ -393,6 +400,7 @@ def _diagnose_requests(inputs: DiagnosisInputs) -> Diagnosis | None:
     traffic, last_failure = inputs.traffic, inputs.last_failure
     if last_failure is None or traffic.errors < max(MIN_ERROR_COUNT, MIN_ERROR_RATE * traffic.requests):
         return None
+
     message = f"{traffic.errors} of {traffic.requests} requests failed in the last minute, the latest"
     if not last_failure.replica and last_failure.status == HTTPStatus.BAD_GATEWAY:
         reason = f"{message} because the authentication service did not respond"
@@ -405,6 +413,7 @@ def _diagnose_requests(inputs: DiagnosisInputs) -> Diagnosis | None:
         return Diagnosis(
             ServiceStatus.IMPAIRED, f"{message} because no replica was free", _suggest_scale_up(inputs)
         )
+
     hint = _choose_hint(inputs, "", last_failure.replica, inputs.output)
     if last_failure.status == HTTPStatus.GATEWAY_TIMEOUT:
         hint = Message("the replica responds too slowly: check --response-timeout; ", hint)

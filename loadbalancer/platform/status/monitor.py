@@ -65,12 +65,14 @@ class StatusMonitor:
         self._rates = rates
         self._counters = counters
         self._clock = asyncio.get_running_loop().time
+
         self._crashes: dict[str, list[float]] = {}
         """Maps each replica's hostname to the event loop times of its recent crashes."""
         self._resolved_failure: FailedRequest | None = None
         """The last request that failed before a replica came up or was replaced. The diagnosis ignores this
         failure, because the new replica may have fixed its cause.
         """
+
         self._recent_checks: deque[bool] = deque([False] * STABLE_CHECK_COUNT, maxlen=STABLE_CHECK_COUNT)
         """For each of the last `STABLE_CHECK_COUNT` status checks, whether it found a problem."""
         self._healthy_fingerprint: object = None
@@ -79,10 +81,12 @@ class StatusMonitor:
         most checks are skipped.
         """
         self._skipped_checks = 0
+
         self._problem_since: float | None = None
         """The event loop time at which the current problem began, or None if there is none."""
         self._logged_states: set[ServiceStatus] = set()
         """The statuses that were logged since the service was last healthy."""
+
         fleet.replica_set.observers.append(self)
 
     def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
@@ -130,13 +134,16 @@ class StatusMonitor:
         ):  # This is the common case, and skipping it matters with hundreds of services.
             self._skipped_checks += 1
             return
+
         diagnosis = self.get_diagnosis()
         self._recent_checks.append(diagnosis.state.is_outage or diagnosis.state is ServiceStatus.IMPAIRED)
         self._healthy_fingerprint, self._skipped_checks = None if any(self._recent_checks) else fingerprint, 0
+
         if not any(self._recent_checks):
             self._problem_since = None
         elif self._problem_since is None:
             self._problem_since = self._estimate_problem_start()
+
         details = {
             "service": self._fleet.name,
             "reason": diagnosis.problem,
@@ -176,6 +183,7 @@ class StatusMonitor:
             ServiceStatus.PAUSED: snapshot.paused,
             ServiceStatus.BUSY: snapshot.busy,
         }
+
         return DiagnosisInputs(
             service=fleet.name,
             desired=len(members),
