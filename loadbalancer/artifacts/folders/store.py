@@ -3,7 +3,7 @@
     contents/DIGEST.KIND    one copy of each file that has been uploaded and that a manifest lists
     NAME/                   a version folder
     NAME.listing            its manifest; a folder without one is incomplete
-    NAME.index              the stamps of its files; see `folder_index`
+    NAME.index              the stamps of its files; see `folders.index`
     NAME.shared             exists while the folder's files may be hard links into contents/
     NAME.built              was written when the commands that prepare the folder ended
 

@@ -48,7 +48,7 @@ def build_container_config(
     image_config: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
     """Return the Engine API request body that creates a replica's container. The caller adds the `Binds`
-    that `compose_volume_names` and `anonymous_volumes` resolve.
+    that `volumes.compose_names` and `volumes.anonymous` resolve.
 
     Args:
         network: The network on which the load balancer reaches the replica.
