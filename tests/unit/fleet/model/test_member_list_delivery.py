@@ -107,31 +107,41 @@ def test_ignores_response_of_removed_member() -> None:
 
 @given(st.lists(st.tuples(st.sampled_from(["join", "leave", "ack", "fail"]), st.integers(0, 5)), max_size=60))
 def test_all_members_converge_on_last_list(events: list[tuple[str, int]]) -> None:
-    peers, present, now = make_peer_list(), {0}, 0.0
-    in_flight: list[MemberListUpdate] = []
-    for event, number in events:
+    peers, now = make_peer_list(), 0.0
+    present = {0: make_member(0)}
+    peers.update([*present.values()])
+    in_flight = peers.take_due_updates(now)
+    delivered: list[MemberListUpdate] = []
+
+    for step, (event, number) in enumerate(events):
         now += 0.5
         if event == "join":
-            present.add(number)
+            present.setdefault(number, make_member(number, f"{step}-"))
         elif event == "leave":
-            present.discard(number)
+            present.pop(number, None)
         elif in_flight:
             notification = in_flight.pop(number % len(in_flight))
             if event == "ack":
                 peers.acknowledge(notification)
+                delivered.append(notification)
             else:
                 peers.record_failure(notification, now)
-        peers.update([make_member(each) for each in sorted(present)])
+
+        peers.update([*present.values()])
         in_flight += peers.take_due_updates(now)
         waiting = [notification.recipient.incarnation for notification in in_flight]
-        assert len(waiting) == len(set(waiting)) or "leave" in [name for name, _ in events]
-    known: dict[str, int] = {}
-    while in_flight or peers.next_due_time() is not None:
+        assert len(waiting) == len(set(waiting))
+
+    # The first round ends the deliveries of outdated lists, and the second delivers the last list.
+    for _ in range(2):
         for notification in in_flight:
-            known[notification.recipient.hostname] = max(
-                notification.version, known.get(notification.recipient.hostname, 0)
-            )
             peers.acknowledge(notification)
-        now += 10
+            delivered.append(notification)
+        now += MAX_BACKOFF_SECONDS + 1
         in_flight = peers.take_due_updates(now)
-    assert len({known.get(f"Server-{each}", 0) for each in present if f"Server-{each}" in known}) <= 1
+
+    assert in_flight == []
+    assert peers.next_due_time() is None
+    last_lists = {notification.recipient: notification.members for notification in delivered}
+    for member in present.values():
+        assert last_lists.get(member) == tuple(present.values())
