@@ -64,14 +64,14 @@ def resolve_exclusions(declared: Sequence[ServiceData], names: Iterable[str]) ->
         if not matches:
             choices = f"choose from: {_list_names(declared)}" if declared else "there are none, so omit it"
             raise BadRequestError(
-                f"--exclude {shlex.quote(name)} names no persistent path or volume; {choices}",
+                f"`--exclude {shlex.quote(name)}` names no persistent path or volume; {choices}",
                 code=ErrorCode.INVALID_OPTION,
             )
 
         # A project that is deployed later must not drop out of the nightly backup through a common name.
         if len({entry.service for entry in matches}) > 1:
             raise BadRequestError(
-                f"--exclude {shlex.quote(name)} fits several services; choose from: {_list_names(matches)}",
+                f"`--exclude {shlex.quote(name)}` fits several services; choose from: {_list_names(matches)}",
                 code=ErrorCode.INVALID_OPTION,
             )
         locations.update(entry.data.location for entry in matches)

@@ -182,7 +182,7 @@ def plan_replacement(
         if plan.destinations:
             advice = (
                 "; the other data may not fit what stays, but to restore it anyway, pass "
-                f"{format_exclusions(lacking)}"
+                f"`{format_exclusions(lacking)}`"
             )
         raise ConflictError(
             f"nothing was restored, because {', and '.join(reasons)}{advice}",

@@ -28,7 +28,7 @@ async def list_data(backend: Backend, state: DesiredFleet) -> list[ExternalData]
 
 
 async def list_detached_volumes(backend: Backend, state: DesiredFleet) -> list[ExternalData]:
-    """Return the volumes that only retained versions mount, unless they are gone. A rollback may need them."""
+    """Return the volumes that only retained versions mount and that may exist. A rollback needs them."""
     mounted: list[ExternalData] = []
     retained: list[ExternalData] = []
     for version in state.versions:
