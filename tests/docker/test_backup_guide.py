@@ -78,11 +78,8 @@ def request(server: SystemdServer, method: str, path: str) -> str:
 
 
 def add_database(old: SystemdServer, new: SystemdServer) -> None:
-    """Install PostgreSQL on both servers, and add the guide's database to the project."""
+    """Put PostgreSQL on the `PATH` of both servers, and add the guide's database to the project."""
     for server in (old, new):
-        server.shell("mkdir -p /etc/postgresql-common")
-        server.shell("cat > /etc/postgresql-common/createcluster.conf", "create_main_cluster = false\n")
-        server.apt("--option Dpkg::Options::=--force-confold install postgresql")
         server.shell("ln -s /usr/lib/postgresql/*/bin/* /usr/local/bin")
 
     files = {
