@@ -36,7 +36,7 @@ def resolve_middleware_options(
                 f"{origin(name)}: is empty and would not restrict access; give it a value, or remove it",
                 code=ErrorCode.EMPTY_ACCESS_CONTROL,
             )
-    folder = settings.error_pages and os.path.abspath(os.path.expanduser(settings.error_pages))
+    folder = os.path.abspath(os.path.expanduser(settings.error_pages)) if settings.error_pages else ""
     if folder and not os.path.isdir(folder):
         raise SettingsError(
             f"{origin('error_pages')}: the load balancer cannot find the directory {folder}",

@@ -106,8 +106,8 @@ def resolve_process_options(
     if has_other_work and "web" not in provided and not _names_web_process(settings, provided, is_named):
         has_web = False
 
-    for field in () if has_web else ("host", "path", "command", "static"):
-        if field in provided:
+    for field in ("host", "path", "command", "static"):
+        if not has_web and field in provided:
             hint = "remove web = false" if "web" in provided else "add a command"
             raise SettingsError(
                 f"{origin(field)}: the service has no web process; remove this option, or {hint}",
@@ -179,5 +179,6 @@ def _list_worker_prefixes(services: Iterable[ServiceSettings]) -> Iterable[tuple
     """Yield the hostname prefix and the table header of each process type."""
     for service in services:
         owner = "" if service.name == DEFAULT_SERVICE else service.name
+        table = f"service.{owner}.process" if owner else "process"
         for name in service.settings.process:
-            yield format_worker_prefix(owner, name), f"[{owner and f'service.{owner}.'}process.{name}]"
+            yield format_worker_prefix(owner, name), f"[{table}.{name}]"

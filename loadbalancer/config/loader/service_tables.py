@@ -123,7 +123,11 @@ def strip_route_fields(provided: Mapping[str, Any], origin: DescribeOrigin) -> d
         ("host", HOST_PATTERN, "example.com or *.example.com"),
         ("path", PATH_PATTERN, "/api"),
     ):
-        for value in _to_tuple(provided.get(field, ())) or ([""] if provided.get(field) == "" else ()):
+        values = _to_tuple(provided.get(field, ()))
+        if not values and provided.get(field) == "":
+            values = ("",)
+
+        for value in values:
             is_valid = isinstance(value, str) and pattern.fullmatch(value.lower())
             if isinstance(value, str) and not is_valid and (hint := _suggest_route_form(field, value)):
                 raise SettingsError(f"{origin(field)}: {value!r} {hint}")

@@ -32,7 +32,9 @@ def check_template_options(settings: Settings, origin: DescribeOrigin) -> None:
 
 
 def _reject_container_options(options: BaseModel, origin: DescribeOrigin) -> None:
-    for name in options.model_dump(include={*_DECIDED_BY_TEMPLATE}, exclude_defaults=True):
+    conflicting = options.model_dump(include={*_DECIDED_BY_TEMPLATE}, exclude_defaults=True)
+    if conflicting:
+        name = next(iter(conflicting))
         raise SettingsError(
             f"{origin(name)}: does not apply to a service with a container template; "
             "set it in the Compose file",

@@ -42,7 +42,7 @@ def _resolve_variables(variables: tuple[str, ...]) -> tuple[tuple[str, str], ...
 
 
 def _make_folder_absolute(folder: str) -> str:
-    return folder and os.path.abspath(os.path.expanduser(folder))
+    return os.path.abspath(os.path.expanduser(folder)) if folder else ""
 
 
 def _make_volumes_absolute(volumes: tuple[str, ...]) -> tuple[str, ...]:

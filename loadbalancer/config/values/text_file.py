@@ -105,7 +105,10 @@ def read_toml(path: str | Path) -> dict[str, Any]:
     except tomllib.TOMLDecodeError as error:
         positions = (token.start() for token in _TOML_TOKEN.finditer(text) if token["non_ascii"])
         hint = next(filter(None, (describe_lookalike(text, position) for position in positions)), "")
-        raise ValueError(f"{path} is not valid TOML: {error}{hint and '; '}{hint}") from None
+        message = f"{path} is not valid TOML: {error}"
+        if hint:
+            message += f"; {hint}"
+        raise ValueError(message) from None
 
 
 def describe_lookalike(text: str, position: int) -> str:
