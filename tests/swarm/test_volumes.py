@@ -87,7 +87,9 @@ def test_backup_freezes_and_reads_each_volume_on_its_node(anchor: OverlayNetwork
                 "the leader reaches both nodes",
                 WAIT_TIMEOUT_SECONDS,
             )
-            assert_succeeds(run(leader, "backup", str(file)))
+            saved = run(leader, "backup", str(file))
+            assert_succeeds(saved)
+            assert "/replica.py" not in saved.stdout + saved.stderr, "a config is no written file"
             assert list_pauses(leader, "Server-1") == list_pauses(leader, "Server-2") == ["pause", "unpause"]
 
     # A new Swarm has neither the state nor the records. Both replicas must start where the data is restored.

@@ -1,5 +1,6 @@
 """Resolves the image, secrets and configs that a replica's service refers to."""
 
+import posixpath
 import re
 from dataclasses import replace
 from typing import Any
@@ -188,6 +189,16 @@ async def resolve_secrets_and_configs(docker: Docker, spec: ServiceSpec) -> dict
         ids_by_name = {item["Spec"]["Name"]: item["ID"] for item in await api.list()} if names else {}
         found[f"{kind}s"] = [_build_reference(kind, name, ids_by_name) for name in names]
     return found
+
+
+def list_object_files(spec: ServiceSpec) -> list[str]:
+    """Return the absolute paths at which a container has its secrets and configs."""
+    paths = []
+    for directory, references in (("/run/secrets", spec.secrets), ("/", spec.configs)):
+        for reference in references:
+            name, _, file = reference.partition(":")
+            paths.append(posixpath.join(directory, file or name))
+    return paths
 
 
 def _build_reference(kind: str, text: str, ids_by_name: dict[str, str]) -> dict[str, Any]:
