@@ -37,6 +37,9 @@ while :; do sleep 1000 & wait; done
 """
 
 BACKGROUND_SERVICES = f"""
+[service.db]
+bake = 0
+
 [service.db.process.server]
 command = "{POSTGRES}/postgres -D {HOME}/db -c unix_socket_directories="
 health-command = "{POSTGRES}/pg_isready -h 127.0.0.1"
@@ -45,6 +48,7 @@ stop-timeout = 60
 [service.tasks]
 folder = "."
 depends-on = ["db"]
+bake = 0
 
 [service.tasks.process.worker]
 command = "sh worker.sh"

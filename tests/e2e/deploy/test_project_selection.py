@@ -62,7 +62,7 @@ def write_repository(directory: Path, service: str, text: str, code: str = 'stat
 def test_no_command_reaches_another_project(
     tmp_path: Path, lb: LoadBalancer, further: tuple[str, ...]
 ) -> None:
-    code = f'folder = "."\nreplicas = 1\nskew-window = 0.1\nheartbeat-timeout = {HEARTBEAT_TIMEOUT}'
+    code = f'folder = "."\nreplicas = 1\nbake = 0\nskew-window = 0.1\nheartbeat-timeout = {HEARTBEAT_TIMEOUT}'
     blog = write_repository(tmp_path / "one/app", "web", "blog", code)
     stranger = write_repository(tmp_path / "two/app", "web", "stranger", code)
     (stranger / "lb.toml").write_text((blog / "lb.toml").read_text())
