@@ -69,14 +69,14 @@ def _choose_package_manager(directory: Path, package: dict[str, Any]) -> tuple[s
     """Return the command that installs the packages, and the program that runs the scripts.
 
     pnpm and Bun are told to make no hard links into their caches, through which a build could change the
-    files of other versions.
+    files of other versions. With `clone-or-copy`, pnpm 10 still makes such links.
     """
     lock_file = next((name for name in _LOCK_FILES if (directory / name).is_file()), None)
 
     if lock_file == "pnpm-lock.yaml":
         # The scripts of such a project often call pnpm themselves, and find it only if it runs them.
         pnpm = f"npx --yes pnpm@{_choose_pnpm_version(directory, package)}"
-        return f"{pnpm} install --frozen-lockfile --prod=false --package-import-method=clone-or-copy", pnpm
+        return f"{pnpm} install --frozen-lockfile --prod=false --package-import-method=copy", pnpm
 
     if lock_file in ("bun.lock", "bun.lockb"):
         return "npx --yes bun install --frozen-lockfile --backend=copyfile", "npx --yes bun"

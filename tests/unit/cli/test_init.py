@@ -164,7 +164,7 @@ def test_sveltekit_needs_an_adapter_for_node(files: dict[str, str], program: str
 @pytest.mark.parametrize(
     ("lock_file", "text", "installer"),
     [
-        ("pnpm-lock.yaml", "", "--package-import-method=clone-or-copy"),
+        ("pnpm-lock.yaml", "", "--package-import-method=copy"),
         ("bun.lock", "", "--backend=copyfile"),
         ("yarn.lock", "", "yarn install"),
         ("yarn.lock", "__metadata:", "@yarnpkg/cli-dist"),
