@@ -67,11 +67,19 @@ def _diff_entries(old: ServiceSpec, new: ServiceSpec, field: str) -> dict[str, s
     """Return `added`, `changed` or `removed` for each entry of a collection that differs."""
     before, after = _get_entries(old, field), _get_entries(new, field)
     names = {**before, **after}
-    return {
-        name: "added" if name not in before else "changed" if name in after else "removed"
-        for name in (sorted(names) if field in KEY_VALUE_FIELDS else names)
-        if before.get(name) != after.get(name)
-    }
+
+    changes = {}
+    for name in sorted(names) if field in KEY_VALUE_FIELDS else names:
+        if before.get(name) == after.get(name):
+            continue
+
+        if name not in before:
+            changes[name] = "added"
+        elif name in after:
+            changes[name] = "changed"
+        else:
+            changes[name] = "removed"
+    return changes
 
 
 def _get_entries(spec: ServiceSpec, field: str) -> dict[str, Any]:
@@ -149,7 +157,9 @@ def describe_version_changes(
     if has_new_upload or (older.spec.files != newer.spec.files and not has_same_code):
         changes.append("new code")
     old_template, new_template = older.spec.container_template, newer.spec.container_template
-    if (old_template and old_template.settings) != (new_template and new_template.settings):
+    old_settings = old_template.settings if old_template else None
+    new_settings = new_template.settings if new_template else None
+    if old_settings != new_settings:
         changes.append("other container settings")
     old_spec, new_spec = (
         version.spec.model_copy(update={"env": tuple(version.spec.all_variables.items())})

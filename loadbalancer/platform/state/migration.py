@@ -37,7 +37,10 @@ def upgrade(stored: Json) -> Json:
 def _upgrade(stored: Json) -> Json:
     good, last, members = stored.get("good", []), stored.get("deployment"), stored.get("members")
     numbers = [version.get("number", 1) for version in stored.get("versions", ())]
-    current = members[0]["version"] if members else numbers[-1] if numbers else 0
+    current = numbers[-1] if numbers else 0
+    if members:
+        current = members[0]["version"]
+
     is_manual = False
     if last:
         current = last["new" if last["stage"] == "done" else "old"]

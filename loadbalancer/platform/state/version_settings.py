@@ -96,7 +96,7 @@ class VersionSettings(BaseModel):
 
     def with_users(self, file: FileSource, users: list[str]) -> "VersionSettings":
         """Return these settings with the present contents of a users file, if they read from that file."""
-        original = self.original and replace_users(self.original, file, users)
+        original = replace_users(self.original, file, users) if self.original else None
         effective = replace_users(self.effective, file, users)
         return self.model_copy(update={"effective": effective, "original": original})
 
