@@ -69,7 +69,13 @@ def is_preferred(offered: ValidityPeriod, own: ValidityPeriod | None, now: float
     """
     if own is None:
         return True
-    return (offered.not_after > now, offered.not_before) > (own.not_after > now, own.not_before)
+
+    is_offered_valid = offered.not_after > now
+    is_own_valid = own.not_after > now
+    if is_offered_valid != is_own_valid:
+        return is_offered_valid
+
+    return offered.not_before > own.not_before
 
 
 class StorageReplicator:

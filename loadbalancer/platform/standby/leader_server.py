@@ -131,7 +131,11 @@ class LeaderServer:
             elif isinstance(message, LeaseEnded):
                 lease_manager.release(message)
             elif isinstance(message, StandbyStatus):
-                (self._candidates.add if message.willing else self._candidates.discard)(lease_manager)
+                if message.willing:
+                    self._candidates.add(lease_manager)
+                else:
+                    self._candidates.discard(lease_manager)
+
                 self._status_received.set()
                 if message.given:
                     self._on_config_json(message.given)
