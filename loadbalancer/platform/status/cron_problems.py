@@ -30,5 +30,6 @@ def list_cron_problems(service: str, hint_name: str, jobs: Iterable[CronJobView]
             logs = Command("jobs logs", [problem["job"]], hint_name)
             hint = Message("to see its output, run `", logs, "`; ", hint)
 
-        title = f"the cron job {job['name']}{hint_name and ' of '}{hint_name} needs attention"
+        owner = f" of {hint_name}" if hint_name else ""
+        title = f"the cron job {job['name']}{owner} needs attention"
         yield StatusProblem(Severity.WARN, title, f"{runs}: {problem['reason']}", hint, services=(service,))

@@ -129,15 +129,15 @@ class StatusMonitor:
         checks.
         """
         fingerprint = self._fleet.replica_set.changed, self._counters.failure_count
-        if (
-            fingerprint == self._healthy_fingerprint and self._skipped_checks < STABLE_CHECK_COUNT
-        ):  # This is the common case, and skipping it matters with hundreds of services.
+        # This is the common case, and skipping it matters with hundreds of services.
+        if fingerprint == self._healthy_fingerprint and self._skipped_checks < STABLE_CHECK_COUNT:
             self._skipped_checks += 1
             return
 
         diagnosis = self.get_diagnosis()
         self._recent_checks.append(diagnosis.state.is_outage or diagnosis.state is ServiceStatus.IMPAIRED)
-        self._healthy_fingerprint, self._skipped_checks = None if any(self._recent_checks) else fingerprint, 0
+        self._healthy_fingerprint = None if any(self._recent_checks) else fingerprint
+        self._skipped_checks = 0
 
         if not any(self._recent_checks):
             self._problem_since = None
@@ -184,14 +184,16 @@ class StatusMonitor:
             ServiceStatus.BUSY: snapshot.busy,
         }
 
+        blocker = self._service.problem or ""
+        if blocker == fleet.replica_set.problem:
+            blocker = ""
+
         return DiagnosisInputs(
             service=fleet.name,
             desired=len(members),
             up=len(snapshot.upstreams),
             wait_reason=next((state for state, applies in wait_reasons.items() if applies), None),
-            blocker=problem
-            if (problem := self._service.problem) and problem != fleet.replica_set.problem
-            else "",
+            blocker=blocker,
             blocker_output="" if fleet.version else Reason.from_source(self._service.version_problem).output,
             replica_problems=[
                 self._build_problem(replica, reason)
