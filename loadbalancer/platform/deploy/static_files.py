@@ -218,7 +218,7 @@ class StaticFilePublisher:
             return None
         spec = version.spec
         # An image never changes. A folder does, when a later version runs a command in it.
-        created_at = version.created_at and version.created_at.timestamp()
+        created_at = version.created_at.timestamp() if version.created_at else None
         image = version.image_content_digest or version.image_id
         build = image or (spec.image, spec.files, version.number, created_at)
         key = version.static_key or hashlib.sha256(repr((build, spec.static)).encode()).hexdigest()[:32]

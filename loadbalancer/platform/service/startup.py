@@ -144,7 +144,9 @@ class ServiceStartup:
     async def load_history(self) -> DesiredFleet | None:
         """Return the saved state of a fleet that has no instances left, or None if there is none."""
         saved = await SavedFleet.load(self._backend.storage)
-        return saved and upgrade_state(saved, self._switch.options, to_datetime(self._wall_clock()))
+        if saved is None:
+            return None
+        return upgrade_state(saved, self._switch.options, to_datetime(self._wall_clock()))
 
     async def create_state(
         self, options: ResolvedConfig, request: ServiceChangeRequest, *, may_wait: bool
