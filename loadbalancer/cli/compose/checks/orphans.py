@@ -79,7 +79,8 @@ def list_notes(orphan: Orphan, plan: Plan, observed: ObservedProject, *, removes
         yield PlanNote(service=orphan.service, code="notice", message=message)
         return
 
-    for name, port in orphan.ports.items():
+    if orphan.ports:
+        name, port = next(iter(orphan.ports.items()))
         raise ProjectRefusedError(
             f"{orphan.service} {prefix}, but still has port {port}, which {name} needs; {_REMEDY}",
             code=ErrorCode.LISTEN_FAILED,

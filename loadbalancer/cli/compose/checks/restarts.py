@@ -51,13 +51,12 @@ def find_due_restarts(plan: Plan, before: ObservedProject, after: ObservedProjec
 def list_changed_files(project: ComposeProject, plan: Plan, observed: ObservedProject) -> Iterator[PlanNote]:
     """Yield a note for each service whose mounted configuration is newer than its containers."""
     for name in plan.services:
-        changed = {
-            mount.source
-            for container in filter(is_running, observed.list_containers(plan, name))
-            for mount in mounts.list_container_mounts([container])
-            if not mount.is_writable or mount.source.endswith(_CONFIGURATION_ENDINGS)
-            if _is_file_newer(mount.source, container["State"]["StartedAt"])
-        }
+        changed = set()
+        for container in filter(is_running, observed.list_containers(plan, name)):
+            for mount in mounts.list_container_mounts([container]):
+                is_configuration = not mount.is_writable or mount.source.endswith(_CONFIGURATION_ENDINGS)
+                if is_configuration and _is_file_newer(mount.source, container["State"]["StartedAt"]):
+                    changed.add(mount.source)
 
         if changed:
             command = (

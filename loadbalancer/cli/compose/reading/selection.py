@@ -154,11 +154,14 @@ def suggest_workers(model: Model, web: str, taken: Collection[str]) -> list[str]
     build = services[web].get("build")
     if not queries.is_never_restarted(services[web]):  # Otherwise, the policy sets no service apart.
         excluded |= {name for name, service in services.items() if queries.is_never_restarted(service)}
-    return [
-        name
-        for name, service in services.items()
-        if name not in excluded and not (service.get("ports") or service.get("expose"))
-        if not queries.is_data_store(name, service)
-        if queries.get_image(model, name) == queries.get_image(model, web)
-        or (build and service.get("build") == build)
-    ]
+
+    workers = []
+    for name, service in services.items():
+        has_ports = service.get("ports") or service.get("expose")
+        if name in excluded or has_ports or queries.is_data_store(name, service):
+            continue
+
+        has_same_image = queries.get_image(model, name) == queries.get_image(model, web)
+        if has_same_image or (build and service.get("build") == build):
+            workers.append(name)
+    return workers
