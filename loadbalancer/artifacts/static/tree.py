@@ -69,7 +69,8 @@ class StaticTree:
         while pending:
             url, ancestors = pending.pop()
             for name in children[ancestors[-1]]:
-                if (budget := budget - 1) < 0:
+                budget -= 1
+                if budget < 0:
                     raise TooManyLinksError
 
                 path = b"%b/%b" % (ancestors[-1], name)
