@@ -2,7 +2,7 @@
 
 The modules, in reading order:
 
-- `backend`: starts, stops and adopts containers.
+- `backend`: starts and stops containers.
 - `client`: the Engine API client, with timeouts and readable errors.
 - `api_errors`: maps engine errors to the option that caused them.
 - `network`: finds or creates the replica network.

@@ -264,6 +264,13 @@ async def engine_call(
         ) from error
 
 
+async def find_container(docker: Docker, name_or_id: str) -> dict[str, Any] | None:
+    """Return the inspect data of a container, or None if it does not exist. Call this in an `engine_call`."""
+    with ignore_not_found():
+        return await docker.containers.container(name_or_id).show()
+    return None
+
+
 async def remove_container(docker: Docker, container_id: str, *, keep_volumes: bool = False) -> None:
     """Kill and remove a container, and wait until it is gone. May raise `BackendError`.
 

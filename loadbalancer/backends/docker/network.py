@@ -19,13 +19,17 @@ from aiodocker import Docker
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.backends.docker.client import engine_call, ignore_not_found
+from loadbalancer.backends.docker.client import EngineConnectivity, engine_call, ignore_not_found
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError, NotLeaderError
 
 DEFAULT_BRIDGE = "bridge"
 """Docker's default network, which does not resolve container names."""
 
 _SPECIAL_NETWORKS = ("host", "none")
+_SWARM_SYSTEM_NETWORKS = ("ingress", "docker_gwbridge")
+"""The networks through which Swarm publishes ports. They do not carry traffic between containers."""
+
 _ID_IN_MOUNTS = re.compile(r"/containers/([0-9a-f]{64})/")
 
 _network_locks: WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Lock] = WeakValueDictionary()
@@ -89,8 +93,63 @@ class ReplicaNetwork:
             )
 
 
-_SWARM_SYSTEM_NETWORKS = ("ingress", "docker_gwbridge")
-"""The networks through which Swarm publishes ports. They do not carry traffic between containers."""
+class ReplicaNetworks:
+    """Remembers the networks of one service's replicas, so that a start need not look its network up.
+
+    Args:
+        label: The name of the label that marks a fleet's objects.
+        shared_fleet: The fleet after which the network of all services is named.
+        own_details: The inspect data of the load balancer's container, or None if it runs on the host.
+        former: The network that an earlier release created for this service alone, if it still exists.
+    """
+
+    def __init__(
+        self,
+        docker: Docker,
+        label: str,
+        shared_fleet: str,
+        own_details: dict[str, Any] | None,
+        former: ReplicaNetwork | None,
+    ) -> None:
+        self._docker = docker
+        self._label = label
+        self._shared_fleet = shared_fleet
+        self._own_details = own_details
+        self.former = former
+
+        self._known: dict[str, ReplicaNetwork] = {}
+        """The networks by the value of `--network`, which is empty if that option is not set."""
+        self._stale: set[str] = set()
+        self._lock = asyncio.Lock()
+
+    async def get(self, spec: ServiceSpec) -> ReplicaNetwork:
+        """Find or create the network that carries requests to the replicas of `spec`."""
+        chosen = next(iter(spec.networks), "")
+
+        async with self._lock:
+            if chosen not in self._known or chosen in self._stale:
+                self._known[chosen] = await find_or_create_network(
+                    self._docker, chosen, self._shared_fleet, self._label, self._own_details
+                )
+                self._stale.discard(chosen)
+            return self._known[chosen]
+
+    def invalidate(self) -> None:
+        """Look each network up again at its next use, because it may have been removed."""
+        self._stale.update(self._known)
+
+    async def remove_unused(self, connectivity: EngineConnectivity) -> None:
+        """Remove the networks that were created for the fleet, unless a replica still runs on them."""
+        for network in filter(None, (*self._known.values(), self.former)):
+            if network.is_managed and connectivity.problem:
+                log.warning(
+                    "cannot remove network",
+                    code=LogCode.NETWORK_CLEANUP_FAILED,
+                    network=network.name,
+                    reason=connectivity.problem,
+                )
+            else:
+                await network.remove(self._docker, self._label)
 
 
 async def find_or_create_network(

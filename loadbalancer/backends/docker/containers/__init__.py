@@ -2,8 +2,11 @@
 
 The modules, in reading order:
 
+- `factory`: creates the container of an instance.
 - `config`: container configuration and labels.
 - `names`: container naming.
+- `tracker`: connects an instance to its container.
+- `adoption`: takes over the containers of an earlier run.
 - `watcher`: detects container exits and their causes.
 - `events`: parses engine events.
 - `healthcheck`: evaluates `HEALTHCHECK` results.

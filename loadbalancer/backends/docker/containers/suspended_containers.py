@@ -14,7 +14,7 @@ from typing import Any
 from aiodocker import Docker
 
 from loadbalancer.backends.docker import compose_labels, network
-from loadbalancer.backends.docker.client import engine_call, ignore_not_found, remove_container
+from loadbalancer.backends.docker.client import engine_call, find_container, remove_container
 from loadbalancer.backends.docker.containers.config import LABEL_FLEET
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
@@ -139,6 +139,4 @@ class SuspendedContainers:
 
     async def _inspect(self, container_id: str) -> dict[str, Any] | None:
         async with engine_call("inspect a stopped replica"):
-            with ignore_not_found():
-                return await self._docker.containers.container(container_id).show()
-        return None
+            return await find_container(self._docker, container_id)

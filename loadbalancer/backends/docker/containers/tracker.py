@@ -1,0 +1,110 @@
+"""Connects an instance to its container, so that the fleet learns of its address, output, health and exit."""
+
+import asyncio
+from functools import partial
+from typing import Any
+from weakref import WeakKeyDictionary
+
+import structlog
+from aiodocker import Docker
+
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.backends.docker import network
+from loadbalancer.backends.docker.client import engine_call
+from loadbalancer.backends.docker.containers.config import build_health_command
+from loadbalancer.backends.docker.containers.health_command import run_health_command
+from loadbalancer.backends.docker.containers.template_readiness import TemplateReadinessCheck, run_healthcheck
+from loadbalancer.backends.docker.containers.watcher import ContainerWatcher, is_running
+from loadbalancer.backends.docker.streams.log_feed import EngineLogFeed
+from loadbalancer.backends.docker.streams.logs import make_container_output
+from loadbalancer.backends.docker.volumes.anonymous import find_anonymous_mounts
+from loadbalancer.backends.procfs import are_leaves_stopped
+from loadbalancer.config.container_template import build_healthcheck_command
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.instance import Instance, InstanceInspector
+
+TOP_TIMEOUT_SECONDS = 1.0
+"""Timeout for listing a container's processes. It is short because the next heartbeat waits for the result.
+"""
+
+log = structlog.get_logger(__name__)
+
+
+class InstanceTracker:
+    """Tracks the containers that a backend has started or adopted.
+
+    Args:
+        closed: Resolved when the backend closes, which ends the feeds of output.
+        in_container: Whether the load balancer itself runs in a container on this engine.
+    """
+
+    def __init__(
+        self, docker: Docker, watcher: ContainerWatcher, closed: "asyncio.Future[None]", *, in_container: bool
+    ) -> None:
+        self._docker = docker
+        self._watcher = watcher
+        self._closed = closed
+        self._in_container = in_container
+        self._start_times: WeakKeyDictionary[Instance, str] = WeakKeyDictionary()
+        """The `StartedAt` of each instance, which tells the runs of one container apart."""
+
+    def track(self, instance: Instance, details: dict[str, Any], address: str) -> None:
+        """Record that an instance runs in the container with this inspect data, and watch the container."""
+        instance.mark_started(details["Id"], address, instance.version.spec.port)
+        self._start_times[instance] = details["State"].get("StartedAt", "")
+
+        container = self._docker.containers.container(instance.id)
+        health_command = build_health_command(instance.identity, instance.version)
+        check_health = partial(run_health_command, container, health_command) if health_command else None
+        config = details["Config"]
+        has_template = instance.version.spec.container_template is not None
+        has_healthcheck = has_template and bool(build_healthcheck_command(config))
+
+        instance.attach(
+            InstanceInspector(
+                make_container_output(container),
+                recent_output=partial(make_container_output, container),
+                feed=self._make_feed(instance),
+                is_stopped=lambda: self._is_stopped(instance),
+                check_health=check_health,
+                anonymous_volumes=list(find_anonymous_mounts(instance.version.spec, details)),
+                check_ready=TemplateReadinessCheck(instance) if has_template else None,
+                run_healthcheck=partial(run_healthcheck, container, config) if has_healthcheck else None,
+                has_remote_address=not self._in_container and network.is_remote_address(details, address),
+            )
+        )
+
+        instance.set_paused(bool(details["State"].get("Paused")))
+        self._watcher.watch(instance, details)
+
+    def track_exited(self, instance: Instance, details: dict[str, Any], reason: str) -> None:
+        """Record that an instance's container cannot serve. Its output can still be read."""
+        instance.mark_started(details["Id"], "", 0)
+        self._start_times[instance] = details["State"].get("StartedAt", "")
+        instance.attach(InstanceInspector(instance.output, feed=self._make_feed(instance)))
+        instance.mark_exited(reason)
+
+    def is_still_running(self, instance: Instance, details: dict[str, Any]) -> bool:
+        """Return whether inspect data shows the container in the same run that the instance stands for."""
+        return is_running(details) and bool(details["State"]["StartedAt"] == self._start_times[instance])
+
+    def _make_feed(self, instance: Instance) -> EngineLogFeed:
+        return EngineLogFeed(self._docker, f"containers/{instance.id}/logs", instance.exited, self._closed)
+
+    async def _is_stopped(self, instance: Instance) -> bool:
+        """Whether a signal such as SIGSTOP has suspended the container's program. This inspects the process
+        list, because Docker emits no event when a process is suspended.
+        """
+        path, columns = f"containers/{instance.id}/top", {"ps_args": "-o pid,stat,ppid"}
+        try:
+            async with engine_call("list the processes of a replica", timeout=TOP_TIMEOUT_SECONDS):
+                rows = (await self._docker._query_json(path, params=columns)).get("Processes") or ()
+        except BackendError as error:
+            log.debug(
+                "cannot list replica processes",
+                code=LogCode.PROCESS_LIST_UNAVAILABLE,
+                replica=instance.identity.hostname,
+                reason=str(error),
+            )
+            return False
+        return all(len(row) == 3 for row in rows) and are_leaves_stopped(rows)
