@@ -11,6 +11,7 @@ load balancer keeps the existing replicas.
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import nullcontext
+from typing import NamedTuple
 
 import structlog
 
@@ -76,6 +77,19 @@ def plan_commands(
         for kind, command in commands.items()
         if command
     ]
+
+
+class _CarriedOver(NamedTuple):
+    """A new version that has got the data of the running one.
+
+    Args:
+        has_fresh_folder: Whether it runs in a new copy of `--folder`.
+        rebuild_note: Why its build is not repeated although its variables have changed, or an empty string.
+    """
+
+    version: ServiceVersion
+    has_fresh_folder: bool
+    rebuild_note: str
 
 
 class VersionPreparation:
@@ -147,26 +161,16 @@ class VersionPreparation:
             BackendError: The code or the static files are missing, or a command has not succeeded.
         """
         base = desired.expected_version
-        new = await inherit_seeded_volumes(self._backend, new, base)
-        await take_over_data(self._backend, options, get_spec(desired.current_version))
-        renewed, rebuild_note = await renew_folder(self._backend, options, new, base)
+        carried = await self._carry_over_data(new, desired, options)
+        before = self._choose_before_command(carried, base, options, before)
 
-        # A first version or a fresh copy of `--folder` has no dependencies installed yet.
-        is_fresh_copy = new.cause == "config" and new.spec.needs_folder_copy
-        needs_setup = base is None or is_fresh_copy or (renewed is not new and bool(new.spec.folder))
-        new = renewed
-        before = before or (needs_setup and options.settings.before) or ""
-        self.note = BEFORE_SKIPPED_NOTE if options.settings.before and not before else None
-        await wait_for_first(self.cancelled, work=self._resolve(new, base))
-        new = self.resolved or new
+        await wait_for_first(self.cancelled, work=self._resolve(carried.version, base))
+        new = self.resolved or carried.version
         await self._obtain_certificates(new, desired)
 
         # A version that keeps the running replicas has nothing to build and nothing to migrate.
         if base is not None and self.resolved is not None and not self.cancelled.done():
-            has_new_settings = bool(desired.diff_settings(base.number, new.number))
-            new = inherit_replicas(
-                config_merge.inherit_commit(new, base), base, has_new_settings=has_new_settings
-            )
+            new = _inherit_from_base(new, base, desired)
             if new.replicas_of is not None:
                 self.note = None
                 return self._static_files.share_files(new, base)
@@ -175,28 +179,88 @@ class VersionPreparation:
             await self._store_static_files(new)
         if self.cancelled.done():
             return new
+
+        self._warn_about_skipped_commands(new, carried.rebuild_note)
+        await self._seed_volumes(new)
+        await self._run_build_and_release(new, desired, options, before, timeout)
+        await self._store_static_files(new)
+        return new
+
+    async def _carry_over_data(
+        self, new: ServiceVersion, desired: DesiredFleet, options: ResolvedConfig
+    ) -> _CarriedOver:
+        """Give a version the data of the running one, and a folder of its own if it must be built again."""
+        base = desired.expected_version
+        new = await inherit_seeded_volumes(self._backend, new, base)
+        await take_over_data(self._backend, options, get_spec(desired.current_version))
+        renewed, rebuild_note = await renew_folder(self._backend, options, new, base)
+
+        is_fresh_copy = new.cause == "config" and new.spec.needs_folder_copy
+        is_renewed = renewed is not new and bool(new.spec.folder)
+        return _CarriedOver(renewed, is_fresh_copy or is_renewed, rebuild_note)
+
+    def _choose_before_command(
+        self,
+        carried: _CarriedOver,
+        base: ServiceVersion | None,
+        options: ResolvedConfig,
+        requested: str | None,
+    ) -> str:
+        """Return the `--before` command of this version, or an empty string. Note if it is skipped."""
+        if requested:
+            return requested
+
+        configured = options.settings.before
+        if not configured:
+            return ""
+
+        # A first version or a fresh copy of `--folder` has no dependencies installed yet.
+        if base is None or carried.has_fresh_folder:
+            return configured
+
+        self.note = BEFORE_SKIPPED_NOTE
+        return ""
+
+    def _warn_about_skipped_commands(self, version: ServiceVersion, rebuild_note: str) -> None:
         if self.note:
             log.warning("command skipped", code=LogCode.BEFORE_COMMAND_SKIPPED, reason=self.note)
-        if hint := describe_postdeploy(new.spec):
+
+        if hint := describe_postdeploy(version.spec):
             log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=hint)
             self._add_note(hint)
+
         if rebuild_note:
             log.warning("command skipped", code=LogCode.CONFIG_WARNING, reason=rebuild_note)
             self._add_note(rebuild_note)
-        if seeding_note := await seed_volumes(self._backend, new.spec, self._restart_guard):
-            self._add_note(seeding_note)
-        prepared = {desired.current, base and base.number, *desired.served}
-        built = {version.spec.files for version in desired.versions if version.number in prepared}
-        if requests := plan_commands(options, new, before, built, timeout):
-            self.respond()  # The caller polls for the commands' output.
-            try:
-                await self._run_commands(requests, new, options)
-            finally:
-                # What these commands have written is no data, because the folder has not served yet.
-                if new.spec.files and new.spec.files not in built:
-                    await self._backend.folders().mark_built(new.spec.files)
-        await self._store_static_files(new)
-        return new
+
+    async def _seed_volumes(self, version: ServiceVersion) -> None:
+        if note := await seed_volumes(self._backend, version.spec, self._restart_guard):
+            self._add_note(note)
+
+    async def _run_build_and_release(
+        self,
+        version: ServiceVersion,
+        desired: DesiredFleet,
+        options: ResolvedConfig,
+        before: str,
+        timeout: float | None,
+    ) -> None:
+        """Run those of the build, `--before` and release commands that the version needs."""
+        base = desired.expected_version
+        prepared = {desired.current, base.number if base else None, *desired.served}
+        built = {known.spec.files for known in desired.versions if known.number in prepared}
+
+        requests = plan_commands(options, version, before, built, timeout)
+        if not requests:
+            return
+
+        self.respond()  # The caller polls for the commands' output.
+        try:
+            await self._run_commands(requests, version, options)
+        finally:
+            # What these commands have written is no data, because the folder has not served yet.
+            if version.spec.files and version.spec.files not in built:
+                await self._backend.folders().mark_built(version.spec.files)
 
     def _add_note(self, note: str) -> None:
         self.note = f"{self.note}; {note}" if self.note else note
@@ -242,6 +306,7 @@ class VersionPreparation:
                 )
                 if not await wait_for_first(self.cancelled, work=ready):
                     return
+
             for request in requests:
                 if request.kind is JobKind.BUILD:
                     await self._build(request, version, options)
@@ -252,6 +317,7 @@ class VersionPreparation:
             ending = "done"
         finally:
             self._command_state = ending
+
         log.info("pre-deploy command succeeded", code=LogCode.PRE_DEPLOY_SUCCEEDED, version=version.number)
 
     async def _build(self, request: JobRequest, version: ServiceVersion, options: ResolvedConfig) -> None:
@@ -290,3 +356,9 @@ class VersionPreparation:
             prefix += "on the server "
         suffix = " (--before-timeout)" if result.status is JobStatus.TIMED_OUT else ""
         raise BackendError(result.reason.wrap(prefix, suffix), code=ErrorCode.PRE_DEPLOY_FAILED)
+
+
+def _inherit_from_base(new: ServiceVersion, base: ServiceVersion, desired: DesiredFleet) -> ServiceVersion:
+    """Return `new` with the commit of `base` if it has the same code, and its replicas if they can stay."""
+    has_new_settings = bool(desired.diff_settings(base.number, new.number))
+    return inherit_replicas(config_merge.inherit_commit(new, base), base, has_new_settings=has_new_settings)

@@ -98,73 +98,129 @@ def plan_change(
         LoadBalancerError: A service or a route belongs to another owner.
     """
     wanted = _plan_services(state, observed, request)
-    active = index_by_name(state.services)
-    previous = index_by_name(state.wanted)
+    planner = _ServicePlanner(state, request, wanted, data)
     after = index_by_name(wanted)
-    changes = []
-    notes: list[PlanNote] = []
-    replaced = {}
-    writers = data_notes.index_writers(wanted)
-    owners = state.find_volume_owners()
-    names = {*request.specs, *request.names}
-    dropped = projects.list_dropped(state, request.project, names)
-    for name, entry in (active | after).items():
+
+    for name, entry in (index_by_name(state.services) | after).items():
+        service = observed.get(name, ObservedService())
         if name not in after:
-            # A service that an earlier command has removed may still be stopping.
-            if name in previous or name in request.removed or not (request.project or entry.project):
-                changes.append(_make_change(name, "remove"))
-            if name in data:
-                notes += data_notes.check_removed_service(name, data[name].own)
+            planner.plan_removal(entry)
         elif name in request.specs:
-            service = observed.get(name, ObservedService())
-            # What a settled service still lacks, because a user has rolled it back, is not something that
-            # this request changes.
-            before = previous.get(name) if service.is_settled else active.get(name)
-            keys = before.diff(entry) if before else []
-            data_notes.reject_shared_seeding(name, data[name], wanted)
-            notes += data_notes.check_shared_volumes(entry, previous.get(name), writers, owners, dropped)
+            planner.check_volumes(entry)
             if service.desired is None:
-                notes += data_notes.check_service_data(state, entry, request.specs[name], data[name])
-                changes.append(_make_change(name, "add", keys))
-                continue
-            spec = request.specs[name]
-            config = replace(
-                entry.to_request(spec, entry.to_config()),
-                force=request.force,
-                has_other_code=service.has_other_code,
-            )
-            planned = plan_deployment(service.desired, config)
-            planned_spec = planned.version.spec if planned else None
-            notes += data_notes.check_service_data(state, entry, planned_spec, data[name])
-            if service.is_settled:
-                reverted = _list_reverted_keys(service.desired, config)
-                keys = [key for key in keys if key not in reverted]
-            change = _describe_update(name, keys, planned)
-            applied = service.desired.expected_spec
-            running = service.desired.expected_version
-            if planned is not None and running is not None:
-                configured = applied if previous.get(name, entry).project == entry.project else None
-                # `apply` changes only what was edited, or what --force asks for. A Compose project gets this
-                # plan after its other services have changed, which is too late for a question.
-                if not request.project or spec.container_template is not None:
-                    configured = running.spec
-                notes += data_notes.check_detached_volumes(
-                    name, running.spec, planned.version.spec, configured
-                )
-                if _has_new_code(running.spec, planned):
-                    replaced[name] = planned.version.spec
-            if planned is not None and _needs_switch(service.desired, planned):
-                notes.append(
-                    PlanNote(service=name, code="switches_replicas", message=_describe_switch(planned))
-                )
-            if change["keys"]:
-                changes.append(change)
-            if request.project:
-                found = _list_notes(change, entry, spec, previous.get(name), service.desired, service.image)
-                notes += [PlanNote(service=name, code=code, message=message) for code, message in found]
+                planner.plan_addition(entry, service)
+            else:
+                planner.plan_update(entry, service, service.desired)
         yield
+
     uploads = [name for name, spec in request.specs.items() if spec.awaits_upload]
-    return ChangePlan(wanted, changes, notes, uploads, replaced)
+    return ChangePlan(wanted, planner.changes, planner.notes, uploads, planner.replaced)
+
+
+class _ServicePlanner:
+    """Collects the changes and the notes of a plan, one service after the other."""
+
+    def __init__(
+        self,
+        state: DesiredServices,
+        request: ProjectChangeRequest,
+        wanted: Sequence[ServiceEntry],
+        data: Mapping[str, ServiceData],
+    ) -> None:
+        self._state = state
+        self._request = request
+        self._wanted = wanted
+        self._data = data
+
+        self._active = index_by_name(state.services)
+        self._previous = index_by_name(state.wanted)
+        self._writers = data_notes.index_writers(wanted)
+        self._owners = state.find_volume_owners()
+        self._dropped = projects.list_dropped(state, request.project, {*request.specs, *request.names})
+
+        self.changes: list[ServiceChange] = []
+        self.notes: list[PlanNote] = []
+        self.replaced: dict[str, ServiceSpec] = {}
+
+    def plan_removal(self, entry: ServiceEntry) -> None:
+        name, request = entry.name, self._request
+
+        # A service that an earlier command has removed may still be stopping.
+        if name in self._previous or name in request.removed or not (request.project or entry.project):
+            self.changes.append(_make_change(name, "remove"))
+
+        if name in self._data:
+            self.notes += data_notes.check_removed_service(name, self._data[name].own)
+
+    def check_volumes(self, entry: ServiceEntry) -> None:
+        """Check the volumes that a service shares with others."""
+        name = entry.name
+        data_notes.reject_shared_seeding(name, self._data[name], self._wanted)
+        self.notes += data_notes.check_shared_volumes(
+            entry, self._previous.get(name), self._writers, self._owners, self._dropped
+        )
+
+    def plan_addition(self, entry: ServiceEntry, service: ObservedService) -> None:
+        name = entry.name
+        spec = self._request.specs[name]
+        self.notes += data_notes.check_service_data(self._state, entry, spec, self._data[name])
+        self.changes.append(_make_change(name, "add", self._list_edited_keys(entry, service)))
+
+    def plan_update(self, entry: ServiceEntry, service: ObservedService, desired: DesiredFleet) -> None:
+        """Plan the change of a service that has a version. Its stored state is `desired`."""
+        name = entry.name
+        spec = self._request.specs[name]
+        config = replace(
+            entry.to_request(spec, entry.to_config()),
+            force=self._request.force,
+            has_other_code=service.has_other_code,
+        )
+
+        planned = plan_deployment(desired, config)
+        planned_spec = planned.version.spec if planned else None
+        self.notes += data_notes.check_service_data(self._state, entry, planned_spec, self._data[name])
+        if planned is not None:
+            self._check_new_version(entry, desired, planned)
+
+        keys = self._list_edited_keys(entry, service)
+        if service.is_settled:
+            reverted = _list_reverted_keys(desired, config)
+            keys = [key for key in keys if key not in reverted]
+
+        change = _describe_update(name, keys, planned)
+        if change["keys"]:
+            self.changes.append(change)
+        if self._request.project:
+            found = _list_notes(change, entry, spec, self._previous.get(name), desired, service.image)
+            self.notes += [PlanNote(service=name, code=code, message=message) for code, message in found]
+
+    def _check_new_version(self, entry: ServiceEntry, desired: DesiredFleet, planned: VersionPlan) -> None:
+        """Record what a new version does to the volumes and the replicas of the running one."""
+        name = entry.name
+        running = desired.expected_version
+        if running is None:
+            return
+
+        has_same_owner = self._previous.get(name, entry).project == entry.project
+        configured = desired.expected_spec if has_same_owner else None
+
+        # `apply` changes only what was edited, or what --force asks for. A Compose project gets this plan
+        # after its other services have changed, which is too late for a question.
+        if not self._request.project or self._request.specs[name].container_template is not None:
+            configured = running.spec
+        self.notes += data_notes.check_detached_volumes(name, running.spec, planned.version.spec, configured)
+
+        if _has_new_code(running.spec, planned):
+            self.replaced[name] = planned.version.spec
+        if _needs_switch(desired, planned):
+            message = _describe_switch(planned)
+            self.notes.append(PlanNote(service=name, code="switches_replicas", message=message))
+
+    def _list_edited_keys(self, entry: ServiceEntry, service: ObservedService) -> list[str]:
+        # What a settled service still lacks, because a user has rolled it back, is not something that this
+        # request changes.
+        before = (self._previous if service.is_settled else self._active).get(entry.name)
+        return before.diff(entry) if before else []
 
 
 def list_edits(before: Sequence[ServiceEntry], after: Sequence[ServiceEntry]) -> list[ServiceChange]:
