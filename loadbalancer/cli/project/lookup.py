@@ -120,25 +120,26 @@ def read_project(file: Path, destination: str = "", name: str | None = None) -> 
     """Read a project's file, or raise `CommandError`. `name` is the value of `--project-name`."""
     table = _read_file(file, "to write one for the application in this directory, run: loadbalancer init")
     chosen = name or table.get("project", {}).get("name")
-    full_name = choose_project_name(file, chosen)
+    production_name = choose_project_name(file, chosen)
+    if not destination:
+        return Project(file, table, production_name, bool(chosen), _get_server(table), "", table, {})
 
-    production = table
-    overlay = {}
-    if destination:
-        overlay = _read_file(
-            locate_destination(file, destination), f"create it with the keys that differ from {file.name}"
-        )
-        table = merge_tables(table, overlay)
+    remedy = f"create it with the keys that differ from {file.name}"
+    overlay = _read_file(locate_destination(file, destination), remedy)
+    merged = merge_tables(table, overlay)
 
-        own_name = overlay.get("project", {}).get("name", full_name)
-        if name or own_name == full_name:
-            full_name = f"{full_name}.{destination}"
-        else:
-            chosen = own_name
-            full_name = own_name
+    # A destination may share a server with production, so its project needs another name.
+    full_name = overlay.get("project", {}).get("name", production_name)
+    if name or full_name == production_name:
+        full_name = f"{production_name}.{destination}"
+    else:
+        chosen = full_name
 
-    server = table.get("project", {}).get("server", "")
-    return Project(file, table, full_name, bool(chosen), server, destination, production, overlay)
+    return Project(file, merged, full_name, bool(chosen), _get_server(merged), destination, table, overlay)
+
+
+def _get_server(table: Mapping[str, Any]) -> str:
+    return str(table.get("project", {}).get("server", ""))
 
 
 def locate_destination(file: Path, destination: str) -> Path:
