@@ -1,4 +1,4 @@
-"""Refreshes the code that "Read the core" quotes and links. Run it as `python -m tools.core_walkthrough`.
+"""Refreshes the code that the walkthroughs quote and link. Run it as `python -m tools.core_walkthrough`.
 
 A link whose text is the name of a function or class gets the line numbers of that definition. The code block
 after `<!-- quote: NAME -->` gets the definition's source without its docstring, from the file that the page
@@ -13,6 +13,7 @@ from pathlib import Path
 from textwrap import dedent
 
 PAGE = Path(__file__).parent.parent / "docs/learning/core-walkthrough.md"
+PAGES = (PAGE, PAGE.with_name("deployment-walkthrough.md"))
 
 Definition = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef
 
@@ -89,4 +90,5 @@ def _find_line(lines: list[str], text: str, name: str) -> int:
 
 
 if __name__ == "__main__":
-    PAGE.write_text(update_page(PAGE.read_text(encoding="utf-8")), encoding="utf-8")
+    for page in PAGES:
+        page.write_text(update_page(page.read_text(encoding="utf-8")), encoding="utf-8")

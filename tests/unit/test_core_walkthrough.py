@@ -1,4 +1,4 @@
-"""The walkthrough of the core quotes the current code, and names the lock modes that its functions use."""
+"""The walkthroughs quote the current code, and name the lock modes that its functions use."""
 
 import ast
 import re
@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tools.core_walkthrough import CODE_LINK, PAGE, find_definition, update_page
+from tools.core_walkthrough import CODE_LINK, PAGE, PAGES, find_definition, update_page
 
 SOURCE = '''\
 class Counter:
@@ -22,8 +22,9 @@ class Counter:
 '''
 
 
-def test_excerpts_and_line_numbers_are_current() -> None:
-    text = PAGE.read_text(encoding="utf-8")
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+def test_excerpts_and_line_numbers_are_current(page: Path) -> None:
+    text = page.read_text(encoding="utf-8")
     assert len(CODE_LINK.findall(text)) == len(re.findall(r"\.py[#)]", text)) > 0
     assert update_page(text) == text, "run python -m tools.core_walkthrough"
 
