@@ -11,15 +11,16 @@ import socket
 import struct
 import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from io import BufferedRWPair
 from pathlib import Path
 
 KIND, HOST, PORT, ADDRESS = sys.argv[1:]
 UPLOADS = Path("uploads")
 
 
-def query_postgresql(stream, statement: str) -> list[str]:
+def query_postgresql(stream: BufferedRWPair, statement: str) -> list[str]:
     def read_rows() -> list[str]:
-        rows = []
+        rows: list[str] = []
         while True:
             kind, size = struct.unpack("!cI", stream.read(5))
             body = stream.read(size - 4)
@@ -41,7 +42,7 @@ def query_postgresql(stream, statement: str) -> list[str]:
     return rows
 
 
-def query_mariadb(stream, statement: str) -> list[str]:
+def query_mariadb(stream: BufferedRWPair, statement: str) -> list[str]:
     def read() -> bytes:
         packet = stream.read(int.from_bytes(stream.read(4)[:3], "little"))
         assert packet[0] != 0xFF, packet
@@ -66,7 +67,7 @@ def query_mariadb(stream, statement: str) -> list[str]:
     return rows
 
 
-def query_redis(stream, statement: str) -> list[str]:
+def query_redis(stream: BufferedRWPair, statement: str) -> list[str]:
     stream.write(f"{statement}\r\n".encode())
     stream.flush()
     reply = stream.readline()

@@ -63,6 +63,7 @@ async def test_nothing_starts_or_stops_during_a_freeze() -> None:
     backend = FreezingBackend()
     async with running_service(backend) as (service, _):
         fleet = service.fleet
+        assert fleet.version is not None
         async with freeze([fleet.freezer]):
             backend.started.clear()
             backend.crash("Server-1")
