@@ -3,6 +3,7 @@
 import tarfile
 from collections.abc import AsyncIterator
 from contextlib import nullcontext
+from typing import Any
 from unittest import mock
 
 import pytest
@@ -39,7 +40,7 @@ class Replicas:
 
     async def add(self, tree: Tree | None = None, root: str = "data") -> DockerContainer:
         number = str(len(self.containers) + 1)
-        config = {
+        config: dict[str, Any] = {
             "Image": BASE_IMAGE,
             "Cmd": ["sleep", "600"],
             "Labels": {LABEL_FLEET: self.fleet, LABEL_HOSTNAME: f"web-{number}", LABEL_NUMBER: number},
@@ -48,7 +49,7 @@ class Replicas:
         container = await self.docker.containers.run(config)
         self.containers.append(container)
         if tree:
-            await container.put_archive("/", pack_tree(tree, root))
+            await container.put_archive("/", pack_tree(tree, root))  # type: ignore[no-untyped-call]
         return container
 
     def make_spec(self, target: str = "/data") -> ServiceSpec:
@@ -70,7 +71,7 @@ class Replicas:
     async def write(self, volume: str, tree: Tree) -> None:
         async with open_volume(self.docker, volume, BASE_IMAGE) as directory:
             container = self.docker.containers.container(directory.container_id)
-            await container.put_archive(str(directory.path.parent), pack_tree(tree, directory.path.name))
+            await container.put_archive(str(directory.path.parent), pack_tree(tree, directory.path.name))  # type: ignore[no-untyped-call]
 
     async def read(self, volume: str = "") -> Tree:
         async with open_volume(self.docker, volume or self.volume, BASE_IMAGE) as directory:
@@ -78,7 +79,7 @@ class Replicas:
             return read_tree(await container.get_archive(str(directory.path)))
 
     async def list_volumes(self) -> list[str]:
-        listed = await self.docker.volumes.list(filters={"name": [self.volume]})
+        listed = await self.docker.volumes.list(filters={"name": [self.volume]})  # type: ignore[no-untyped-call]
         return sorted(volume["Name"] for volume in listed["Volumes"] or ())
 
     async def count_running(self) -> int:
