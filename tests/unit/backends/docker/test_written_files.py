@@ -120,9 +120,12 @@ async def test_database_among_the_code_must_move() -> None:
 async def test_settings_and_compiled_templates_cause_one_warning() -> None:
     data = await inspect(
         *("/config/caddy/autosave.json", "/data/caddy/instance.uuid", "/app/storage/views/0a1b.php"),
-        *("/vol/static/admin/base.css", "/vol/static/shop/logo.png"),
+        *("/vol/static/admin/base.css", *(f"/vol/static/shop/{number}.png" for number in range(20))),
     )
-    assert not get_note(data).get("needs_confirmation")
+    note = get_note(data)
+
+    assert not note.get("needs_confirmation")
+    assert "/vol/;" in note["message"]
 
 
 @pytest.mark.parametrize(
