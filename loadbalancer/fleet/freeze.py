@@ -56,10 +56,16 @@ class Freezer:
         self._pauses = pauses
         self.list_jobs: Callable[[], Iterable[Instance]] = list
         """Returns the instances of the running jobs, which no replica owns."""
+        self._pause_deadline: float | None = None
 
     @property
     def name(self) -> str:
         return self.replica_set.name or "the service"
+
+    @property
+    def is_holding_requests(self) -> bool:
+        """Whether the present pause is that of a freeze, which ends it by itself."""
+        return self.replica_set.publisher.snapshot.paused_until == self._pause_deadline
 
     def list_instances(self) -> list[Instance]:
         """Return the instances that the backend has started."""
@@ -71,19 +77,17 @@ class Freezer:
     @contextmanager
     def hold_requests(self, seconds: float) -> Iterator[None]:
         """Queue new requests, which would otherwise time out or overflow a frozen replica's backlog."""
-        publisher = self.replica_set.publisher
-
         # Somebody else's pause, and maintenance mode, must outlast the freeze.
-        if publisher.snapshot.paused:
+        if self.replica_set.publisher.snapshot.paused:
             yield
             return
 
-        deadline = asyncio.get_running_loop().time() + seconds
-        self._pauses.pause_until(deadline, "while the data is copied")
+        self._pause_deadline = asyncio.get_running_loop().time() + seconds
+        self._pauses.pause_until(self._pause_deadline, "while the data is copied")
         try:
             yield
         finally:
-            if publisher.snapshot.paused_until == deadline:
+            if self.is_holding_requests:
                 self._pauses.resume("the freeze has ended", ResumeCause.THAWED)
 
 

@@ -132,6 +132,7 @@ class DiagnosisInputs:
         blocker_output: The last output of a failed first deployment, which `blocker` describes.
         failing_healthchecks: The web replicas in rotation that fail the `healthcheck` of a Compose service.
         failing_worker_healthchecks: The running workers that do so.
+        is_frozen: Whether a freeze is the reason for `PAUSED`.
     """
 
     service: str = ""
@@ -152,6 +153,7 @@ class DiagnosisInputs:
     blocker_output: str = ""
     failing_healthchecks: Sequence[ReplicaProblem] = ()
     failing_worker_healthchecks: Sequence[ReplicaProblem] = ()
+    is_frozen: bool = False
 
     def format_command(self, name: str, *arguments: str) -> Message:
         """Return a command for this service, in backticks, as a part of a hint."""
@@ -296,6 +298,12 @@ def _diagnose_web(inputs: DiagnosisInputs) -> Diagnosis:
         )
     if not inputs.up and inputs.wait_reason is not ServiceStatus.BUSY:
         return _diagnose_no_replicas(inputs)
+    if inputs.wait_reason is ServiceStatus.PAUSED and inputs.is_frozen:
+        return Diagnosis(
+            ServiceStatus.PAUSED,
+            "requests are queued while a backup or a new volume gets a copy of its data",
+            "wait; the pause ends by itself",
+        )
     if inputs.wait_reason is ServiceStatus.PAUSED:
         return Diagnosis(
             ServiceStatus.PAUSED,

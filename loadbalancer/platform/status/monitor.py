@@ -193,6 +193,7 @@ class StatusMonitor:
             desired=len(members),
             up=len(snapshot.upstreams),
             wait_reason=next((state for state, applies in wait_reasons.items() if applies), None),
+            is_frozen=fleet.freezer.is_holding_requests,
             blocker=blocker,
             blocker_output="" if fleet.version else Reason.from_source(self._service.version_problem).output,
             replica_problems=[

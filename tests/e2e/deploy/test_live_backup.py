@@ -114,6 +114,7 @@ def test_the_database_runs_again_after_any_failure(tmp_path: Path) -> None:
                 with start_backup(lb, file) as client:
                     eventually(lambda: list_states(database) == {"T"}, "the database is frozen")
                     if victim == "client":
+                        assert lb.call("POST", "/lb/services/shop/resume").error_code is ErrorCode.CONFLICT
                         client.kill()
                     elif victim == "tool":
                         os.kill(find_child(lb, b"data_tool"), signal.SIGKILL)

@@ -48,6 +48,7 @@ async def test_heartbeats_count_only_outside_the_freeze() -> None:
             web.hang("Server-1")
             await advance_time(25)
             assert fleet.snapshot.paused
+            assert fleet.freezer.is_holding_requests
             assert not dependent.snapshot.paused
 
         assert frozen.seconds == pytest.approx(25)
@@ -109,4 +110,5 @@ async def test_a_freeze_ends_in_time_and_keeps_the_pause_of_a_user() -> None:
 
         assert now() - started_at == pytest.approx(MAX_FREEZE_SECONDS)
         assert not backend.engine.hung
+        assert not fleet.freezer.is_holding_requests
         assert fleet.snapshot.paused
