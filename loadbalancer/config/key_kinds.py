@@ -53,4 +53,4 @@ REQUEST_OPTIONS = frozenset(collect_traits(ServiceOptions, RequestSetting))
 UNVERSIONED_OPTIONS = frozenset(
     collect_traits(ServiceOptions, Operation).keys() | collect_traits(ServiceOptions, Data).keys()
 ).difference(collect_traits(ServiceOptions, Versioned))
-"""The options of operation and of data that a service stores beside its versions."""
+"""The scaling, rollout and data settings that a service stores beside its versions."""

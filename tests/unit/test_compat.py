@@ -101,7 +101,7 @@ REMOVED = {
     "loadbalancer.cli.commands.failed_commands.has_failed_since",
     "server.ratings.table.number",
 }
-"""Internal classes and functions of a release that no longer exist under any name."""
+"""Internal modules, classes and functions of a release that no longer exist under any name."""
 
 
 def run_python(program: str) -> str:
@@ -139,7 +139,12 @@ def test_every_released_name_is_importable(tmp_path: Path) -> None:
             if path.name == "__main__.py":
                 continue
             module_name = ".".join(path.relative_to(release).with_suffix("").parts).removesuffix(".__init__")
-            module = import_module(module_name)
+            try:
+                module = import_module(module_name)
+            except ModuleNotFoundError:
+                missing.add(module_name)
+                continue
+
             for name in find_offered_names(ast.parse(path.read_text())):
                 if not name.startswith("_") and not hasattr(module, name):
                     missing.add(f"{module_name}.{name}")

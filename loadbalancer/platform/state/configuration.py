@@ -26,7 +26,7 @@ class DesiredConfiguration(DesiredReplicas):
         is_removed: Whether `down` or `apply` has removed the service, and no change has succeeded since. It
             keeps its versions, but none of them may run.
         applied: The configured spec that has taken effect. Only differences from it are deployed.
-        config: The rest of that configuration. Its options of operation are those in effect.
+        config: The rest of that configuration. Its scaling and rollout settings are those in effect.
         applied_worker_counts: The configured counts that have taken effect.
     """
 

@@ -135,7 +135,7 @@ def _list_edited_fields(desired: DesiredFleet, request: ServiceChangeRequest) ->
 
 
 def list_operation_keys(desired: DesiredFleet, request: ServiceChangeRequest) -> list[str]:
-    """Return the keys of operation and of data that `request` edits."""
+    """Return the scaling, rollout and data settings that `request` edits."""
     if desired.config is None or desired.runnable_number is None:
         return []
 

@@ -143,7 +143,7 @@ def _classify_deployment(desired: DesiredFleet, record: Deployment) -> ChangeRes
 
 
 def _changes_only_start_timeout(desired: DesiredFleet, record: Deployment) -> bool:
-    """`start-timeout` is the one key of operation that is stored in a version, and so creates one."""
+    """`start-timeout` is the one rollout setting that is stored in a version, and so creates one."""
     old = desired.find_version(record.old)
     new = desired.find_version(record.new)
     if old is None or new is None:
@@ -331,7 +331,7 @@ def _restore_settings(
 
 
 def make_operation_error(desired: DesiredFleet, last: LastChange, service: str) -> BadRequestError:
-    """Return the error for a `rollback` after a change that has edited only keys of operation."""
+    """Return the error for a `rollback` after a change that has edited only scaling and rollout settings."""
     message = (
         f"nothing to roll back: the last change has edited only {format_keys(last.keys)}, which a rollback "
         "keeps; to undo it, revert that edit"

@@ -19,7 +19,7 @@ class ServiceConfig(BaseModel):
 
     Args:
         settings: The settings for a new version.
-        operation: The options of operation and of data that differ from their defaults, in their JSON form.
+        operation: The scaling, rollout and data settings that differ from their defaults, in their JSON form.
         start_first: See `FleetOptions`.
     """
 

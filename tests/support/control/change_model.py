@@ -20,7 +20,7 @@ ROUTE_KEYS = ("host", "path", "strip_path")
 """These keys are no options, and are part of a version."""
 
 WORKER_COUNT = "workers"
-"""Stands for `process.worker.replicas`, a key of operation within a table that is part of a version."""
+"""Stands for `process.worker.replicas`, a scaling setting within a table that is part of a version."""
 
 CODE_KEYS = ("code", "image", "folder", "container_template", "upstream", "command")
 

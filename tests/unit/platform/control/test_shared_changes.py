@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 CHANGE = "/lb/projects/shop/changes/abc"
 
 EDITS = [{"image": "web:2", "replicas": 2}, {"response-timeout": 5}, {"replicas": 2}]
-"""New code, a request setting, and a key of operation, which needs no version."""
+"""New code, a request setting, and a scaling setting, which needs no version."""
 
 
 async def up(world: ControlPlaneRig, edit: dict[str, Any], shared_change: str = "abc") -> Any:
