@@ -99,6 +99,16 @@ REMOVED = {
     "loadbalancer.cli.compose.comparison.list_discarded_files",
     "loadbalancer.cli.compose.discarded_files.check_switch",
     "loadbalancer.cli.commands.failed_commands.has_failed_since",
+    "loadbalancer.artifacts.backup.data_tool.find_database",
+    "loadbalancer.artifacts.backup.databases.explain_live_database",
+    "loadbalancer.artifacts.folders.dependencies",
+    "loadbalancer.cli.commands.failed_commands.has_failed_elsewhere_since",
+    "loadbalancer.cli.commands.failed_commands.list_outages_since",
+    "loadbalancer.cli.follow.status_render.summarize_project",
+    "loadbalancer.cli.project.guess.find_installer",
+    "loadbalancer.cli.project.guess.skip_if_reused",
+    "loadbalancer.cli.project.python_rules.list_python_steps",
+    "loadbalancer.fleet.model.container_data.format_kept_volume",
     "server.ratings.table.number",
 }
 """Internal modules, classes and functions of a release that no longer exist under any name."""
