@@ -70,8 +70,8 @@ def test_backup_freezes_and_reads_each_volume_on_its_node(anchor: OverlayNetwork
     file = tmp_path / "backup.tar"
 
     # Each of the two replicas gets an anonymous volume, on a node of its own.
-    options = ("--standby", "--volume=/data", "--update-order=stop-first", "--stop-timeout=1", "--replicas=2")
-    options += tuple(f"--placement=node.hostname!={node}" for node in [*engines.nodes][2:])
+    options = ["--standby", "--volume=/data", "--update-order=stop-first", "--stop-timeout=1", "--replicas=2"]
+    options += [f"--placement=node.hostname!={node}" for node in [*engines.nodes][2:]]
     with SwarmLoadBalancer(anchor, *options, replicas=2) as leader:
         run_in_replica(leader, "Server-1", "echo one >/data/rows")
         run_in_replica(leader, "Server-2", "echo two >/data/rows")
