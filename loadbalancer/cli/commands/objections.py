@@ -51,7 +51,11 @@ def find_objection(
     if is_deploying and failure.ended_at:
         failed_at = failure.ended_at
 
-    is_selected = not (client.service and failure.services) or client.service in (failure.services or ())
+    # A failure of some services says nothing about another one that the user has named.
+    is_selected = True
+    if client.service and failure.services:
+        is_selected = client.service in failure.services
+
     if is_same_server and is_selected and failure.is_change and is_after_change(failed_at):
         return Objection("a command has failed here since the server's last change", is_failed_change=True)
 
@@ -73,6 +77,7 @@ def find_objection(
 
     if changed_at and is_after_change(other_failed_at):
         return Objection(
-            "since the server's last change, a command with other options or services has failed here"
+            "since the server's last change, an `up`, `deploy` or `apply` has failed in this directory, but "
+            "it named other services or another server, so that change may be a good one"
         )
     return None

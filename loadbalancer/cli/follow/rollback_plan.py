@@ -22,10 +22,13 @@ if TYPE_CHECKING:
 def print_plan(plan: RollbackResult, *, is_dry_run: bool, restores_access: bool) -> None:
     lines = []
     for planned in plan["services"]:
-        subject = name_version(planned["to_version"] or 0, planned["service"])
         lines.append(_describe_undone(planned))
-        if planned["dropped_routes"]:
-            lines.append(f"note: {subject} does not serve {', '.join(planned['dropped_routes'])}")
+        if routes := ", ".join(planned["dropped_routes"]):
+            if planned["to_version"] is None:
+                lines.append(f"note: no version will serve {routes}")
+            else:
+                subject = name_version(planned["to_version"], planned["service"])
+                lines.append(f"note: {subject} does not serve {routes}")
         if is_dry_run:
             lines += _predict_result(planned, restores_access=restores_access)
 

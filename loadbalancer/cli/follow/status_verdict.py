@@ -29,10 +29,13 @@ from loadbalancer.util.clock_and_random import precise_time
 
 if TYPE_CHECKING:
     from loadbalancer.api.deployments import PageCheckSchema
-    from loadbalancer.api.status import ServiceSummary, StatusProblem, StatusReport
+    from loadbalancer.api.status import ServiceSummary, Severity, StatusProblem, StatusReport
 
 CHECK_INTERVAL_SECONDS = 10.0
 """The live view redraws every second, which would flood the application's log with page checks."""
+
+CHECK_BUDGET_SECONDS = 5.0
+"""No further service is asked after this time, because each page that hangs takes as long."""
 
 _IDLE_STATES = ("starting", "busy", *SUSPENDED_STATES)
 """These states are no failure, but no replica takes a new request while they last."""
@@ -79,6 +82,11 @@ class StatusJudge:
             if outage and (was_serving or outage == self._proxy_failure):
                 _add_outage(report, row, outage)
 
+            for page in pages:
+                if is_serving and page["outcome"] == "warning":
+                    is_corrected |= report["level"] == "good"
+                    _add_warning(report, row, page["message"])
+
         # The server's line counts the services of other projects too.
         if is_corrected or (self._is_project and len(rows) > 1):
             report["verdict"] = _summarize(len(rows), not_serving, needs_attention=report["level"] != "good")
@@ -91,7 +99,10 @@ class StatusJudge:
             self._proxy_failure = find_proxy_failure(self._client.address, timeout=0)
 
         self._pages = {}
+        deadline = precise_time() + CHECK_BUDGET_SECONDS
         for row in filter(has_pages_to_check, rows):
+            if precise_time() >= deadline:
+                break
             with suppress(CommandError):
                 checks = self._client.for_service(row["service"]).check_pages()["checks"]
                 self._pages[row["service"], row["version"]] = checks
@@ -120,17 +131,28 @@ def _add_outage(report: StatusReport, row: ServiceSummary, outage: str) -> None:
     if row["state"] not in _IDLE_STATES and row["state"] != "down":
         row["state"] = "failing"
 
+    report["problems"].insert(0, _make_problem(row, "bad", "does not serve", outage))
+
+
+def _add_warning(report: StatusReport, row: ServiceSummary, trouble: str) -> None:
+    if report["level"] == "good":
+        report["level"] = "warn"
+    if row["level"] == "good":
+        row["level"] = "warn"
+    report["problems"].append(_make_problem(row, "warn", "has a page that is slow or fails", trouble))
+
+
+def _make_problem(row: ServiceSummary, level: Severity, predicate: str, trouble: str) -> StatusProblem:
     subject = "the service" if row["service"] == DEFAULT_SERVICE else row["service"]
-    added: StatusProblem = {
-        "level": "bad",
-        "title": f"{subject} does not serve",
-        "trouble": outage,
+    return {
+        "level": level,
+        "title": f"{subject} {predicate}",
+        "trouble": trouble,
         "remedy": "",
         "commands": [],
         "output": "",
         "services": [row["service"]],
     }
-    report["problems"].insert(0, added)
 
 
 def _summarize(count: int, not_serving: Sequence[str], *, needs_attention: bool) -> str:

@@ -172,14 +172,15 @@ def test_misspelled_destination_concerns_every_destination(rollbacks: list[Any])
     assert (run("rollback --destination staging --service default"), rollbacks) == (1, [])
 
 
-def test_records_of_earlier_releases_are_ignored(rollbacks: list[Any]) -> None:
+def test_damaged_records_and_those_of_earlier_releases_are_ignored(rollbacks: list[Any]) -> None:
     file, _ = locate_record(URL[1], "")
     get_record_folder().mkdir(parents=True)
     for name in (file.stem, f"{file.stem}-0", f"{file.stem}.0.early"):
         file.with_name(name).write_text('{"started_at": 1e12, "ended_at": null}')
-    file.write_text("{")
+    file.write_text('{"started_at": null}')
 
     assert (run("rollback"), len(rollbacks)) == (0, 1)
+    assert run("up --yse") == 2
 
 
 def test_rollback_after_a_killed_command(rollbacks: list[Any]) -> None:

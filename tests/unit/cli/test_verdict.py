@@ -107,6 +107,7 @@ def test_earlier_server_is_judged_by_the_checks_of_its_deployment(
     [
         ({}, "passed", "", "unchanged"),
         ({}, "failed", "", "Not serving"),
+        ({}, "warning", "", "Serving, but something needs attention"),
         ({}, "passed", "nginx has exited", "Not serving"),
         ({"state": "paused"}, "failed", "nginx has exited", "unchanged"),
         ({"state": "failing", "level": "bad"}, "passed", "", "Serving, but something needs attention"),
