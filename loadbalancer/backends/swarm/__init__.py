@@ -2,7 +2,10 @@
 
 The modules, in reading order:
 
-- `backend`: starts, stops and adopts instances.
+- `backend`: starts and stops instances.
+- `factory`: builds the configuration of their services.
+- `tracker`: connects an instance to its task.
+- `adoption`: takes over the services of an earlier run.
 - `service_spec`: service configuration and labels.
 - `services`: creates, updates and removes services.
 - `scheduler`: assigns the instances of all services to nodes.
