@@ -27,6 +27,13 @@ class DataLookup(NamedTuple):
     problem: str = ""
 
 
+class VolumeUser(NamedTuple):
+    """A service, and the volumes that a restore gives it."""
+
+    spec: ServiceSpec
+    volumes: Sequence[str]
+
+
 def look_up_path(path: str) -> DataLookup:
     try:
         os.stat(path)
@@ -72,8 +79,16 @@ class BackupDriver:
         """Run the program that copies data, where it can reach the paths or volumes at `locations`."""
         return run_local_tool(locations)
 
-    async def record_location(self, data: ExternalData) -> None:
-        """Make the replicas start where restored data is, if the backend has several nodes."""
+    async def place_volumes(self, users: Sequence[VolumeUser]) -> dict[str, DataLookup]:
+        """Choose a node for each volume that has none yet, if the backend has several. This changes nothing.
+
+        Returns:
+            What replaces the result of `look_up` for those volumes, by name.
+        """
+        return {}
+
+    async def record_location(self, lookup: DataLookup) -> None:
+        """Make the data tool and the replicas use a volume on the node of `lookup`."""
 
     async def prepare_start(self, version: ServiceVersion, data: Sequence[ExternalData]) -> None:
         """Recreate what the engine knew about a restored service, whose current version is `version`."""

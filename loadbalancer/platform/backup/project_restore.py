@@ -6,7 +6,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.backup.format import BackupManifest, ExternalData
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.platform.backup.data_import import StagedData, make_aside_name
+from loadbalancer.platform.backup.data_import import StagedData, assign_nodes, make_aside_name
 from loadbalancer.platform.backup.data_plan import DataPlan, FoundData, plan_replacement
 from loadbalancer.platform.backup.inventory import list_data, locate_links, look_up
 from loadbalancer.platform.backup.quiescing import Controllers, check_stoppable, quiesce, select_writers
@@ -53,6 +53,12 @@ class ProjectRestore:
 
     async def plan(self) -> DataPlan:
         needed, warnings = await self._find_data()
+
+        # All services of a server have the same kind of backend.
+        driver = next(iter(self._running.values())).backend.backup_driver()
+        versions = {name: running.service.desired.current_version for name, running in self._running.items()}
+        needed = await assign_nodes(driver, self._manifest, needed, versions)
+
         plan = plan_replacement(self._manifest, needed, exclude=self._exclude, aside=make_aside_name())
         plan.warnings += warnings
         if not plan.destinations:
@@ -134,9 +140,6 @@ class ProjectRestore:
 
         async with quiesce(self._writers):
             await self._check_linked(staged.plan)  # A program may have replaced a link during the upload.
-            for destination in staged.plan.destinations:
-                driver = self._running[destination.found.service].backend.backup_driver()
-                await driver.record_location(destination.found.local)
             await staged.commit()
 
     async def wait_until_started(self) -> list[str]:
