@@ -66,7 +66,7 @@ def list_pauses(lb: SwarmLoadBalancer, hostname: str) -> list[str]:
 @pytest.mark.long
 def test_backup_freezes_and_reads_each_volume_on_its_node(anchor: OverlayNetwork, tmp_path: Path) -> None:
     engines = anchor.engines
-    first, second = [*engines.nodes][:2]
+    second = [*engines.nodes][1]
     file = tmp_path / "backup.tar"
 
     # Each of the two replicas gets an anonymous volume, on a node of its own.
@@ -104,10 +104,20 @@ def test_backup_freezes_and_reads_each_volume_on_its_node(anchor: OverlayNetwork
         "volume", "rm", *engines.docker("volume", "ls", "-q", f"--filter=name={anchor.name}").split()
     )
 
-    with SwarmLoadBalancer(anchor, replicas=None) as lb:
-        assert_succeeds(run(lb, "restore", str(file)))
+    # The second node still has its volume, as after a rehearsal, so the other volume joins it there.
+    with (
+        promote(engines, second),
+        SwarmLoadBalancer(anchor, "--standby", replicas=None) as lb,
+        SwarmLoadBalancer(anchor, "--standby", replicas=None, node=second),
+    ):
+        lb.wait_for(LogCode.NODE_CONNECTED)
+        assert_succeeds(run(lb, "restore", str(file), "--replace-data"))
         assert read_rows(lb) == ["one", "two"]
-        assert {replica["node"] for replica in lb.state().values()} == {first}
+        assert {replica["node"] for replica in lb.state().values()} == {second}
 
-    built = engines.docker("images", "--format={{.Repository}}:{{.Tag}}", f"*-built:{anchor.name}-*")
-    engines.docker("rmi", *built.split())
+    for node in (engines.manager, second):
+        built = engines.docker(
+            "images", "--format={{.Repository}}:{{.Tag}}", f"*-built:{anchor.name}-*", node=node
+        )
+        for tag in built.split():
+            engines.docker("rmi", tag, node=node)

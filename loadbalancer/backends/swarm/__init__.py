@@ -30,5 +30,6 @@ The modules, in reading order:
 - `state_store`: the configs that hold its revisions.
 - `client`: Engine API calls to a manager.
 - `removal`: lists the parts of a fleet for `loadbalancer destroy`.
+- `restore_placement`: chooses the nodes of restored volumes.
 - `backup_driver`: the images, volumes, secrets and configs of a backup.
 """

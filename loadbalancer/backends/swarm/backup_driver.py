@@ -1,7 +1,7 @@
 """Decides which images of a Swarm service a backup contains, and finds its volumes, secrets and configs."""
 
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from aiodocker import Docker
@@ -19,14 +19,20 @@ from loadbalancer.backends.swarm.image_distribution import ImageDistributor
 from loadbalancer.backends.swarm.local_volumes import LocalVolumes
 from loadbalancer.backends.swarm.peer_engines import DISCONNECTED_MESSAGE, NodeEngines, explain_unreachable
 from loadbalancer.backends.swarm.placement import SwarmNode
+from loadbalancer.backends.swarm.restore_placement import choose_volume_node
 from loadbalancer.backends.swarm.volume_records import VolumeRecord
 from loadbalancer.config.image_record import ImageOrigin
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError, EngineUnavailableError
-from loadbalancer.fleet.model.backup_driver import DataLookup
+from loadbalancer.fleet.model.backup_driver import DataLookup, VolumeUser
 
 LABEL_SERVICE_ID = "com.docker.swarm.service.id"
 """The label in which Swarm stores the service ID on a task's container."""
+
+NO_NODE_PROBLEM = (
+    "no node with a load balancer satisfies the service's `placement`; give a manager the labels that it "
+    "names, or promote a node that has them"
+)
 
 
 class SwarmBackupDriver(EngineBackupDriver):
@@ -86,9 +92,15 @@ class SwarmBackupDriver(EngineBackupDriver):
         if problem := self._explain_unreadable(copies, snapshot.nodes):
             return DataLookup(name, exists=None, problem=problem)
 
-        # A volume without a record is shared by all nodes, or no replica has used it yet.
-        node_id = copies[0].node_id if copies else self._engines.own_node_id
-        return DataLookup(name, await has_volume(self._get_engine(node_id), name), node=node_id)
+        if copies:
+            node_id = copies[0].node_id
+            return DataLookup(name, await has_volume(self._get_engine(node_id), name), node=node_id)
+
+        # A volume without a record is shared by all nodes, has been given up, or has had no replica yet.
+        for node_id, docker in reversed(self._engines.by_node.items()):  # This node comes first.
+            if await has_volume(docker, name):
+                return DataLookup(name, exists=True, node=node_id)
+        return DataLookup(name, exists=False, node=self._engines.own_node_id)
 
     def _explain_unreadable(self, copies: Sequence[VolumeRecord], nodes: Mapping[str, SwarmNode]) -> str:
         """Return why the volume with these records cannot be read and what to do, or an empty string."""
@@ -123,24 +135,60 @@ class SwarmBackupDriver(EngineBackupDriver):
                 code=ErrorCode.UNSUPPORTED_BY_BACKEND,
             )
 
-        docker = self._get_engine(records[0].node_id if records else self._engines.own_node_id)
-        async with run_container_tool(docker, locations, await self._find_own_image(docker)) as tool:
-            yield tool
+        node_id = records[0].node_id if records else (await self._look_up_volume(locations[0])).node
+        docker = self._get_engine(node_id)
+        try:
+            async with run_container_tool(docker, locations, await self._find_own_image(docker)) as tool:
+                yield tool
+        finally:
+            with suppress(BackendError):  # The node is out of reach, and may still have the volumes.
+                await self._remove_unused_records(docker, records)
 
-    async def record_location(self, data: ExternalData) -> None:
-        """Record this node for a volume that it has, unless the volume has a record already."""
-        if data.kind != "volume":
-            return
+    async def _remove_unused_records(self, docker: Docker, records: Sequence[VolumeRecord]) -> None:
+        """Undo `record_location` for the volumes that a failed restore has removed again."""
+        for record in records:
+            if not record.users and not await has_volume(docker, record.source):
+                async with swarm_call("remove the record of a volume"):
+                    with ignore_not_found():
+                        await self._docker.configs.delete(record.config_name)
 
-        lookup = await self._look_up_volume(data.location)
+    async def place_volumes(self, users: Sequence[VolumeUser]) -> dict[str, DataLookup]:
+        """Choose nodes that have a load balancer, and that satisfy the `placement` of the volumes' users."""
+        snapshot = await self._volumes.import_labels()
+        nodes = [node for node in snapshot.nodes.values() if node.id in self._engines.by_node]
+        placed = {record.source: record.node_id for record in reversed(snapshot.volumes)}
+
+        # A shared volume ties no replica to a node.
+        local_users = []
+        for user in users:
+            async with swarm_call("inspect the volumes"):
+                local = [name for name in user.volumes if not await self._volumes.is_shared(name)]
+            local_users.append(VolumeUser(user.spec, local))
+            for name in local:
+                if name not in placed and (lookup := await self._look_up_volume(name)).exists:
+                    placed[name] = lookup.node
+
+        lookups = {}
+        for name in sorted({name for user in local_users for name in user.volumes} - placed.keys()):
+            node_id = choose_volume_node(name, local_users, placed, nodes)
+            if node_id is None:
+                lookups[name] = DataLookup(name, exists=None, problem=NO_NODE_PROBLEM)
+            else:
+                placed[name] = node_id
+                lookups[name] = DataLookup(name, exists=False, node=node_id)
+        return lookups
+
+    async def record_location(self, lookup: DataLookup) -> None:
         async with swarm_call("record the node of the volumes"):
-            if lookup.exists and not await self._volumes.is_shared(data.location):
-                await self._volumes.record(lookup.node, {data.location: ""})
+            if not await self._volumes.is_shared(lookup.location):
+                await self._volumes.record(lookup.node, {lookup.location: ""})
 
     async def prepare_start(self, version: ServiceVersion, data: Sequence[ExternalData]) -> None:
+        """Also lead the replicas to the volumes that have existed before the restore."""
         await super().prepare_start(version, data)
-        for restored in data:
-            await self.record_location(restored)
+        for volume in data:
+            if volume.kind == "volume" and (lookup := await self._look_up_volume(volume.location)).exists:
+                await self.record_location(lookup)
 
     def _get_engine(self, node_id: str) -> Docker:
         if (docker := self._engines.by_node.get(node_id)) is None:

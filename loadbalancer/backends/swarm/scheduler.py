@@ -11,6 +11,7 @@ from loadbalancer.backends.swarm.placement import (
     SwarmNode,
     choose_node,
     exclude_nodes,
+    list_all_placements,
     supports_any,
 )
 from loadbalancer.backends.swarm.poller import ClusterSnapshot
@@ -156,7 +157,7 @@ class SwarmScheduler:
 
 def _select_for_all_processes(nodes: Sequence[SwarmNode], spec: ServiceSpec) -> list[SwarmNode]:
     """Return the available nodes that suit all process types, which must follow the service's volumes."""
-    placement = [*spec.placement, *(rule for process in spec.processes for rule in process.placement or ())]
+    placement = list_all_placements(spec)
     return [node for node in nodes if choose_node([node], placement, ()) is not None]
 
 

@@ -34,6 +34,8 @@ USER_LABEL_PREFIX = "loadbalancer.volume.user."
 MAX_SLUG_LENGTH = 35
 """A config's name has at most 64 characters."""
 
+MANUAL_SECTION = "docs/reference/swarm.md#volumes"
+
 NETWORK_FILE_SYSTEMS = frozenset({"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs"})
 
 LocalMounts = Mapping[str, str]
@@ -157,7 +159,8 @@ def describe_unavailable(records: Sequence[VolumeRecord], nodes: Mapping[str, Sw
         problem = f"has the availability {node.availability}"
         remedy = f"run `docker node update --availability active {name}`"
     else:
-        problem, remedy = "does not satisfy --placement", "change --placement"
+        problem = "does not satisfy --placement"
+        remedy = f"change --placement, or move the data ({MANUAL_SECTION})"
 
     # A node that joins again gets a new ID. Its name does not prove that it still has its disk, so only the
     # operator can say that the data is there.
@@ -196,7 +199,7 @@ def describe_scattered(records: Sequence[VolumeRecord], nodes: Mapping[str, Swar
     places = describe_places(records, nodes)
     removals = " or ".join(format_removal([record]) for record in records)
     return (
-        f"it needs its data on one node, but {places}; move one of them (docs/reference/swarm.md#volumes), "
+        f"it needs its data on one node, but {places}; move one of them ({MANUAL_SECTION}), "
         f"or give its data up: {removals}"
     )
 

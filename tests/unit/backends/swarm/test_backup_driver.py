@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
@@ -9,12 +10,15 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from loadbalancer.artifacts.backup.format import ExternalData
+from loadbalancer.backends.swarm import backup_driver
 from loadbalancer.backends.swarm.backup_driver import SwarmBackupDriver
 from loadbalancer.backends.swarm.local_volumes import LocalVolumes
 from loadbalancer.backends.swarm.poller import ClusterSnapshot
 from loadbalancer.backends.swarm.service_spec import name_anonymous_volumes
 from loadbalancer.backends.swarm.volume_records import VolumeRecord
 from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.backup_driver import VolumeUser
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from tests.support.error_assertions import assert_mentions
 from tests.support.swarm.nodes import make_node
@@ -66,3 +70,37 @@ async def test_says_why_it_cannot_read_a_volume(nodes: list[str], advice: str) -
     lookup = await make_driver([VolumeRecord.create("rows", node, node) for node in nodes]).look_up(ROWS)
     assert lookup.exists is None
     assert_mentions(lookup.problem, advice)
+
+
+async def test_a_restore_creates_volumes_where_their_users_can_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(backup_driver, "has_volume", AsyncMock(return_value=False))
+    monkeypatch.setattr(LocalVolumes, "is_shared", AsyncMock(return_value=False))
+    users = [
+        VolumeUser(ServiceSpec(), ["cache", "uploads"]),
+        VolumeUser(ServiceSpec(placement=("node.id==peer",)), ["uploads"]),
+        VolumeUser(ServiceSpec(), ["rows", "dumps"]),
+        VolumeUser(ServiceSpec(placement=("node.id==worker",)), ["queue"]),
+    ]
+
+    placed = await make_driver([VolumeRecord.create("rows", "own", "own")]).place_volumes(users)
+
+    unplaced = placed.pop("queue")
+    assert unplaced.exists is None
+    assert_mentions(unplaced.problem, "placement")
+    nodes = {name: lookup.node for name, lookup in placed.items()}
+    assert nodes == {"cache": "peer", "uploads": "peer", "dumps": "own"}
+
+
+async def test_a_failed_restore_removes_only_the_records_that_it_made(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(backup_driver, "has_volume", AsyncMock(return_value=False))
+    monkeypatch.setattr(backup_driver, "run_container_tool", Mock(side_effect=BackendError("no image")))
+    new = VolumeRecord.create("rows", "peer", "peer")
+    used = replace(VolumeRecord.create("uploads", "peer", "peer"), users=frozenset({"shop.web-1"}))
+    driver: Any = make_driver([new, used])
+
+    with pytest.raises(BackendError):
+        await driver.run_data_tool(["rows", "uploads"]).__aenter__()
+
+    driver._docker.configs.delete.assert_awaited_once_with(new.config_name)
