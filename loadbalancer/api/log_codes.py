@@ -162,6 +162,7 @@ class LogCode(StrEnum):
     REPLICA_EXIT_EXPLAINED = "replica_exit_explained"
     REPLICA_EXPOSED = "replica_exposed"
     REPLICA_HUNG = "replica_hung"
+    REPLICA_KILLED = "replica_killed"
     REPLICA_LIST_UNAVAILABLE = "replica_list_unavailable"
     REPLICA_LOAD_CHANGED = "replica_load_changed"
     REPLICA_MOVED = "replica_moved"
