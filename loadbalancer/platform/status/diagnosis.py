@@ -315,7 +315,7 @@ def _diagnose_web(inputs: DiagnosisInputs) -> Diagnosis:
         return Diagnosis(
             ServiceStatus.BUSY,
             "new requests are queued, because no replica responds to heartbeats; "
-            "each has a long request or hangs, and is replaced after --response-timeout",
+            "each has a long request or hangs, and is replaced unless it responds within --response-timeout",
             _suggest_scale_up(inputs),
         )
 

@@ -107,6 +107,7 @@ def test_hung_instance_is_replaced_and_shown_until_its_successor_fails() -> None
 
         os.kill(lb.pid("Server-1"), signal.SIGKILL)
         eventually(lambda: not is_shown(), "the hung instance is killed")
+        assert lb.wait_for(LogCode.REPLICA_KILLED)["id"] == str(hung)
         lb.wait_for(LogCode.REPLICA_UP, 3)
 
 
