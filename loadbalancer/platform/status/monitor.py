@@ -135,7 +135,11 @@ class StatusMonitor:
             return
 
         diagnosis = self.get_diagnosis()
-        self._recent_checks.append(diagnosis.state.is_outage or diagnosis.state is ServiceStatus.IMPAIRED)
+        has_problem = diagnosis.state.is_outage or diagnosis.state is ServiceStatus.IMPAIRED
+
+        # A first `up` adds its service before it uploads the code, which is nothing to warn about.
+        is_uploading = self._fleet.version is None and self._service.configured_spec.awaits_upload
+        self._recent_checks.append(has_problem and not is_uploading)
         self._healthy_fingerprint = None if any(self._recent_checks) else fingerprint
         self._skipped_checks = 0
 

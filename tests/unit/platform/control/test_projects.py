@@ -331,3 +331,14 @@ async def test_first_version_is_baked_only_for_its_workers(
     await sending
 
     assert (await world.call("GET", "/web/deploy"))["state"] == state
+
+
+@scenario
+async def test_slow_first_upload_logs_no_outage(world: ControlPlaneRig) -> None:
+    await world.start("")
+    service = {"options": {"host": "shop"}, "source": "build", "code": {"digest": "a" * 64}}
+    assert (await send_up(world, "shop", "web", service))["uploads"] == ["web"]
+
+    await advance_time(30)
+    assert (await world.call("GET", "/web/status"))["level"] == "bad"
+    assert not world.logged(LogCode.SERVICE_DOWN)
