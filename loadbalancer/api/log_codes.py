@@ -179,6 +179,7 @@ class LogCode(StrEnum):
     REPLICA_REPLACEMENT_DISABLED = "replica_replacement_disabled"
     REPLICA_STARTING = "replica_starting"
     REPLICA_STOP_FAILED = "replica_stop_failed"
+    REPLICA_THAWED = "replica_thawed"
     REPLICA_UP = "replica_up"
     REQUESTS_PAUSED = "requests_paused"
     REQUESTS_RESUMED = "requests_resumed"
