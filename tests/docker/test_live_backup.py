@@ -62,7 +62,7 @@ DATABASES = {
         "mariadb-check --host NAME --extended --all-databases",
     ),
     "redis": Database(
-        "FROM redis:8",
+        "FROM redis:8\nENTRYPOINT []",
         6379,
         "/data",
         "redis-server --appendonly yes --protected-mode no --auto-aof-rewrite-min-size 4kb",

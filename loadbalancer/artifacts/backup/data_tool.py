@@ -160,7 +160,7 @@ class Output:
 
 
 @dataclass(slots=True)
-class _HeldEntry:
+class _DeferredEntry:
     """A directory, a link or a file that is sent only at the end, as the last scan has found it.
 
     Args:
@@ -198,8 +198,8 @@ class Packer:
         self._sent: dict[str, int] = {}
         """The files that have been sent and have not changed since, with the result of `identify`."""
         self._outdated: set[str] = set()
-        self._held: dict[str, _HeldEntry] = {}
-        self._databases: dict[str, _HeldEntry] = {}
+        self._deferred: dict[str, _DeferredEntry] = {}
+        self._databases: dict[str, _DeferredEntry] = {}
         """The SQLite databases that the scans leave out, together with their journals."""
         self._database_copy: IO[bytes] | None = None
         self._findings: list[Message] = []
@@ -227,17 +227,17 @@ class Packer:
         # after that, their writer is not frozen.
         for _ in range(MAX_FROZEN_SCANS):
             self._scan()
-            changing = [name for name, entry in self._held.items() if _has_changed(entry)]
+            changing = [name for name, entry in self._deferred.items() if _has_changed(entry)]
             if not changing:
                 return
         for name in changing:
-            self._report(self._held[name].root, name, "changed")
+            self._report(self._deferred[name].root, name, "changed")
 
     def finish(self) -> Message:
-        """Send what has been held back, and return the findings."""
+        """Send what has been deferred, and return the findings."""
         for root in self._roots:
             self._write_whiteouts(root)
-            self._write_held_entries(root)
+            self._write_deferred_entries(root)
 
         return {"findings": self._findings, "has_whiteouts": bool(self._outdated)}
 
@@ -250,38 +250,40 @@ class Packer:
     def _scan(self, *, is_first: bool = False) -> bool:
         """Copy what has changed since the last scan, and return whether there was anything."""
         sent, self._sent = self._sent, {}
-        held, self._held = self._held, {}
+        deferred, self._deferred = self._deferred, {}
         self._findings = []
         has_changes = False
 
         for root in self._roots:
             for path, name, status in self._walk(root, root.path, root.name):
                 self._output.keep_alive()
-                if name in self._sent or name in self._held or self._belongs_to_database(name):
+                if name in self._sent or name in self._deferred or self._belongs_to_database(name):
                     continue
 
                 if sent.get(name) == identify(status):
                     self._sent[name] = sent.pop(name)
                 elif is_first and self._is_active_database(path, status):
-                    self._databases[name] = _HeldEntry(root, path, status)
+                    self._databases[name] = _DeferredEntry(root, path, status)
                 elif not (is_first and self._send_if_at_rest(root, path, name, status)):
-                    has_changes |= self._hold(_HeldEntry(root, path, status), name, held.pop(name, None))
+                    has_changes |= self._defer(
+                        _DeferredEntry(root, path, status), name, deferred.pop(name, None)
+                    )
 
         # The entries that are left have changed, or are gone.
         self._outdated.update(sent)
-        return has_changes or bool(sent or held)
+        return has_changes or bool(sent or deferred)
 
     def _walk(self, root: Root, path: str, name: str) -> Iterator[tuple[str, str, os.stat_result]]:
         """Yield the path, the member name and the status of everything at `path`, parents first. Sockets,
         pipes and devices hold no data.
         """
-        is_apart = name == root.name
+        has_unwalked_parent = name == root.name
         try:
             status = os.lstat(path)
             if stat.S_ISLNK(status.st_mode) and _links_to_version_folder(root, path):
                 path = os.path.realpath(path)
                 status = os.lstat(path)
-                is_apart = True
+                has_unwalked_parent = True
             children = _list_names(path) if stat.S_ISDIR(status.st_mode) else []
         except (FileNotFoundError, NotADirectoryError):  # The application has just deleted it.
             return
@@ -295,7 +297,7 @@ class Packer:
             yield from self._walk(root, f"{path}/{child}", f"{name}/{child}")
 
         # The directory of this database is not walked, but its latest rows may be in a journal there.
-        if is_apart and is_sqlite(path, status):
+        if has_unwalked_parent and is_sqlite(path, status):
             for suffix in self._journal_suffixes:
                 yield from self._walk(root, path + suffix, name + suffix)
 
@@ -323,12 +325,12 @@ class Packer:
         self._sent[name] = identify(status)
         return True
 
-    def _hold(self, entry: _HeldEntry, name: str, previous: _HeldEntry | None) -> bool:
+    def _defer(self, entry: _DeferredEntry, name: str, previous: _DeferredEntry | None) -> bool:
         """Keep an entry for the end, and return whether it differs from that of the previous scan."""
         if previous is not None:
             entry.copy = previous.copy
             if previous.is_settled and _identify_entry(previous.status) == _identify_entry(entry.status):
-                self._held[name] = replace(previous, status=entry.status)
+                self._deferred[name] = replace(previous, status=entry.status)
                 return False
 
         try:
@@ -341,12 +343,12 @@ class Packer:
             self._report(entry.root, name, "unreadable", error.strerror)
             return False
 
-        self._held[name] = entry
+        self._deferred[name] = entry
         if previous is None or has_differed:
             return True
         return _identify_entry(previous.status) != _identify_entry(entry.status)
 
-    def _read_entry(self, entry: _HeldEntry) -> bool:
+    def _read_entry(self, entry: _DeferredEntry) -> bool:
         """Complete an entry, and return whether the contents of its copy had to change."""
         if not stat.S_ISREG(entry.status.st_mode):
             if stat.S_ISLNK(entry.status.st_mode):
@@ -407,7 +409,7 @@ class Packer:
 
     def _write_lone_database(self, root: Root, journals: Sequence[str]) -> None:
         """Write a root that is a database. The archive has no place for its journals, so they are applied."""
-        entries = {suffix: self._held[root.name + suffix] for suffix in ("", *journals)}
+        entries = {suffix: self._deferred[root.name + suffix] for suffix in ("", *journals)}
         self._spool.check_space(sum(entry.copy.size for entry in entries.values()))
 
         with tempfile.TemporaryDirectory(prefix=_SCRATCH_PREFIX, dir=self._scratch) as directory:
@@ -433,11 +435,11 @@ class Packer:
         for name in self._outdated:
             if not f"{name}/".startswith(f"{root.name}/"):
                 continue
-            if root.name not in self._held:
+            if root.name not in self._deferred:
                 raise FileNotFoundError(errno.ENOENT, "it was removed meanwhile", root.path)
 
             # The directories that are gone must go too.
-            while name != root.name and not self._is_held_directory(os.path.dirname(name)):
+            while name != root.name and not self._is_deferred_directory(os.path.dirname(name)):
                 name = os.path.dirname(name)
             whiteouts.add(name)
 
@@ -446,16 +448,16 @@ class Packer:
             header.type = WHITEOUT
             self._output.write(root.number, header.tobuf(tarfile.GNU_FORMAT))
 
-    def _is_held_directory(self, name: str) -> bool:
-        return name in self._held and stat.S_ISDIR(self._held[name].status.st_mode)
+    def _is_deferred_directory(self, name: str) -> bool:
+        return name in self._deferred and stat.S_ISDIR(self._deferred[name].status.st_mode)
 
-    def _write_held_entries(self, root: Root) -> None:
-        if journals := [end for end in self._journal_suffixes if root.name + end in self._held]:
-            if root.name in self._held:
+    def _write_deferred_entries(self, root: Root) -> None:
+        if journals := [end for end in self._journal_suffixes if root.name + end in self._deferred]:
+            if root.name in self._deferred:
                 self._write_lone_database(root, journals)
             return
 
-        for name, entry in self._held.items():
+        for name, entry in self._deferred.items():
             if entry.root is not root:
                 continue
             if stat.S_ISDIR(entry.status.st_mode):
@@ -516,7 +518,7 @@ def _identify_entry(status: os.stat_result) -> int | None:
     return None if stat.S_ISDIR(status.st_mode) else identify(status)
 
 
-def _has_changed(entry: _HeldEntry) -> bool:
+def _has_changed(entry: _DeferredEntry) -> bool:
     try:
         return identify(os.lstat(entry.path)) != identify(entry.status)
     except OSError:

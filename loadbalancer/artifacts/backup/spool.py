@@ -57,9 +57,9 @@ def has_no_writer(file: IO[bytes], owner: int) -> bool:
         return False
 
     # Root in a container may take a lease only on its own files.
-    is_disguised = os.geteuid() == 0 and owner != 0
+    must_switch_user = os.geteuid() == 0 and owner != 0
     try:
-        if is_disguised:
+        if must_switch_user:
             os.seteuid(owner)
 
         # A program that opens the file meanwhile causes a signal, and this one is ignored by default.
@@ -69,7 +69,7 @@ def has_no_writer(file: IO[bytes], owner: int) -> bool:
     except OSError:
         return False
     finally:
-        if is_disguised:
+        if must_switch_user:
             os.seteuid(0)
     return True
 

@@ -45,7 +45,7 @@ async def freeze_processes(leaders: Collection[int], seconds: float) -> AsyncIte
         guard.stdin.close()
         await wait_shielded(start_task(_wait_for_thaw(guard, leaders)))
 
-    # A guard that was killed has continued nothing, so the freeze has held.
+    # A guard that was killed has continued nothing, so the freeze has lasted.
     if guard.returncode not in (0, -signal.SIGKILL):
         raise _make_guard_error()
 

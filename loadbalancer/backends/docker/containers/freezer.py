@@ -4,14 +4,18 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
+import structlog
 from aiodocker import Docker
 from aiodocker.exceptions import DockerError
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.docker.client import engine_call, ignore_not_found
 from loadbalancer.errors import BackendError
 from loadbalancer.util.tasks import start_task
 from loadbalancer.util.waiting import wait_shielded
+
+log = structlog.get_logger(__name__)
 
 
 @asynccontextmanager
@@ -28,9 +32,9 @@ async def freeze_containers(docker: Docker, container_ids: Sequence[str]) -> Asy
             await wait_shielded(pause)
         yield
     finally:
-        has_held = await wait_shielded(start_task(_thaw_all(docker, pauses)))
+        has_lasted = await wait_shielded(start_task(_thaw_all(docker, pauses)))
 
-    if not has_held:
+    if not has_lasted:
         raise BackendError(
             "something has unpaused a container while its files were copied; try again",
             code=ErrorCode.FREEZE_FAILED,
@@ -46,6 +50,12 @@ async def thaw_leftovers(docker: Docker, label: str) -> None:
     for container in containers:
         if container["State"] == "paused":
             await thaw_container(docker, container.id)
+            log.warning(
+                "container unpaused",
+                code=LogCode.REPLICA_THAWED,
+                replica=container["Names"][0].removeprefix("/"),
+                reason="an interrupted freeze may have left it paused",
+            )
 
 
 async def thaw_container(docker: Docker, container_id: str) -> bool:
@@ -80,7 +90,7 @@ async def _pause(docker: Docker, container_id: str) -> bool:
 
 
 async def _thaw_all(docker: Docker, pauses: dict[str, "asyncio.Task[bool]"]) -> bool:
-    """Undo the pauses, even if some of that fails. Return whether all of them had held."""
+    """Undo the pauses, even if some of that fails. Return whether all of them had lasted."""
 
     async def thaw(container_id: str) -> bool:
         try:

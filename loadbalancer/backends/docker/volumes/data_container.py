@@ -108,7 +108,7 @@ async def run_container_tool(
     async with AsyncExitStack() as stack:
         stack.push_async_callback(remove_created)
         stack.push_async_callback(remove_container, docker, container.id)
-        stack.push_async_callback(_end_input, container, stream)
+        stack.push_async_callback(_end_input, tool, container, stream)
         async with engine_call("start the container that copies the volumes"):
             await stream.__aenter__()
             await container.start()
@@ -140,10 +140,13 @@ async def _remove_abandoned(docker: Docker) -> None:
             await remove_container(docker, container.id)
 
 
-async def _end_input(container: DockerContainer, stream: Stream) -> None:
+async def _end_input(tool: DataTool, container: DockerContainer, stream: Stream) -> None:
     """Make the tool clean up, and wait for that."""
     with suppress(*_CLOSED_ERRORS):
         await stream.close()
+    if not tool.needs_cleanup:
+        return
+
     async with engine_call("wait for the container that copies the volumes", timeout=EXIT_TIMEOUT_SECONDS):
         with ignore_not_found():
             await container.wait()
