@@ -18,6 +18,7 @@ class PipSources:
     extra_index_urls: list[str]
     find_links: list[str]
     no_index: bool
+    constraints: list[str]
 
 
 def read_pip_sources(environ: Mapping[str, str], directory: Path) -> PipSources:
@@ -43,6 +44,7 @@ def read_pip_sources(environ: Mapping[str, str], directory: Path) -> PipSources:
         extra_index_urls=_list_urls(settings.get("extra-index-url", ""), directory),
         find_links=_list_urls(settings.get("find-links", ""), directory),
         no_index=settings.get("no-index", "").lower() in _TRUE_VALUES,
+        constraints=_list_urls(settings.get("constraint", ""), directory),
     )
 
 
@@ -67,7 +69,7 @@ def _list_config_files(environ: Mapping[str, str]) -> Iterator[Path]:
 
 
 def _list_urls(value: str, directory: Path) -> list[str]:
-    """Return the URLs of a list. As pip does, skip a local directory that does not exist."""
+    """Return the URLs of a list. Skip a local path that does not exist, because uv would fail on it."""
     urls = [_to_url(location, directory) for location in value.split()]
     return [url for url in urls if not url.startswith("file:") or os.path.exists(unquote(urlsplit(url).path))]
 

@@ -4,11 +4,13 @@ uv reads none of pip's settings. On a server whose pip has a private index, it w
 packages on PyPI, where anybody may have published one of the same name.
 """
 
+import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.values.text_file import detect_encoding
 from loadbalancer.errors import BackendError
 from loadbalancer.util import private_files
 from loadbalancer.util.pip_settings import read_pip_sources
@@ -22,11 +24,12 @@ UV_DEFAULTS = {
 }
 """The variables that a process in a folder gets, unless the server or the service sets them."""
 
-_INDEX_OPTION = re.compile(rb"(?m)^\s*(-i|--index-url|--no-index)\b")
+_INDEX_OPTION = re.compile(r"(?m)^\s*(-i|--index-url|--no-index)\b")
+_INCLUDE_OPTION = re.compile(r"(?m)^\s*(?:-[rc]|--requirement|--constraint)[ =]*([^\s\0]+)")
 
 
 def share_pip_sources(folder: Path, environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables that make `uv pip` use pip's indexes in the build of a version folder.
+    """Return the variables that make `uv pip` use pip's indexes and constraints in a folder's build.
 
     The indexes are options in the constraints file `NAME.constraints` beside the folder. uv's own variables
     for them cannot express `--no-index`, and would override the index that a requirements file names.
@@ -50,15 +53,18 @@ def share_pip_sources(folder: Path, environ: Mapping[str, str]) -> dict[str, str
         options.append("--no-index")
     elif sources.index_url and not _names_index(folder / "requirements.txt"):
         options.append(f"--index-url {sources.index_url}")
-    if not options:
+
+    constraints = list(sources.constraints)
+    if options:
+        # A URL may have a password.
+        file = folder.with_name(f"{folder.name}.constraints")
+        private_files.write_atomically(file, "\n".join(options).encode())
+        constraints.append(file.as_uri())
+    if not constraints:
         return {}
 
-    # A URL may have a password.
-    file = folder.with_name(f"{folder.name}.constraints")
-    private_files.write_atomically(file, "\n".join(options).encode())
-
     # The variable is a list that spaces separate, and a URL has none.
-    variables = {"UV_CONSTRAINT": f"{environ.get('UV_CONSTRAINT', '')} {file.as_uri()}".strip()}
+    variables = {"UV_CONSTRAINT": " ".join([*environ.get("UV_CONSTRAINT", "").split(), *constraints])}
 
     # Like pip, uv must go on to the next index if one has a package only in other versions.
     if sources.extra_index_urls:
@@ -67,5 +73,23 @@ def share_pip_sources(folder: Path, environ: Mapping[str, str]) -> dict[str, str
 
 
 def _names_index(requirements: Path) -> bool:
-    """Return whether a requirements file replaces the main index. uv refuses to be given a second one."""
-    return requirements.is_file() and bool(_INDEX_OPTION.search(requirements.read_bytes()))
+    """Return whether a requirements file, or one that it includes, replaces the main index.
+
+    pip lets such a file override its configuration, but uv refuses to be given two main indexes.
+    """
+    files = [os.path.realpath(requirements)]
+    for file in files:
+        if not os.path.isfile(file):
+            continue
+
+        # PowerShell writes such files in UTF-16, which pip and uv accept.
+        data = Path(file).read_bytes()
+        text = data.decode(detect_encoding(data), errors="replace")
+        if _INDEX_OPTION.search(text):
+            return True
+
+        for name in _INCLUDE_OPTION.findall(text):
+            included = os.path.realpath(Path(file).parent / name)
+            if included not in files:
+                files.append(included)
+    return False

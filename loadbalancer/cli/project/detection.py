@@ -104,7 +104,7 @@ def _adapt_to_containers(guess: Guess) -> Guess:
     """Return what a server of containers needs in place of a folder. It runs no `build-command`."""
     if guess.has_replicas:
         step = "the server runs containers, so add a Dockerfile whose program listens on 0.0.0.0:$PORT"
-        return Guess(guess.found, {"build": "."}, [step], lacks_files=True)
+        return Guess(guess.found, {"build": "."}, [step], missing_file_step=step)
 
     step = f"the server runs containers, so build the site here before each `up`: {guess.build[-1]}"
     options = {key: value for key, value in guess.options.items() if key in ("static", "spa")}
@@ -146,7 +146,8 @@ def _check_web_address(directory: Path, web: str) -> str:
         return f"make the Procfile's web command listen on 127.0.0.1 instead of all addresses, {reason}"
 
     # Unless it is given an address, gunicorn reads $PORT by itself, and listens on all addresses.
-    if re.search(r"\bgunicorn\b(?!.* (-b|--bind))", web):
+    has_config = re.search(r" (-c|--config)\b", web) or (directory / "gunicorn.conf.py").is_file()
+    if re.search(r"\bgunicorn\b(?!.* (-b|--bind))", web) and not has_config:
         return f"add --bind 127.0.0.1:$PORT to gunicorn in the Procfile, {reason}"
 
     if "PORT" in web or _reads_port_in_go(directory):

@@ -28,7 +28,7 @@ class Guess:
     Args:
         build: The commands that make up `build-command`.
         notes: Sentences about what the rule has chosen.
-        lacks_files: Whether nothing can be built until the user has added the file that the first step names.
+        missing_file_step: The step that adds a file without which nothing can be built, or "".
     """
 
     found: str
@@ -36,7 +36,7 @@ class Guess:
     steps: list[str] = field(default_factory=list)
     build: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
-    lacks_files: bool = False
+    missing_file_step: str = ""
 
     @property
     def has_replicas(self) -> bool:

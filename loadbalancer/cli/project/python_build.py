@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from loadbalancer.artifacts.file_selection import query_git
 from loadbalancer.cli.project.guess import Guess, list_files, read_source
 from loadbalancer.config.values.text_file import read_text, read_toml
 from loadbalancer.util.pip_settings import read_pip_sources
@@ -21,12 +22,17 @@ from loadbalancer.util.pip_settings import read_pip_sources
 # that uv has downloaded for another project would replace the system's.
 _UV_VENV = "uv venv --allow-existing --python-preference system"
 
-_INSTALL_UV = (
-    "if ! command -v uv; then python3 -m venv .uv && .uv/bin/pip install uv && PATH=$PATH:$PWD/.uv/bin; fi"
+_HAS_UV = "command -v uv >/dev/null"
+
+_ENSURE_UV = (
+    f"if ! {_HAS_UV}; then python3 -m venv .uv && .uv/bin/pip install uv && PATH=$PATH:$PWD/.uv/bin; fi"
 )
 
 _DEPENDENCY_FILES = ("uv.lock", "requirements.txt", "poetry.lock", "Pipfile", "pyproject.toml")
 """The first of these decides. Beside `uv.lock`, a requirements file is usually an export of it."""
+
+_PINNING_FILES = ("requirements.txt", "poetry.lock", "Pipfile", "pdm.lock")
+"""The user must learn if the build ignores one of these."""
 
 _OLDEST_MINOR_VERSION = 8
 """uv downloads no older release of Python 3."""
@@ -44,6 +50,12 @@ class _PythonRequest:
     file: str
     version: str
     is_read_by_uv: bool = False
+
+    def describe(self) -> str:
+        note = f"{self.file} asks for Python {self.version}. uv downloads it if the server lacks it."
+        if self.is_read_by_uv:
+            return note
+        return f"{note} To change it later, edit --python in build-command."
 
 
 def has_dependency_file(directory: Path) -> bool:
@@ -63,13 +75,14 @@ def add_python_build(guess: Guess, directory: Path, *programs: str) -> None:
         guess.steps.append(f"{problem}; {remedy}{', and delete that file' if request.is_read_by_uv else ''}")
         request = None
     elif request:
-        guess.notes.append(
-            f"{request.file} asks for Python {request.version}. uv downloads it if the server lacks it."
-        )
+        guess.notes.append(request.describe())
 
     # A rule that lacks a list of the dependencies has asked the user for requirements.txt.
-    file = "requirements.txt" if guess.lacks_files else _find_dependency_file(directory)
+    file = "requirements.txt" if guess.missing_file_step else _find_dependency_file(directory)
     guess.build.append(_choose_command(directory, file, request, programs))
+
+    if ignored := [path.name for path in list_files(directory, _PINNING_FILES) if path.name != file]:
+        guess.notes.append(f"The build follows {file}, and ignores {' and '.join(ignored)}.")
 
     if host := _find_private_index(directory):
         guess.steps.append(
@@ -87,7 +100,7 @@ def format_pip_build(
     # If a requirements file has hashes, pip accepts no other package in the same command.
     with_pip = ["python3 -m venv .venv"]
     with_pip += [f".venv/bin/pip install {shlex.join(words)}" for words in (arguments, programs) if words]
-    return f"if command -v uv; then {' && '.join(with_uv)}; else {' && '.join(with_pip)}; fi"
+    return f"if {_HAS_UV}; then {' && '.join(with_uv)}; else {' && '.join(with_pip)}; fi"
 
 
 def _find_dependency_file(directory: Path) -> str:
@@ -98,13 +111,11 @@ def _find_dependency_file(directory: Path) -> str:
     if files[0].name != "pyproject.toml":
         return files[0].name
 
-    text = read_source(files[0])
-    if "[tool.poetry" in text:
-        return "poetry.lock"
-
     # The file may have only the settings of tools, such as a linter.
-    is_package = "[project]" in text or list_files(directory, ("setup.py", "setup.cfg"))
-    return "pyproject.toml" if is_package else ""
+    text = read_source(files[0])
+    if "[project]" in text or "[tool.poetry" in text or list_files(directory, ("setup.py", "setup.cfg")):
+        return "pyproject.toml"
+    return ""
 
 
 def _choose_command(
@@ -114,15 +125,23 @@ def _choose_command(
     if request and not request.is_read_by_uv:
         python = f" --python {shlex.quote(request.version)}"
 
-    arguments = {"requirements.txt": ["-r", "requirements.txt"], "pyproject.toml": ["."]}.get(file, [])
+    text = read_source(*list_files(directory, (file,))) if file else ""
+    uses_poetry = file == "poetry.lock" or (file == "pyproject.toml" and "[tool.poetry" in text)
+
+    arguments = []
+    if file == "requirements.txt":
+        arguments = ["-r", file]
+    elif file == "pyproject.toml" and not uses_poetry:
+        arguments = ["."]
+
     uv_options = []
-    if arguments and "--extra-index-url" in read_source(*list_files(directory, (file,))):
+    if arguments and "--extra-index-url" in text:
         # Like pip, uv must go on to the next index if one has a package only in other versions.
         uv_options = ["--index-strategy", "unsafe-first-match"]
 
     if file == "uv.lock":
-        commands = [f"uv sync --frozen{python}"]
-    elif file == "poetry.lock":
+        commands = [f"uv sync --locked --no-dev{python}"]
+    elif uses_poetry:
         # Most applications are no packages. Code below src/ can be imported only if it is installed.
         root = "" if list_files(directory, ("src/*/__init__.py",)) else " --no-root"
         commands = [_UV_VENV + python, f"uv tool run poetry install --only main{root}"]
@@ -135,15 +154,17 @@ def _choose_command(
 
     if arguments or programs:
         commands.append(shlex.join(["uv", "pip", "install", *uv_options, *arguments, *programs]))
-    return " && ".join([_INSTALL_UV, *commands, "rm -rf .uv"])
+    return " && ".join([_ENSURE_UV, *commands, "rm -rf .uv"])
 
 
 def _find_python_request(directory: Path) -> _PythonRequest | None:
     """Return what the first file asks for that names a Python. Exact versions come before ranges."""
-    if (directory / ".python-version").is_file():
-        versions = re.findall(r"(?m)^\s*([^#\s]+)", read_text(directory / ".python-version"))
-        if versions:
-            return _PythonRequest(".python-version", versions[0], is_read_by_uv=True)
+    # A file that Git ignores is not uploaded, and uv skips the name of an environment of pyenv.
+    file = directory / ".python-version"
+    if file.is_file() and not query_git(directory, "check-ignore", file.name):
+        match = re.search(r"(?m)^\s*((?:cpython|pypy)?[-@]?\d[^#\s]*)", read_text(file))
+        if match:
+            return _PythonRequest(file.name, match[1], is_read_by_uv=True)
 
     # The patch release is left out, so that the server's own Python can qualify.
     if (directory / "runtime.txt").is_file():
@@ -186,7 +207,7 @@ def _translate_poetry_range(text: str) -> str:
 def _is_supported(version: str) -> bool:
     if exact := re.match(r"(\d+)\.(\d+)", version):
         return (int(exact[1]), int(exact[2])) >= (3, _OLDEST_MINOR_VERSION)
-    return any(character.isdigit() for character in version)
+    return bool(version)
 
 
 def _find_private_index(directory: Path) -> str:

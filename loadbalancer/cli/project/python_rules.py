@@ -87,8 +87,8 @@ def find_migration(directory: Path) -> str:
 def _describe_server(directory: Path, framework: str, command: str) -> Guess:
     guess = Guess(f"a {framework} project", {"command": command})
     if not has_dependency_file(directory):
-        guess.steps.append("list the dependencies in requirements.txt")
-        guess.lacks_files = True
+        guess.missing_file_step = "list the dependencies in requirements.txt"
+        guess.steps.append(guess.missing_file_step)
 
     # Many projects list no production server.
     add_python_build(guess, directory, command.split()[0])

@@ -22,9 +22,10 @@ def describe_reused_marker(command: str) -> str:
     replacement = _TEST.sub(_replace_test, command)
     if "/.reused" in replacement:
         return f"{problem}; remove it"
-    return (
-        f"{problem}; write this line instead:\nbuild-command = {json.dumps(replacement, ensure_ascii=False)}"
-    )
+
+    # Backticks keep a terminal's line in one piece.
+    line = f"build-command = {json.dumps(replacement, ensure_ascii=False)}"
+    return f"{problem}; write this line instead: `{line}`"
 
 
 def _replace_test(test: re.Match[str]) -> str:

@@ -50,7 +50,11 @@ _SITE_FILE = re.compile(
 """The names of pages, assets and documents, and of the harmless files that usually lie beside them."""
 
 _PRIVATE_FILE = re.compile(
-    r".*\.(sh|bash|ps1|bat|sql|dump|bak|log|pem|key|tar|tgz|zip|7z|rar)(\.(gz|bz2|xz|zst))?", re.IGNORECASE
+    r"""
+    .*\.( sh | bash | ps1 | bat | sql | dump | bak | log | tar | tgz | zip | 7z | rar
+        | pem | key | p12 | pfx | jks | kdbx | env | tfstate | tfvars )(\.(gz|bz2|xz|zst))?
+    """,
+    re.VERBOSE | re.IGNORECASE,
 )
 
 _SECRET_FILE = re.compile(

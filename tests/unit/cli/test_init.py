@@ -179,7 +179,7 @@ def test_lock_file_selects_the_package_manager(lock_file: str, text: str, instal
     [
         (
             {"uv.lock": "", "pyproject.toml": 'project.requires-python = ">=3.12"'},
-            "uv sync --frozen &&",
+            "uv sync --locked --no-dev &&",
             ">=3.12",
         ),
         ({".python-version": "3.13", "runtime.txt": "python-3.9.1"}, "system && uv pip", "3.13"),
@@ -207,6 +207,17 @@ def test_reads_the_python_of_the_project(files: dict[str, str], command: str, ve
 def test_says_what_would_go_wrong_on_the_server(files: dict[str, str], step: str) -> None:
     steps = guess_for({**FLASK, **files}).steps
     assert [step in text for text in steps] == ([True] if step else [])
+
+
+@pytest.mark.parametrize("files", [{".python-version": "shop-3.11"}, {".gitignore": ".python-version"}])
+def test_promises_no_python_that_uv_would_not_use(files: dict[str, str]) -> None:
+    git(Path.cwd(), "init")
+    assert not guess_for({**FLASK, ".python-version": "3.12", **files}).notes
+
+
+def test_names_the_list_of_dependencies_that_it_ignores() -> None:
+    (note,) = guess_for({**FLASK, "uv.lock": ""}).notes
+    assert_mentions(note, "uv.lock", "requirements.txt")
 
 
 def test_names_a_private_index_without_its_password(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -238,7 +249,7 @@ def test_command_that_tests_for_the_reused_marker_gets_one_hint_with_the_line_of
     for text, hints in ((current, []), (current.replace(line, earlier), [line])):
         Path("lb.toml").write_text(text)
         (service,), _ = read_services(read_project(Path("lb.toml")), ())
-        assert [warning.splitlines()[-1] for warning in service.warnings] == hints
+        assert [warning.split("`")[-2] for warning in service.warnings] == hints
 
 
 @pytest.mark.parametrize("media", ['BASE_DIR / "var" / "media"', "os.path.join(BASE_DIR, 'var/media/')"])

@@ -30,6 +30,12 @@ EXTRA = ["--extra-index-url https://one.test", "--extra-index-url https://two.te
         ({}, {"PIP_INDEX_URL": "https://variable.test"}, [*EXTRA, "--index-url https://variable.test"]),
         ({}, {"PIP_NO_INDEX": "yes"}, [*EXTRA, "--no-index"]),
         ({"requirements.txt": "-i https://project.test"}, {}, EXTRA),
+        (
+            {"requirements.txt": "-r a/b.txt", "a/b.txt": "-r c.txt", "a/c.txt": "-i https://c.test"},
+            {},
+            EXTRA,
+        ),
+        ({"requirements.txt": "-r requirements.txt"}, {}, [*EXTRA, "--index-url https://install.test"]),
         ({"uv.lock": ""}, {}, []),
         ({}, {"PIP_CONFIG_FILE": os.devnull}, []),
     ],
@@ -46,6 +52,15 @@ def test_options_follow_the_precedence_of_pip(
     if options:
         assert (tmp_path / "1.constraints").read_text().splitlines() == options
         assert (tmp_path / "1.constraints").stat().st_mode & 0o077 == 0
+
+
+def test_constraints_of_pip_join_those_of_uv(tmp_path: Path) -> None:
+    write_files(tmp_path, {"pins.txt": ""})
+    environ = {"PIP_CONFIG_FILE": os.devnull, "PIP_CONSTRAINT": "pins.txt", "UV_CONSTRAINT": "own.txt"}
+
+    added = share_pip_sources(tmp_path, environ)
+
+    assert added["UV_CONSTRAINT"].split() == ["own.txt", (tmp_path / "pins.txt").as_uri()]
 
 
 def test_malformed_file_is_named_but_not_quoted(tmp_path: Path) -> None:
