@@ -51,10 +51,10 @@ class Notes:
         )
         docker("build", "--tag", self.name, str(self._directory))
 
-    def up(self, *keys: str) -> CommandResult:
+    def up(self, *keys: str, yes: bool = False) -> CommandResult:
         table = [f"[service.{self.name}]", 'host = "shop.test"', f'image = "{self.name}"', "bake = 0", *keys]
         (self._directory / "lb.toml").write_text("\n".join([*table, "skew-window = 0"]))
-        return run_in(self._directory, self.lb, "up")
+        return run_in(self._directory, self.lb, "up", *(["--yes"] if yes else []))
 
     def down(self) -> CommandResult:
         return run_in(self._directory, self.lb, "down")
@@ -147,7 +147,8 @@ def test_the_databases_of_all_replicas_are_kept(notes: Notes, instruction: str) 
         notes.add(row)
 
     volume = read_advice(notes.up("replicas = 2", 'env = ["A=1"]'))
-    result = notes.up("replicas = 1", volume)
+    assert notes.up("replicas = 1", volume).error_code is ErrorCode.CONFIRMATION_REQUIRED
+    result = notes.up("replicas = 1", volume, yes=True)
     assert_succeeds(result)
 
     (kept,) = set(re.findall(rf"{notes.name}-data-[\w-]+", result.stderr))

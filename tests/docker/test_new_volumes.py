@@ -3,6 +3,7 @@
 import tarfile
 from collections.abc import AsyncIterator
 from contextlib import nullcontext
+from pathlib import PurePath
 from typing import Any
 from unittest import mock
 
@@ -123,6 +124,9 @@ async def test_replica_is_merged_as_a_whole_or_kept_apart(replicas: Replicas) ->
     await replicas.add(make_files(shared="same", first="1"))
     await replicas.add(make_files(shared="same", second="2"))
 
+    (planned,) = await replicas.seeder.list_volumes_to_seed(replicas.make_spec(), compare=True)
+    assert planned.conflicts == {"web-2": PurePath("/data/shared")}
+
     (kept,) = await replicas.seed()
     assert await replicas.read() == make_files(shared="same", first="1", second="2")
     assert await replicas.read(kept) == make_files(shared="other", journal="of the other")
@@ -141,11 +145,11 @@ async def test_edit_of_a_file_of_the_image_wins_even_behind_a_link(replicas: Rep
 
 
 @pytest.mark.long
-async def test_empty_directory_is_copied_only_if_the_program_has_made_it(replicas: Replicas) -> None:
+async def test_directory_is_copied_only_if_the_program_has_changed_it(replicas: Replicas) -> None:
     tree = {".": Entry(tarfile.DIRTYPE, mode=0o700, owner=1234)}
     await replicas.add(tree)
 
-    for target in ("/srv", "/missing", "/etc/passwd"):
+    for target in ("/srv", "/etc/skel", "/missing", "/etc/passwd"):
         await replicas.seed(target)
     assert (await replicas.list_volumes(), await replicas.count_running()) == ([], 1)
 

@@ -8,10 +8,10 @@ import asyncio
 import hashlib
 import io
 import tarfile
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from itertools import compress, islice
+from itertools import islice
 from pathlib import PurePath
 from typing import Any
 
@@ -53,21 +53,18 @@ class Directory:
 
 
 async def find_sources(docker: Docker, replicas: Sequence[dict[str, Any]], target: str) -> list[Directory]:
-    """Return the directories with which a new volume at `target` starts, given the replicas' inspect data."""
+    """Return the directories with which a new volume at `target` starts, given the replicas' inspect data.
+
+    A replica that has changed nothing there has no data. It would only bring back what another one has edited
+    or deleted, or impose the files and the owner of its image on the new version.
+    """
+
+    async def find(details: dict[str, Any]) -> Directory | None:
+        directory = await _find_directory(docker, details, target)
+        return directory if directory and await _may_be_changed(docker, details, directory) else None
+
     async with engine_call(f"read {target} of the replicas", timeout=None):
-        found = await asyncio.gather(*(_find_directory(docker, details, target) for details in replicas))
-        directories = [directory for directory in found if directory is not None]
-
-        # Listing a container's changes takes seconds, and they would decide nothing here.
-        if len(directories) == 1 and not directories[0].is_empty:
-            return directories
-
-        by_id = {details["Id"]: details for details in replicas}
-        checks = [_may_be_changed(docker, by_id[each.container_id], each) for each in directories]
-        changed = list(compress(directories, await asyncio.gather(*checks)))
-
-    # A replica that has changed nothing would only bring back what another one has edited or deleted.
-    return changed or [directory for directory in directories if not directory.is_empty][:1]
+        return list(filter(None, await asyncio.gather(*map(find, replicas))))
 
 
 async def _find_directory(docker: Docker, details: dict[str, Any], target: str) -> Directory | None:
@@ -157,7 +154,7 @@ async def merge_directories(docker: Docker, sources: Sequence[Directory], volume
     conflicting = []
     for source in others:
         listing = await _list_directory(docker, source)
-        if has_conflict(merged, listing):
+        if _find_conflict(merged, listing):
             conflicting.append(source)
         elif not listing.keys() <= merged.keys():
             await copy_directory(docker, source, volume)
@@ -168,9 +165,22 @@ async def merge_directories(docker: Docker, sources: Sequence[Directory], volume
     return conflicting
 
 
-def has_conflict(one: Mapping[str, object], other: Mapping[str, object]) -> bool:
-    """Return whether two listings have different things at the same path."""
-    return any(one[path] != other[path] for path in one.keys() & other.keys())
+async def list_conflicts(docker: Docker, sources: Sequence[Directory]) -> dict[str, PurePath]:
+    """Return the names of the sources that `merge_directories` would leave out, each with a path at fault."""
+    merged: Listing = {}
+    conflicts = {}
+    for source in sources if len(sources) > 1 else ():
+        listing = await _list_directory(docker, source)
+        if path := _find_conflict(merged, listing):
+            conflicts[source.name] = source.path / path
+        else:
+            merged |= listing
+    return conflicts
+
+
+def _find_conflict(one: Listing, other: Listing) -> str:
+    """Return a path at which two listings have different things, or an empty string."""
+    return min((path for path in one.keys() & other.keys() if one[path] != other[path]), default="")
 
 
 async def _list_directory(docker: Docker, source: Directory) -> Listing:

@@ -156,13 +156,32 @@ async def test_any_file_that_a_new_mount_would_hide_asks(disposable: list[str]) 
 async def test_new_volume_asks_only_if_it_hides_the_program(
     target: str, expected: list[tuple[str, bool]]
 ) -> None:
-    volume = NewVolume(parse_mount(f"new:{target}"), ["shop-1"], [PurePath(target)])
+    volume = NewVolume(parse_mount(f"new:{target}"), ["shop-1"], [PurePath(target)], {})
     data = await inspect(
         f"{target}/rows.db", rules=ContainerRules(mounts=[target], seeded=volume.directories)
     )
 
     notes = check_containers("shop", [data], DataSettings(to_seed=[volume]))
     assert [(note["code"], note.get("needs_confirmation", False)) for note in notes] == expected
+
+
+@pytest.mark.parametrize(
+    ("conflicts", "mounted", "named"),
+    [
+        ({"shop-2": PurePath("/data/a.log")}, [], "/data/a.log"),
+        (None, [], "/data"),
+        ({}, ["/data/key"], "/key"),
+    ],
+)
+def test_new_volume_asks_if_it_would_lack_a_replica_or_copy_a_mount(
+    conflicts: dict[str, PurePath] | None, mounted: list[str], named: str
+) -> None:
+    volume = NewVolume(parse_mount("new:/data"), ["shop-1", "shop-2"], [], conflicts, mounted)
+    settings = DataSettings(["new:/data", "/key:/data/key:ro"], to_seed=[volume])
+
+    _, question = check_containers("shop", [], settings)
+    assert question["needs_confirmation"]
+    assert named in question["message"]
 
 
 async def test_check_that_runs_out_of_time_uses_what_it_has_seen(monkeypatch: pytest.MonkeyPatch) -> None:
