@@ -30,10 +30,10 @@ def advise_on_dumps(reader: BackupReader, project: str) -> list[str]:
         if not lacking or project not in ("", owner):
             continue
 
-        dump = _describe_newest_dump(reader, services) or "; this backup seems to have none"
-        lines.append(
-            f"if {describe_all(lacking)} held a database, load that from its dump after the restore{dump}"
-        )
+        advice = "this backup seems to have no dump of it"
+        if dump := _describe_newest_dump(reader, services):
+            advice = f"restore the rest, and then load the database from the dump {dump}"
+        lines.append(f"if {describe_all(lacking)} held a database, {advice}")
     return lines
 
 
@@ -48,4 +48,4 @@ def _describe_newest_dump(reader: BackupReader, services: Sequence[ServiceBackup
         return ""
 
     modified_at, place = max(dumps)
-    return f"; the newest in this backup is {place}, of {to_datetime(modified_at):%Y-%m-%d %H:%M} UTC"
+    return f"{place}, of {to_datetime(modified_at):%Y-%m-%d %H:%M} UTC"

@@ -204,7 +204,8 @@ def _apply_exclusions(plan: DataPlan, needed: Sequence[FoundData], names: Sequen
     for found in unique.values():
         if found.data.location in excluded:
             plan.skipped.append(found)
-            plan.warnings.append(f"{found.describe()} is excluded, so it stays as it is")
+            outcome = "will be empty" if found.lookup.exists is False else "stays as it is"
+            plan.warnings.append(f"{found.describe()} is excluded, so it {outcome}")
         else:
             remaining.append(found)
     return remaining

@@ -126,7 +126,7 @@ class BackupExporter:
         if settings.tls_cert:
             yield "the files of --tls-cert and --tls-key are not included"
         if removed := [name for name in desired.retired if name in desired.retired_projects]:
-            yield f"removed services are not included: {', '.join(removed)}"
+            yield f"removed services and their data are not included: {', '.join(removed)}"
 
 
 def reject_compose_project(services: Sequence[ServiceEntry]) -> None:
