@@ -13,9 +13,10 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from loadbalancer.artifacts.file_selection import query_git
+from loadbalancer.artifacts.file_selection import select_files
 from loadbalancer.cli.project.guess import Guess, list_files, read_source
 from loadbalancer.config.values.text_file import read_text, read_toml
+from loadbalancer.errors import BadRequestError
 from loadbalancer.util.pip_settings import read_pip_sources
 
 # A build is repeated in the same folder if its release command has failed. Without the preference, a Python
@@ -159,9 +160,9 @@ def _choose_command(
 
 def _find_python_request(directory: Path) -> _PythonRequest | None:
     """Return what the first file asks for that names a Python. Exact versions come before ranges."""
-    # A file that Git ignores is not uploaded, and uv skips the name of an environment of pyenv.
+    # Users of pyenv often keep this file out of the upload, and uv skips the name of an environment.
     file = directory / ".python-version"
-    if file.is_file() and not query_git(directory, "check-ignore", file.name):
+    if file.is_file() and _is_uploaded(file):
         match = re.search(r"(?m)^\s*((?:cpython|pypy)?[-@]?\d[^#\s]*)", read_text(file))
         if match:
             return _PythonRequest(file.name, match[1], is_read_by_uv=True)
@@ -182,6 +183,14 @@ def _find_python_request(directory: Path) -> _PythonRequest | None:
     if version not in ("", "*"):
         return _PythonRequest("pyproject.toml", _translate_poetry_range(version))
     return None
+
+
+def _is_uploaded(file: Path) -> bool:
+    try:
+        entries = select_files(file.parent).entries
+    except BadRequestError:  # `up` will report that, and the user may then exclude the cause.
+        return True
+    return any(entry.path == file.name for entry in entries)
 
 
 def _read_pyproject(directory: Path, *keys: str) -> str:

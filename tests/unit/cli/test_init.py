@@ -211,7 +211,6 @@ def test_says_what_would_go_wrong_on_the_server(files: dict[str, str], step: str
 
 @pytest.mark.parametrize("files", [{".python-version": "shop-3.11"}, {".gitignore": ".python-version"}])
 def test_promises_no_python_that_uv_would_not_use(files: dict[str, str]) -> None:
-    git(Path.cwd(), "init")
     assert not guess_for({**FLASK, ".python-version": "3.12", **files}).notes
 
 
