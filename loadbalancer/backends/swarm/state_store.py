@@ -1,4 +1,4 @@
-"""Persists the desired state in Swarm configs, which all managers share. See `docker.state_store`."""
+"""Persists the desired state in Swarm configs, which all managers share. See `docker.state.store`."""
 
 import json
 from base64 import urlsafe_b64decode

@@ -64,9 +64,7 @@ def test_suggested_commands_stay_in_the_destination(lb: LoadBalancer, shop: Path
     assert get(lb, "/", "staging.test").body == b"new"
 
     assert_succeeds(run(lb, "pause --maintenance -d staging"))
-    assert "resume --destination staging" in " ".join(
-        run(lb, "status -d staging").stderr.split()
-    )
+    assert "resume --destination staging" in " ".join(run(lb, "status -d staging").stderr.split())
     (option,) = re.findall(r"--project-name \S+", run(lb, "up -d staging -p other").stderr)
     assert_succeeds(run(lb, f"up -d staging {option}"))
 
