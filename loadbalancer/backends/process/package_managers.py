@@ -51,7 +51,7 @@ def share_pip_sources(folder: Path, environ: Mapping[str, str]) -> dict[str, str
     options += [f"--find-links {url}" for url in sources.find_links]
     if sources.no_index:
         options.append("--no-index")
-    elif sources.index_url and not _names_index(folder / "requirements.txt"):
+    elif sources.index_url and not _sets_main_index(folder / "requirements.txt"):
         options.append(f"--index-url {sources.index_url}")
 
     constraints = list(sources.constraints)
@@ -72,7 +72,7 @@ def share_pip_sources(folder: Path, environ: Mapping[str, str]) -> dict[str, str
     return variables
 
 
-def _names_index(requirements: Path) -> bool:
+def _sets_main_index(requirements: Path) -> bool:
     """Return whether a requirements file, or one that it includes, replaces the main index.
 
     pip lets such a file override its configuration, but uv refuses to be given two main indexes.

@@ -84,7 +84,7 @@ class InstanceTracker:
         instance.attach(InstanceInspector(instance.output, feed=self._make_feed(instance)))
         instance.mark_exited(reason)
 
-    def is_still_running(self, instance: Instance, details: dict[str, Any]) -> bool:
+    def is_same_run(self, instance: Instance, details: dict[str, Any]) -> bool:
         """Return whether inspect data shows the container in the same run that the instance stands for."""
         return is_running(details) and bool(details["State"]["StartedAt"] == self._start_times[instance])
 
