@@ -177,7 +177,24 @@ async def test_interrupted_copy_is_repeated_if_a_replica_has_died(replicas: Repl
 
     assert await replicas.seeder.list_seeded_volumes(OLD_VERSION) == [f"{replicas.volume}:/data"]
     assert await replicas.read() == make_files(first="one", second="two")
-    assert (await replicas.list_volumes(), await replicas.count_running()) == ([replicas.volume], 0)
+    assert await replicas.count_running() == 0
+
+    (unfinished,) = set(await replicas.list_volumes()) - {replicas.volume}
+    assert await replicas.read(unfinished) == make_files(first="o")
+
+
+@pytest.mark.long
+async def test_copy_survives_if_the_fleet_removes_the_replica_during_the_recovery(replicas: Replicas) -> None:
+    container = await replicas.add(make_files(first="one"))
+    await replicas.interrupt(Killed())
+    await container.kill()
+
+    async def remove(*_: object) -> None:
+        await container.delete(force=True)
+
+    with mock.patch.object(replicas.seeder, "_kill", remove):
+        await replicas.seeder.recover()
+    assert await replicas.read() == make_files(first="o")
 
 
 @pytest.mark.long

@@ -1,4 +1,4 @@
-"""Completes an interrupted copy into a new volume after some of its replicas have been removed.
+"""Completes an interrupted copy into a new volume after its replicas have died, and may have been removed.
 
 Release 1.4.0 removed all of them. It had first copied the directory of each one to a volume
 `VOLUME-HOSTNAME-TOKEN`, so those first copies may be all that is left. Nothing that is found here is deleted.
