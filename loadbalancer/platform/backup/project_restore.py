@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.backup.format import BackupManifest, ExternalData
 from loadbalancer.errors import BadRequestError, ConflictError
+from loadbalancer.fleet.model.backup_driver import DataLookup
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.platform.backup.data_import import StagedData, assign_nodes, make_aside_name
 from loadbalancer.platform.backup.data_plan import DataPlan, FoundData, plan_replacement
@@ -93,9 +94,18 @@ class ProjectRestore:
 
         restored = {found.data.location for found in needed}
         for (name, *_), data in saved.items():
-            if data.location in self._manifest.data and data.location not in restored:
-                reason = "no longer uses it" if name in self._running else "no longer runs here"
-                warnings.append(f"{name}: {data.describe()} is not restored, because the service {reason}")
+            if data.location not in self._manifest.data or data.location in restored:
+                continue
+
+            if name in self._running:
+                warnings.append(
+                    f"{name}: {data.describe()} is not restored, because the service no longer uses it"
+                )
+            else:
+                # The service may be the database whose rows refer to the files that would go back in time.
+                problem = f"{name} does not run here; deploy it first"
+                needed.append(FoundData(name, data, DataLookup(data.location, exists=None, problem=problem)))
+
         return needed, warnings
 
     async def _check_linked(self, plan: DataPlan) -> None:
