@@ -61,7 +61,7 @@ def test_rejects_truncated_modified_and_newer_files(format: int) -> None:
     verify(data)
     truncated = [data[:size] for size in range(0, len(data.rstrip(b"\0")), 16)]
     modified = [data.replace(part, part.upper(), 1) for part in (b"the code", b"process", b"blobs")]
-    for damaged in (*truncated, *modified, write_backup(format=3)):
+    for damaged in (*truncated, *modified, write_backup(format=4)):
         with pytest.raises(InvalidBackupError):
             verify(damaged)
 
