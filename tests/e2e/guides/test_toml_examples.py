@@ -36,6 +36,7 @@ READER_FILES = {
     "Procfile": "web: python3 app.py\nworker: python3 worker.py\n",
     ".htpasswd": ANN_ENTRY,
     "api/main.py": "",
+    "db/start.sh": "",
     "dist/index.html": "home",
     "public/index.html": "home",
     "errors/5xx.html": "sorry",
