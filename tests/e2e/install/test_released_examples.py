@@ -59,9 +59,11 @@ def test_requests_get_the_responses_that_are_shown(sample: LoadBalancer, manual:
 
 
 def find_project(manual: Manual) -> tuple[str, list[str]]:
-    """Return the README's `lb.toml`, and the commands that deploy it twice and roll it back."""
-    (table,) = manual.find_blocks("# lb.toml", "README.md")
-    (script,) = manual.find_blocks('"Version 2"', "README.md")
+    """Return the first `lb.toml` without a server, and the commands that deploy it twice and roll it back."""
+    # Release 1.4.0 has moved this example out of the README.
+    page = "README.md" if manual.find_blocks("# lb.toml", "README.md") else "getting-started.md"
+    (table,) = [block for block in manual.find_blocks("# lb.toml", page) if "[project]" not in block]
+    (script,) = manual.find_blocks('"Version 2"', page)
     return table, [line.partition("  #")[0].strip() for line in script.splitlines()]
 
 
