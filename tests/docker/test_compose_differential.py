@@ -101,9 +101,15 @@ def run_step(
                 with_restart_policy = project.list_containers(
                     "--filter=label=com.docker.compose.oneoff=False"
                 )
-                for id in project.list_containers(f"--filter=label={SERVICE_LABEL}"):
-                    docker("kill", id)  # It must not see the others exit.
-                docker("kill", *project.list_containers())
+
+                # The load balancer goes first, because it must not see the others exit. Both lists are
+                # made beforehand, because the engine lists a killed container for a moment longer.
+                balancers = project.list_containers(f"--filter=label={SERVICE_LABEL}")
+                others = [id for id in project.list_containers() if id not in balancers]
+                for id in balancers:
+                    docker("kill", id)
+                docker("kill", *others)
+
                 docker("start", *with_restart_policy)
             case _:
                 project.compose(*command.split())
