@@ -228,6 +228,7 @@ class LogCode(StrEnum):
     TRACE_EXPORT_FAILED = "trace_export_failed"
     UPLOAD_ABORTED = "upload_aborted"
     VOLUME_IN_USE = "volume_in_use"
+    VOLUME_LACKS_FILES = "volume_lacks_files"
     VOLUME_MISSING = "volume_missing"
     VOLUME_SEEDED = "volume_seeded"
     VOLUME_SEEDING_INTERRUPTED = "volume_seeding_interrupted"

@@ -9,6 +9,7 @@ import pytest
 
 from analysis.harness.docker_cli import docker, remove_fleet_state
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.user_project import BASE_IMAGE
@@ -156,3 +157,21 @@ def test_the_databases_of_all_replicas_are_kept(notes: Notes, instruction: str) 
     script = f"import sqlite3; print(*(row for row, in {query}))"
     others = docker("run", "--rm", "--volume", f"{kept}:/data", BASE_IMAGE, "python", "-c", script).split()
     assert sorted([*notes.add(), *others]) == list("1234")
+
+
+@pytest.mark.long  # `test_new_volumes.py` tests the copy.
+def test_a_first_row_during_the_deployment_of_its_volume_is_kept(notes: Notes) -> None:
+    notes.build()
+    assert_succeeds(notes.up("replicas = 1"))
+
+    # The release command runs after the volume has been looked at, and while the old replica serves.
+    write = f"import urllib.request as u; u.urlopen('http://{notes.name}:5000/rows/late')"
+    volume = f'volume = "{notes.name}-data:/data"'
+    result = notes.up("replicas = 1", volume, f'''release-command = """python -c "{write}" """''')
+
+    assert_succeeds(result)
+    assert f"{notes.name}-data-HOSTNAME" in result.stderr
+
+    warning = notes.lb.wait_for(LogCode.VOLUME_LACKS_FILES)
+    docker(*warning["remedy"].partition("run: docker ")[2].split())
+    assert notes.add() == ["late"]

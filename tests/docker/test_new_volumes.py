@@ -57,7 +57,8 @@ class Replicas:
         return ServiceSpec(image=BASE_IMAGE, volumes=(f"{self.volume}:{target}",))
 
     async def seed(self, target: str = "/data") -> list[str]:
-        return await self.seeder.seed(self.make_spec(target), nullcontext)
+        result = await self.seeder.seed(self.make_spec(target), nullcontext)
+        return [kept.copy for kept in result.conflicts]
 
     async def interrupt(self, error: BaseException) -> None:
         """Fail once the volume exists, and has a file that is cut off."""
@@ -155,6 +156,19 @@ async def test_directory_is_copied_only_if_the_program_has_changed_it(replicas: 
 
     await replicas.seed()
     assert await replicas.read() == tree
+
+
+async def test_files_that_are_written_after_the_start_of_the_deployment_are_kept(replicas: Replicas) -> None:
+    idle, busy = await replicas.add(), await replicas.add()
+    await replicas.seed()
+    await busy.put_archive("/", pack_tree(make_files(upload="late"), "data"))  # type: ignore[no-untyped-call]
+
+    for container in (idle, busy, busy):
+        await replicas.seeder.late_files.keep_files(container.id)
+
+    (kept,) = await replicas.list_volumes()
+    assert kept == f"{replicas.volume}-web-2"
+    assert await replicas.read(kept) == make_files(upload="late")
 
 
 @pytest.mark.parametrize("error", [Killed(), pytest.param(BackendError("full"), marks=pytest.mark.long)])

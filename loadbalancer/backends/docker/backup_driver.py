@@ -21,9 +21,9 @@ from loadbalancer.backends.docker.volumes.anonymous import AnonymousVolumes
 from loadbalancer.backends.docker.volumes.compose_names import ComposeVolumeResolver
 from loadbalancer.backends.docker.volumes.data_container import (
     LABEL_DATA_TOOL,
-    has_volume,
     run_container_tool,
 )
+from loadbalancer.backends.docker.volumes.named import volume_exists
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.values.mounts import list_data_mounts
 from loadbalancer.errors import BackendError
@@ -134,7 +134,7 @@ class DockerBackupDriver(EngineBackupDriver):
                 return DataLookup(data.location, exists=None)
             return await asyncio.to_thread(look_up_path, data.location)
         volume = await self._volumes.predict_source(data.name) if data.kind == "volume" else data.location
-        return DataLookup(volume, await has_volume(self._docker, volume))
+        return DataLookup(volume, await volume_exists(self._docker, volume))
 
     async def list_compose_projects(self) -> list[str]:
         label = compose_labels.LABEL_PROJECT

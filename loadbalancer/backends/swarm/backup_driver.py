@@ -12,7 +12,8 @@ from loadbalancer.artifacts.backup.format import ExternalData
 from loadbalancer.backends.docker.backup_driver import EngineBackupDriver
 from loadbalancer.backends.docker.client import engine_call, ignore_not_found
 from loadbalancer.backends.docker.images.resolver import get_image_id
-from loadbalancer.backends.docker.volumes.data_container import has_volume, run_container_tool
+from loadbalancer.backends.docker.volumes.data_container import run_container_tool
+from loadbalancer.backends.docker.volumes.named import volume_exists
 from loadbalancer.backends.swarm import volume_records
 from loadbalancer.backends.swarm.client import swarm_call
 from loadbalancer.backends.swarm.image_distribution import ImageDistributor
@@ -94,11 +95,11 @@ class SwarmBackupDriver(EngineBackupDriver):
 
         if copies:
             node_id = copies[0].node_id
-            return DataLookup(name, await has_volume(self._get_engine(node_id), name), node=node_id)
+            return DataLookup(name, await volume_exists(self._get_engine(node_id), name), node=node_id)
 
         # A volume without a record is shared by all nodes, has been given up, or has had no replica yet.
         for node_id, docker in reversed(self._engines.by_node.items()):  # This node comes first.
-            if await has_volume(docker, name):
+            if await volume_exists(docker, name):
                 return DataLookup(name, exists=True, node=node_id)
         return DataLookup(name, exists=False, node=self._engines.own_node_id)
 
@@ -147,7 +148,7 @@ class SwarmBackupDriver(EngineBackupDriver):
     async def _remove_unused_records(self, docker: Docker, records: Sequence[VolumeRecord]) -> None:
         """Undo `record_location` for the volumes that a failed restore has removed again."""
         for record in records:
-            if not record.users and not await has_volume(docker, record.source):
+            if not record.users and not await volume_exists(docker, record.source):
                 async with swarm_call("remove the record of a volume"):
                     with ignore_not_found():
                         await self._docker.configs.delete(record.config_name)

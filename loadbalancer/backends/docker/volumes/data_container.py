@@ -18,6 +18,7 @@ from loadbalancer.backends.docker.client import (
     remove_container,
 )
 from loadbalancer.backends.docker.images.resolver import resolve_image
+from loadbalancer.backends.docker.volumes.named import volume_exists
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.util.clock_and_random import wall_time
@@ -55,14 +56,6 @@ class _AttachedStreams:
             await self._stream.write_in(data)
 
 
-async def has_volume(docker: Docker, name: str) -> bool:
-    async with engine_call(f"find the volume '{name}'"):
-        with ignore_not_found():
-            await docker.volumes.get(name)  # type: ignore[no-untyped-call]
-            return True
-    return False
-
-
 @asynccontextmanager
 async def run_container_tool(
     docker: Docker, volumes: Sequence[str], own_image: str
@@ -77,7 +70,7 @@ async def run_container_tool(
         image, python = await _find_python_image(docker), "python"
 
     paths = {volume: f"/volumes/{number}" for number, volume in enumerate(volumes)}
-    created = [volume for volume in volumes if not await has_volume(docker, volume)]
+    created = [volume for volume in volumes if not await volume_exists(docker, volume)]
     config: dict[str, Any] = {
         "Image": image,
         "Entrypoint": [python, *TOOL_ARGUMENTS],

@@ -8,7 +8,7 @@ import asyncio
 import hashlib
 import io
 import tarfile
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from itertools import islice
@@ -23,9 +23,11 @@ from loadbalancer.backends.docker.client import engine_call, ignore_not_found, r
 from loadbalancer.backends.docker.containers.config import LABEL_HOSTNAME, get_labels
 from loadbalancer.backends.docker.images.files import LABEL_COPY, parse_path_status
 from loadbalancer.backends.docker.volumes.anonymous import find_unnamed_mounts
+from loadbalancer.backends.docker.volumes.named import create_volume, volume_exists
 from loadbalancer.backends.docker.volumes.writable_layer import copy_path, list_changes
 from loadbalancer.backends.docker.volumes.written_files import EngineReader, list_members
 from loadbalancer.errors import BackendError
+from loadbalancer.util.clock_and_random import new_token
 
 BLOCK_BYTES = 64 * 1024
 
@@ -67,9 +69,14 @@ async def find_sources(docker: Docker, replicas: Sequence[dict[str, Any]], targe
         return list(filter(None, await asyncio.gather(*map(find, replicas))))
 
 
+def is_kept_by_mount(details: dict[str, Any], target: str) -> bool:
+    """Return whether a container has another mount at `target` than an anonymous volume."""
+    return PurePath(target) in _list_mount_points(details) and target not in find_unnamed_mounts(details)
+
+
 async def _find_directory(docker: Docker, details: dict[str, Any], target: str) -> Directory | None:
-    """Return the directory at `target`, unless there is none, or a named volume or another mount keeps it."""
-    if PurePath(target) in _list_mount_points(details) and target not in find_unnamed_mounts(details):
+    """Return the directory at `target`, unless there is none, or a mount keeps it."""
+    if is_kept_by_mount(details, target):
         return None
 
     with ignore_not_found():
@@ -140,6 +147,19 @@ async def copy_directory(docker: Docker, source: Directory, volume: str) -> None
         engine_call(f"copy {source.path} from {source.name} to the volume {volume}", timeout=None),
     ):
         await copy_path(docker, source.container_id, target.container_id, str(source.path), str(_COPY_ROOT))
+
+
+async def copy_to_separate_volume(
+    docker: Docker, source: Directory, volume: str, labels: Mapping[str, str] | None = None
+) -> str:
+    """Copy a directory that cannot go into `volume` to a new volume of its own, and return that one."""
+    name = f"{volume}-{source.name}"
+    if await volume_exists(docker, name):
+        name += f"-{new_token(4)}"
+
+    await create_volume(docker, name, labels)
+    await copy_directory(docker, source, name)
+    return name
 
 
 async def merge_directories(docker: Docker, sources: Sequence[Directory], volume: str) -> list[Directory]:

@@ -17,6 +17,7 @@ from loadbalancer.backends.docker.images.resolver import get_image_id
 from loadbalancer.backends.docker.volumes.directories import (
     Directory,
     copy_directory,
+    copy_to_separate_volume,
     merge_directories,
     open_volume,
 )
@@ -60,7 +61,7 @@ async def salvage_volume(
     replicas: Sequence[Directory],
     image: str,
 ) -> None:
-    """Fill a volume anew with everything that is left of its files. May raise `BackendError`.
+    """Fill a volume again with everything that is left of its files. May raise `BackendError`.
 
     Args:
         copies: The first copies, by hostname.
@@ -92,11 +93,8 @@ async def salvage_volume(
         conflicting = await merge_directories(docker, ordered, volume)
 
     # The containers are about to be removed, so their files need a volume too.
-    for replica in conflicting:
-        if replica in replicas:
-            kept.append(f"{volume}-{replica.name}-{new_token(4)}")
-            await create_volume(docker, kept[-1])
-            await copy_directory(docker, replica, kept[-1])
+    containers = [source for source in conflicting if source in replicas]
+    kept += [await copy_to_separate_volume(docker, source, volume) for source in containers]
 
     log_unused_copies(volume, kept)
 

@@ -73,7 +73,7 @@ async def test_says_why_it_cannot_read_a_volume(nodes: list[str], advice: str) -
 
 
 async def test_a_restore_creates_volumes_where_their_users_can_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(backup_driver, "has_volume", AsyncMock(return_value=False))
+    monkeypatch.setattr(backup_driver, "volume_exists", AsyncMock(return_value=False))
     monkeypatch.setattr(LocalVolumes, "is_shared", AsyncMock(return_value=False))
     users = [
         VolumeUser(ServiceSpec(), ["cache", "uploads"]),
@@ -94,7 +94,7 @@ async def test_a_restore_creates_volumes_where_their_users_can_run(monkeypatch: 
 async def test_a_failed_restore_removes_only_the_records_that_it_made(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(backup_driver, "has_volume", AsyncMock(return_value=False))
+    monkeypatch.setattr(backup_driver, "volume_exists", AsyncMock(return_value=False))
     monkeypatch.setattr(backup_driver, "run_container_tool", Mock(side_effect=BackendError("no image")))
     new = VolumeRecord.create("rows", "peer", "peer")
     used = replace(VolumeRecord.create("uploads", "peer", "peer"), users=frozenset({"shop.web-1"}))
