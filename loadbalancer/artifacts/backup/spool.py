@@ -108,11 +108,11 @@ class Spool:
         self._file.close()
 
     def check_space(self, size: int) -> None:
-        """Check that the disk has room for `size` more bytes. A little data needs only a little reserve."""
+        """Check that the disk has space for `size` more bytes. A little data needs only a little reserve."""
         check_space(self._directory, size + min(self._reserve, self._size + size))
 
     def has_ample_space(self, size: int) -> bool:
-        """Return whether a copy that is merely useful leaves room for those that are needed."""
+        """Return whether a copy that is merely useful leaves space for those that are needed."""
         return 4 * (self._size + size) + self._reserve <= shutil.disk_usage(self._directory).free
 
     def update(self, copy: SpooledFile, file: IO[bytes], size: int) -> bool:

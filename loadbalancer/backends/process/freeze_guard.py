@@ -37,9 +37,9 @@ def list_trees(leaders: Collection[int]) -> list[ProcessStatus]:
     """
     members: dict[int, ProcessStatus] = {}
     others = list(_iter_processes())
-    while found := [one for one in others if one.session in leaders or one.parent in members]:
-        members.update((one.pid, one) for one in found)
-        others = [one for one in others if one.pid not in members]
+    while found := [process for process in others if process.session in leaders or process.parent in members]:
+        members.update((process.pid, process) for process in found)
+        others = [process for process in others if process.pid not in members]
     return list(members.values())
 
 
@@ -57,9 +57,9 @@ def _stop_trees(leaders: Collection[int], stopped: list[int]) -> None:
     stopped, which a shell would take for Ctrl-Z.
     """
     seen: set[int] = set()
-    while new := {one.pid: one for one in list_trees(leaders) if one.pid not in seen}:
-        parents = [one for one in new.values() if one.parent not in new]
-        seen.update(one.pid for one in parents)
+    while new := {process.pid: process for process in list_trees(leaders) if process.pid not in seen}:
+        parents = [process for process in new.values() if process.parent not in new]
+        seen.update(process.pid for process in parents)
 
         signalled = []
         for process in parents:
@@ -95,7 +95,7 @@ def _is_running(pid: int) -> bool:
             for thread in os.listdir(f"/proc/{pid}/task"):
                 states += _read_stat(f"/proc/{pid}/task/{thread}")[:1]
     else:
-        states = [one.state for one in _iter_processes() if one.pid == pid]
+        states = [process.state for process in _iter_processes() if process.pid == pid]
     return any(state not in "TtZX" for state in states)
 
 

@@ -66,7 +66,7 @@ def share_pip_sources(folder: Path, environ: Mapping[str, str]) -> dict[str, str
     # The variable is a list that spaces separate, and a URL has none.
     variables = {"UV_CONSTRAINT": " ".join([*environ.get("UV_CONSTRAINT", "").split(), *constraints])}
 
-    # Like pip, uv must go on to the next index if one has a package only in other versions.
+    # Like pip, uv must try the next index if one has a package only in other versions.
     if sources.extra_index_urls:
         variables["UV_INDEX_STRATEGY"] = environ.get("UV_INDEX_STRATEGY", "unsafe-first-match")
     return variables

@@ -147,7 +147,7 @@ def format_removal(records: Iterable[VolumeRecord]) -> str:
 
 
 def describe_unavailable(records: Sequence[VolumeRecord], nodes: Mapping[str, SwarmNode]) -> str:
-    """Explain why the node of `records` cannot run their user, how to mend that, and how to give up."""
+    """Explain why the node of `records` cannot run their user, how to fix that, and how to give up."""
     node = nodes.get(records[0].node_id)
     name = records[0].get_node_name(nodes)
 

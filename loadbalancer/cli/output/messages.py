@@ -10,7 +10,7 @@ from typing import IO
 from loadbalancer.util.printable import make_printable
 
 MAX_WIDTH = 100
-"""Longer lines are hard to read, even if the terminal has room for them."""
+"""Longer lines are hard to read, even if the terminal is wide enough."""
 
 _COMMAND = re.compile(r"`[^`]*`|(?<=run: ).*")
 

@@ -137,7 +137,7 @@ def _choose_command(
 
     uv_options = []
     if arguments and "--extra-index-url" in text:
-        # Like pip, uv must go on to the next index if one has a package only in other versions.
+        # Like pip, uv must try the next index if one has a package only in other versions.
         uv_options = ["--index-strategy", "unsafe-first-match"]
 
     if file == "uv.lock":

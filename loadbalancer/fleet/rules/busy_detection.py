@@ -3,7 +3,7 @@
 A server that handles one request at a time, such as gunicorn with one worker or a blocking `async` handler,
 cannot respond to heartbeats while it works and looks hung. Timeouts therefore prove nothing while a request
 is in flight or a stream is open. Such a replica gets no new requests, and is kept for at most the response
-timeout. Data on a stream does not extend that time, because one thread of a hung program can go on sending
+timeout. Data on a stream does not extend that time, because one thread of a hung program can keep sending
 keep-alive messages for ever.
 
 Telling busy from hung can take a minute, and the capacity is needed sooner, so the replica gets a replacement
