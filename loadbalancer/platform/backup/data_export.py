@@ -25,7 +25,12 @@ from loadbalancer.platform.backup.inventory import list_data, list_detached_volu
 from loadbalancer.platform.backup.lease import Lease
 from loadbalancer.platform.backup.live_copy import LiveCopy, Source
 from loadbalancer.platform.backup.quiescing import keep_stopped, quiesce, select_writers
-from loadbalancer.platform.backup.unsaved_data import check_unsaved_data, reject_data_loss
+from loadbalancer.platform.backup.unsaved_data import (
+    check_unsaved_data,
+    is_diverged,
+    list_diverged_paths,
+    reject_data_loss,
+)
 from loadbalancer.platform.control.service_controller import ServiceController
 
 MAX_LISTED_FILES = 10
@@ -144,13 +149,18 @@ class DataExporter:
 
             # The service does not write to these, so a move need not stop it for them.
             detached = await list_detached_volumes(controller.backend, controller.service.desired)
+            diverged = await list_diverged_paths(controller.service)
 
             for data in (*mounted, *detached):
                 if not data.is_copyable or data.location in excluded:
                     continue
 
                 lookup = await look_up(controller.backend, data)
-                if lookup.exists is None:
+                if is_diverged(data, diverged):
+                    inventory.problems.append(
+                        f"{name}: {data.describe()} is out of date, because the program uses its own copy"
+                    )
+                elif lookup.exists is None:
                     problem = lookup.problem or "the load balancer cannot reach it"
                     inventory.problems.append(f"{name}: {data.describe()} cannot be read: {problem}")
                 elif lookup.exists:

@@ -22,13 +22,13 @@ from loadbalancer.artifacts.folders.manager import FolderManager
 from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.config.services import is_sample
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError
-from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.platform.backup.data_export import DataExporter
 from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes, look_up
-from loadbalancer.platform.backup.unsaved_data import check_unsaved_data
+from loadbalancer.platform.backup.unsaved_data import check_unsaved_data, is_diverged, list_diverged_paths
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
+from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.util.clock_and_random import to_datetime, wall_time
 
@@ -49,7 +49,7 @@ class BackupExporter:
         reject_compose_project(desired.wanted)
         active = index_by_name(desired.services)
         started = {
-            name: (controller.backend, controller.service.desired)
+            name: (controller.service, controller.service.desired)
             for name, controller in self._manager.controllers.items()
             if controller.is_open
         }
@@ -66,10 +66,10 @@ class BackupExporter:
                 active=active.get(entry.name, entry).model_dump(mode="json", exclude_defaults=True),
             )
             if entry.name in started:
-                backend, state = started[entry.name]
+                running, state = started[entry.name]
                 if self.data.is_in_maintenance_for_move(entry.name):
                     state = state.set_maintenance(False)
-                service = await _add_versions(service, backend, state, problems, notes)
+                service = await _add_versions(service, running, state, problems, notes)
                 if _runs_in_working_directory(state):
                     notes.append(
                         f"{entry.name} has no uploaded code; install its programs and files on the new server"
@@ -147,13 +147,15 @@ def _runs_in_working_directory(state: DesiredFleet) -> bool:
 
 
 async def _add_versions(
-    service: ServiceBackup, backend: Backend, state: DesiredFleet, problems: list[str], notes: list[str]
+    service: ServiceBackup, running: Service, state: DesiredFleet, problems: list[str], notes: list[str]
 ) -> ServiceBackup:
     """Return `service` with its state, code and data.
 
     Code that is gone is added to `problems`, and a volume that does not exist to `notes`.
     """
+    backend = running.backend
     driver = backend.backup_driver()
+
     images = set()
     folders = set()
     for version in state.versions:
@@ -173,8 +175,10 @@ async def _add_versions(
     # What the application has not created yet is not missing on the next server either. Any other persistent
     # path or volume is listed, and the client fails unless it gets all of it.
     data = []
+    diverged = await list_diverged_paths(running)
     for needed in await list_data(backend, state):
-        if not needed.is_copyable or (await look_up(backend, needed)).exists is not False:
+        is_known_to_exist = not needed.is_copyable or is_diverged(needed, diverged)
+        if is_known_to_exist or (await look_up(backend, needed)).exists is not False:
             data.append(needed)
         elif needed.kind == "volume":
             notes.append(f"{service.name}: {needed.describe()} does not exist, so it has nothing to save")
