@@ -80,7 +80,7 @@ def test_good_version_survives_failed_change_prune_and_restart(
         # The tag still points to the rejected build.
         assert (apply('label = {team = "a"}'), get_serving()) == (0, (b"Server-1 3", good))
         assert (apply('user = "nonesuch"'), get_serving()) == (1, (b"Server-1 3", good))
-        assert (run("rollback"), get_serving()) == (0, (b"Server-1 1", good))
+        assert (run("rollback", "1"), get_serving()) == (0, (b"Server-1 1", good))
 
         assert lb.stop() == 0
         wait_until_replicas_are_gone(anchor)
