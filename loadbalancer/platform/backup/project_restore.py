@@ -11,8 +11,9 @@ from loadbalancer.platform.backup.data_import import StagedData, assign_nodes, m
 from loadbalancer.platform.backup.data_plan import DataPlan, FoundData, plan_replacement
 from loadbalancer.platform.backup.inventory import list_data, locate_links, look_up
 from loadbalancer.platform.backup.quiescing import Controllers, check_stoppable, quiesce, select_writers
-from loadbalancer.platform.backup.unsaved_data import DIVERGED_ADVICE, list_diverged_paths
+from loadbalancer.platform.backup.unsaved_data import list_diverged_paths
 from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.platform.plan.data_notes import advise_on_replaced_link
 
 
 class ProjectRestore:
@@ -116,7 +117,7 @@ class ProjectRestore:
                 if (name, str(path)) in replaced:
                     raise ConflictError(
                         f"{name} has its own copy of {path} instead of the persistent data, so it would not "
-                        f"read the restored one; {DIVERGED_ADVICE}",
+                        f"read the restored one; {advise_on_replaced_link(name, path)}",
                         code=ErrorCode.CONFLICT,
                     )
 

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import shutil
 import signal
 import sqlite3
@@ -57,6 +58,25 @@ replicas = 1
 heartbeat-timeout = {HEARTBEAT_TIMEOUT}
 keep-versions = 2
 skew-window = 0
+"""
+
+RENAMING_APP = """
+import os
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        rows = open("FILE").read() if os.path.exists("FILE") else ""
+        if self.path[1:].isdigit():
+            rows += self.path[1:]
+            with open("FILE.tmp", "w") as file:
+                file.write(rows)
+            os.rename("FILE.tmp", "FILE")
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(rows.encode())
+
+HTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
 """
 
 PERSIST = 'persist = ["db.sqlite3", "media"]'
@@ -216,3 +236,34 @@ def test_failed_up_removes_no_path(tmp_path: Path) -> None:
 
         assert_succeeds(up(lb, tmp_path, 3, ""))
         assert get(lb, "/").json == []
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("persist", ['persist = "db.json"', ""])
+def test_advised_steps_keep_a_file_that_the_program_saves_by_renaming(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, persist: str
+) -> None:
+    def write_project(file: str, options: str) -> None:
+        write_files(tmp_path, {"app.py": RENAMING_APP.replace("FILE", file), "lb.toml": TABLE + options})
+
+    with LoadBalancer(replicas=1) as lb:
+        monkeypatch.chdir(tmp_path)
+        write_files(tmp_path, {"db.json": ""})
+        write_project("db.json", persist)
+        assert_succeeds(run_in(tmp_path, lb, "up"))
+        get(lb, "/1")
+
+        write_project("./db.json", persist)
+        refused = run_in(tmp_path, lb, "up")
+        assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
+
+        write_project("data/db.json", 'persist = "data/"')
+        steps = re.findall(r"`loadbalancer ([^`]*)`", refused.stderr)
+        assert len(steps) == 4
+        for step in steps:
+            assert_succeeds(loadbalancer(*shlex.split(step), env={"LB_URL": url_of(lb)}))
+        assert get(lb, "/2").body == b"12"
+
+        write_project("./data/db.json", 'persist = "data/"')
+        assert_succeeds(run_in(tmp_path, lb, "up"))
+        assert get(lb, "/").body == b"12"
