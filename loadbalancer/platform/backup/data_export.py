@@ -217,6 +217,21 @@ class DataExporter:
         if self._move is not None and self._move.lease.id == id:
             await self._move.lease.release()
 
+    async def resume_project(self, resumed: ServiceController) -> None:
+        """Start the other services that a move has stopped together with one that has just resumed. A site
+        is of no use without its database.
+        """
+        writers = select_writers(self._controllers, {resumed.project})
+        if resumed not in writers.values():
+            return
+
+        for name, controller in writers.items():
+            fleet = controller.service.fleet
+            if self.is_in_maintenance_for_move(name):
+                await fleet.pauses.stop_maintenance()
+            elif MOVED in fleet.replica_set.quiesced_by:  # The user's own maintenance mode stays.
+                fleet.replica_set.end_quiescing(MOVED)
+
     async def close(self) -> None:
         if self._move is not None:
             await self._move.lease.release()
