@@ -18,6 +18,24 @@ class ProcessTarget:
     service: str
     process: str = ""
 
+    def check_scalable(self, client: AdminClient) -> None:
+        """Raise `CommandError` unless the service has the target's type, which is web by default."""
+        if self.process:
+            self.list_hostnames(client)
+            return
+
+        try:
+            names = [kind["name"] for kind in client.for_service(self.service).list_processes()["processes"]]
+        except EndpointNotFoundError:  # An earlier release has only web replicas.
+            return
+
+        if names and "web" not in names:
+            prefix = f"{self.service}." if self.service and not client.service else ""
+            raise CommandError(
+                f"the service has no web process; name a process type, as in {prefix}{names[0]}=N",
+                code=ErrorCode.UNKNOWN_PROCESS_TYPE,
+            )
+
     def list_hostnames(self, client: AdminClient) -> list[str]:
         """Return the hostnames of the target's replicas. Raise `CommandError` if the type does not exist."""
         client = client.for_service(self.service)
