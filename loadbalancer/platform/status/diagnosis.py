@@ -133,6 +133,8 @@ class DiagnosisInputs:
         failing_healthchecks: The web replicas in rotation that fail the `healthcheck` of a Compose service.
         failing_worker_healthchecks: The running workers that do so.
         is_frozen: Whether a freeze is the reason for `PAUSED`.
+        is_moved: Whether `backup --move` has stopped the service.
+        stopped_process: A process type of a service that has nothing but workers, and none of those.
     """
 
     service: str = ""
@@ -154,6 +156,8 @@ class DiagnosisInputs:
     failing_healthchecks: Sequence[ReplicaProblem] = ()
     failing_worker_healthchecks: Sequence[ReplicaProblem] = ()
     is_frozen: bool = False
+    is_moved: bool = False
+    stopped_process: str = ""
 
     def format_command(self, name: str, *arguments: str) -> Message:
         """Return a command for this service, in backticks, as a part of a hint."""
@@ -277,6 +281,14 @@ def _diagnose_healthchecks(inputs: DiagnosisInputs) -> Diagnosis | None:
 
 
 def _diagnose_processes(inputs: DiagnosisInputs) -> Diagnosis:
+    if inputs.is_moved:
+        hint = Message("to call off the move, run ", inputs.format_command("resume"))
+        return Diagnosis(ServiceStatus.MAINTENANCE, "`backup --move` has stopped it until `resume`", hint)
+    if inputs.stopped_process and not inputs.blocker:
+        command = inputs.format_command("scale", f"{inputs.stopped_process}=1")
+        hint = Message("run ", command, " to start a replica")
+        return Diagnosis(ServiceStatus.STOPPED, "no replica runs: the service is scaled to 0", hint)
+
     web = _diagnose_web(inputs) if inputs.has_web or inputs.blocker else Diagnosis(ServiceStatus.SERVING)
     problem = _find_worst_problem(replace(inputs, replica_problems=inputs.worker_problems))
     if problem is None or web.state not in (ServiceStatus.SERVING, ServiceStatus.ASLEEP):

@@ -10,6 +10,7 @@ import structlog
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_load import ReportedLoad
+from loadbalancer.fleet.model.replica_set import MOVED
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.state.rollback import find_default_target
@@ -192,6 +193,9 @@ class StatusMonitor:
         if blocker == fleet.replica_set.problem:
             blocker = ""
 
+        has_web = spec.has_web or not (spec.processes or spec.cron) or snapshot.static is not None
+        is_stopped = fleet.version is not None and not (has_web or spec.cron or workers)
+
         return DiagnosisInputs(
             service=fleet.name,
             desired=len(members),
@@ -220,7 +224,9 @@ class StatusMonitor:
                 for worker in workers
                 if (reason := worker.display_reason)
             ],
-            has_web=spec.has_web or not (spec.processes or spec.cron) or snapshot.static is not None,
+            has_web=has_web,
+            is_moved=MOVED in fleet.replica_set.quiesced_by,
+            stopped_process=spec.processes[0].name if is_stopped else "",
             is_external=bool(spec.upstream),
             has_static_files=snapshot.static is not None,
             workers_up=sum(worker.serving_instance is not None for worker in workers),
