@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.artifacts.backup.format import DataArchive, ExternalData, ServiceBackup
+from loadbalancer.artifacts.backup.format import DataArchive, ExternalData, ServerBackup, ServiceBackup
 from loadbalancer.config.values.data_paths import FILE_PREFIX
 from loadbalancer.errors import BadRequestError
 
@@ -40,6 +40,15 @@ def list_declared(services: Iterable[ServiceBackup]) -> list[ServiceData]:
             if data.is_copyable:
                 declared.setdefault(data.location, ServiceData(service.name, data))
     return list(declared.values())
+
+
+def list_expected(server: ServerBackup) -> list[ServiceData]:
+    """Return all the data that a whole backup has, unless the user excludes it."""
+    expected = {entry.data.location: entry for entry in list_declared(server.services)}
+    for service, removed in server.removed_data.items():
+        for data in removed:
+            expected.setdefault(data.location, ServiceData(service, data))
+    return list(expected.values())
 
 
 def list_lacking(declared: Iterable[ServiceData], archives: Mapping[str, DataArchive]) -> list[ServiceData]:

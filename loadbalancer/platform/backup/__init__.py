@@ -3,6 +3,7 @@
 The modules, in reading order:
 
 - `export`: describes the services for a backup, and streams their code.
+- `removed_services`: finds the data of services that `down` has removed from a project.
 - `inventory`: finds the persistent paths and volumes of a service.
 - `data_export`: streams that data.
 - `live_copy`: copies it as of one instant, with a freeze if need be.

@@ -25,6 +25,7 @@ from loadbalancer.platform.backup.inventory import list_data, list_detached_volu
 from loadbalancer.platform.backup.lease import Lease
 from loadbalancer.platform.backup.live_copy import LiveCopy, Source
 from loadbalancer.platform.backup.quiescing import keep_stopped, quiesce, select_writers
+from loadbalancer.platform.backup.removed_services import RemovedServices
 from loadbalancer.platform.backup.unsaved_data import (
     check_unsaved_data,
     is_diverged,
@@ -80,8 +81,9 @@ class _Move:
 class DataExporter:
     """Copies the data of the services in `controllers`, which changes as services come and go."""
 
-    def __init__(self, controllers: Mapping[str, ServiceController]) -> None:
+    def __init__(self, controllers: Mapping[str, ServiceController], removed: RemovedServices) -> None:
         self._controllers = controllers
+        self._removed = removed
         self._move: _Move | None = None
         self._moved_while_serving: set[str] = set()
 
@@ -166,6 +168,14 @@ class DataExporter:
                 elif lookup.exists:
                     source = Source(name, controller, data, lookup.node, number=len(inventory.sources))
                     inventory.sources.setdefault(data.location, source).users[name] = controller
+
+        # A service that runs may have taken over the volume of a removed one.
+        for name, data in await self._removed.list_data():
+            if data.location not in excluded and data.location not in inventory.sources:
+                inventory.problems.append(
+                    f"{name}: {data.describe()} cannot be saved, because `down` has removed the service; "
+                    f"bring it back with `up`, or give it up with `forget {name}`"
+                )
         return inventory
 
     async def _begin_move(self, projects: set[str], id: str = "") -> _Move:

@@ -24,6 +24,7 @@ from loadbalancer.config.services import is_sample
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError
 from loadbalancer.platform.backup.data_export import DataExporter
 from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes, look_up
+from loadbalancer.platform.backup.removed_services import RemovedServices
 from loadbalancer.platform.backup.unsaved_data import check_unsaved_data, is_diverged, list_diverged_paths
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
@@ -36,10 +37,13 @@ from loadbalancer.util.clock_and_random import to_datetime, wall_time
 class BackupExporter:
     """Reads what a backup contains. Only a move changes anything."""
 
-    def __init__(self, context: BalancerProcessContext, manager: ServiceManager) -> None:
+    def __init__(
+        self, context: BalancerProcessContext, manager: ServiceManager, removed: RemovedServices
+    ) -> None:
         self._context = context
         self._manager = manager
-        self.data = DataExporter(manager.controllers)
+        self._removed = removed
+        self.data = DataExporter(manager.controllers, removed)
 
     async def describe(self) -> ServerBackup:
         from loadbalancer.platform.backup.certificates import export_certificates  # It imports cryptography.
@@ -82,6 +86,10 @@ class BackupExporter:
         unsaved = await check_unsaved_data(self._manager.controllers)
         notes += (f"the backup has no reliable copy of some files of {format_note(note)}" for note in unsaved)
 
+        removed_data: dict[str, tuple[ExternalData, ...]] = {}
+        for name, data in await self._removed.list_data():
+            removed_data[name] = (*removed_data.get(name, ()), data)
+
         return ServerBackup(
             format=BACKUP_FORMAT,
             release=__version__,
@@ -93,6 +101,7 @@ class BackupExporter:
             certificates=await asyncio.to_thread(export_certificates, settings),
             notes=tuple(notes),
             problems=tuple(problems),
+            removed_data=removed_data,
         )
 
     def export(self, service: str, artifact: str, known_layers: Collection[str]) -> AsyncGenerator[bytes]:

@@ -18,13 +18,17 @@ async def list_data(backend: Backend, state: DesiredFleet) -> list[ExternalData]
     data = []
     for version in state.versions:
         if version.number in state.serving_versions:
-            data += await _list_mounts(backend, version)
+            data += await list_mounts(backend, version)
 
     if any(version.spec.files for version in state.versions):
-        for path in parse_paths(backend.folders().get_persist()):
-            location = await asyncio.to_thread(_locate, backend, str(path))
-            data.append(ExternalData(kind="persistent path", name=str(path), location=location))
+        paths = parse_paths(backend.folders().get_persist())
+        data += [await describe_persistent_path(backend, str(path)) for path in paths]
     return list(dict.fromkeys(data))
+
+
+async def describe_persistent_path(backend: Backend, path: str) -> ExternalData:
+    location = await asyncio.to_thread(_locate, backend, path)
+    return ExternalData(kind="persistent path", name=path, location=location)
 
 
 async def list_detached_volumes(backend: Backend, state: DesiredFleet) -> list[ExternalData]:
@@ -33,13 +37,13 @@ async def list_detached_volumes(backend: Backend, state: DesiredFleet) -> list[E
     retained: list[ExternalData] = []
     for version in state.versions:
         group = mounted if version.number in state.serving_versions else retained
-        group += await _list_mounts(backend, version)
+        group += await list_mounts(backend, version)
 
     volumes = [data for data in dict.fromkeys(retained) if data.kind == "volume" and data not in mounted]
     return [data for data in volumes if (await look_up(backend, data)).exists is not False]
 
 
-async def _list_mounts(backend: Backend, version: ServiceVersion) -> list[ExternalData]:
+async def list_mounts(backend: Backend, version: ServiceVersion) -> list[ExternalData]:
     data = await backend.backup_driver().list_data(version.spec)
     seeder = backend.volume_seeder()
     if seeder is None:

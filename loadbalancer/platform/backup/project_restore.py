@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.backup.format import BackupManifest, ExternalData
+from loadbalancer.artifacts.backup.selection import ServiceData
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.fleet.model.backup_driver import DataLookup
 from loadbalancer.fleet.model.replica import Replica
@@ -22,15 +23,22 @@ class ProjectRestore:
     Args:
         name: A project of the backup, or a service that belongs to none.
         exclude: The names of the persistent paths and volumes that stay as they are.
+        removed: The data of the project's services that `down` has removed.
     """
 
     def __init__(
-        self, controllers: Controllers, manifest: BackupManifest, name: str, exclude: Sequence[str]
+        self,
+        controllers: Controllers,
+        manifest: BackupManifest,
+        name: str,
+        exclude: Sequence[str],
+        removed: Sequence[ServiceData] = (),
     ) -> None:
         self._controllers = controllers
         self._manifest = manifest
         self._name = name
         self._exclude = exclude
+        self._removed = removed
         self._services = [service for service in manifest.services if service.owner == name]
         if not self._services:
             names = ", ".join(sorted({service.owner for service in manifest.services}))
@@ -103,10 +111,9 @@ class ProjectRestore:
                     f"{name}: {data.describe()} is not restored, because the service no longer uses it"
                 )
             else:
-                # The service may be the database whose rows refer to the files that would go back in time.
-                problem = f"{name} does not run here; deploy it first"
-                needed.append(FoundData(name, data, DataLookup(data.location, exists=None, problem=problem)))
+                needed.append(_describe_unreachable(name, data))
 
+        needed += [_describe_unreachable(name, data) for name, data in self._removed]
         return needed, warnings
 
     async def _check_linked(self, plan: DataPlan) -> None:
@@ -167,6 +174,14 @@ class ProjectRestore:
             if failure := await _wait_for_replicas(controller, counts[name]):
                 failures.append(f"{name}: {failure}")
         return failures
+
+
+def _describe_unreachable(service: str, data: ExternalData) -> FoundData:
+    """Describe the data of a service that does not run, which refuses the restore unless it is excluded. The
+    service may be the database whose rows refer to the files that would go back in time.
+    """
+    problem = f"{service} does not run here; deploy it first"
+    return FoundData(service, data, DataLookup(data.location, exists=None, problem=problem))
 
 
 def _make_key(service: str, data: ExternalData) -> tuple[str, str, str, tuple[str, int] | None]:

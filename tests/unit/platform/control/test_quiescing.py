@@ -25,7 +25,7 @@ async def test_no_container_with_data_is_removed(world: ControlPlaneRig) -> None
             assert not engine.running
 
     async def move() -> None:
-        await anext(DataExporter(world.controllers).export(is_move=True))
+        await anext(DataExporter(world.controllers, mock.Mock()).export(is_move=True))
 
     database = WrittenFile(PurePath("/data/rows.db"), FileKind.DATABASE, PurePath("/data"))
     found = mock.AsyncMock(return_value=ContainerData("web-1", [database]))
@@ -42,7 +42,7 @@ async def test_no_container_with_data_is_removed(world: ControlPlaneRig) -> None
 @scenario
 async def test_move_warns_if_maintenance_mode_cannot_be_stored(world: ControlPlaneRig) -> None:
     await world.start(service_table("web"))
-    exporter = DataExporter(world.controllers)
+    exporter = DataExporter(world.controllers, mock.Mock())
     move = await world.lb.spawn(exporter._begin_move({""}))
 
     full = BackendError("the disk is full", code=ErrorCode.STORAGE_ERROR)
