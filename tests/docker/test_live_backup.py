@@ -59,7 +59,7 @@ DATABASES = {
         "mariadbd --user=mysql --bind-address=0.0.0.0 --socket=/tmp/socket --pid-file=/var/lib/mysql/pid "
         "--skip-grant-tables --skip-name-resolve --init-file=/init.sql",
         "mariadb-admin --host 127.0.0.1 ping",
-        "mariadb-check --host NAME --extended --all-databases",
+        "mariadb-check --host NAME --skip-ssl --extended --all-databases",
     ),
     "redis": Database(
         "FROM redis:8\nENTRYPOINT []",
