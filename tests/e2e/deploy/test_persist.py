@@ -264,6 +264,11 @@ def test_advised_steps_keep_a_file_that_the_program_saves_by_renaming(
             assert_succeeds(loadbalancer(*shlex.split(step), env={"LB_URL": url_of(lb)}))
         assert get(lb, "/2").body == b"12"
 
+        # The earlier version writes to the old place again, and the same step must not replace the data.
+        assert_succeeds(run_in(tmp_path, lb, "rollback", "--yes"))
+        get(lb, "/3")
+        assert loadbalancer(*shlex.split(steps[1]), env={"LB_URL": url_of(lb)}).returncode == 1
+
         write_project("./data/db.json", 'persist = "data/"')
-        assert_succeeds(run_in(tmp_path, lb, "up"))
+        assert_succeeds(run_in(tmp_path, lb, "up", "--yes"))
         assert get(lb, "/").body == b"12"
