@@ -163,10 +163,14 @@ async def test_files_that_are_written_after_the_start_of_the_deployment_are_kept
     await replicas.seed()
     await busy.put_archive("/", pack_tree(make_files(upload="late"), "data"))  # type: ignore[no-untyped-call]
 
+    # The next deployment begins while the old replicas are still stopping, and the volume exists by then.
+    await create_volume(replicas.docker, replicas.volume)
+    await replicas.seed()
+
     for container in (idle, busy, busy):
         await replicas.seeder.late_files.keep_files(container.id)
 
-    (kept,) = await replicas.list_volumes()
+    _, kept = await replicas.list_volumes()
     assert kept == f"{replicas.volume}-web-2"
     assert await replicas.read(kept) == make_files(upload="late")
 

@@ -25,22 +25,19 @@ log = structlog.get_logger(__name__)
 
 
 class _WatchedReplica(NamedTuple):
-    """A container's inspect data, and the mounts that it lacks and below which it had no files."""
+    """A container's inspect data, and the mounts that it lacks and below which it had no files, by target."""
 
     details: dict[str, Any]
-    mounts: list[Mount]
+    mounts: dict[str, Mount]
 
 
 class LateFileWatcher:
-    """Watches the replicas that ran when the latest deployment began. Methods may raise `BackendError`."""
+    """Watches replicas from the start of a deployment until their removal. Methods may raise `BackendError`."""
 
     def __init__(self, docker: Docker) -> None:
         self._docker = docker
         self._watched: dict[str, _WatchedReplica] = {}
         """The replicas, by the ID of their container."""
-
-    def clear(self) -> None:
-        self._watched.clear()
 
     async def watch(self, replicas: Sequence[dict[str, Any]], mounts: Sequence[Mount]) -> list[Mount]:
         """Remember and return the mounts that replicas lack, and below which they have no files yet."""
@@ -48,18 +45,25 @@ class LateFileWatcher:
         for details in replicas:
             lacking = [mount for mount in mounts if not is_kept_by_mount(details, mount.target)]
             unused = [mount for mount in lacking if not await self._find_files(details, mount)]
-
-            self._watched[details["Id"]] = _WatchedReplica(details, unused)
             watched += unused
+
+            # A replica may still be stopping when the next deployment begins, so its mounts only add up.
+            replica = self._watched.setdefault(details["Id"], _WatchedReplica(details, {}))
+            replica.mounts.update((mount.target, mount) for mount in unused)
         return [mount for mount in mounts if mount in watched]
+
+    def unwatch(self, target: str) -> None:
+        """Stop watching a directory, because a new volume has got the files of all replicas there."""
+        for replica in self._watched.values():
+            replica.mounts.pop(target, None)
 
     async def keep_files(self, container_id: str) -> None:
         """Copy what a container has written there since. This must precede its removal."""
-        replica = self._watched.get(container_id)
+        if (replica := self._watched.get(container_id)) is None:
+            return
 
-        # A mount leaves the list only after its copy, because a stop that fails is tried again.
-        while replica and replica.mounts:
-            mount = replica.mounts[-1]
+        # A mount is dropped only after its copy, because a stop that fails is tried again.
+        for mount in list(replica.mounts.values()):
             if source := await self._find_files(replica.details, mount):
                 copy = await copy_to_separate_volume(self._docker, source, mount.source)
                 log.warning(
@@ -69,7 +73,7 @@ class LateFileWatcher:
                     replica=source.name,
                     remedy=SeparateCopy(mount.source, source.name, copy).describe_remedy(),
                 )
-            replica.mounts.pop()
+            replica.mounts.pop(mount.target, None)
 
         self._watched.pop(container_id, None)
 
