@@ -134,7 +134,7 @@ class DiagnosisInputs:
         failing_worker_healthchecks: The running workers that do so.
         is_frozen: Whether a freeze is the reason for `PAUSED`.
         is_moved: Whether `backup --move` has stopped the service.
-        stopped_process: A process type of a service that has nothing but workers, and none of those.
+        stopped_process: A process type of a service without a web process, if all its types are scaled to 0.
     """
 
     service: str = ""
@@ -282,8 +282,9 @@ def _diagnose_healthchecks(inputs: DiagnosisInputs) -> Diagnosis | None:
 
 def _diagnose_processes(inputs: DiagnosisInputs) -> Diagnosis:
     if inputs.is_moved:
+        problem = "it stays stopped after `backup --move`, until `resume`"
         hint = Message("to call off the move, run ", inputs.format_command("resume"))
-        return Diagnosis(ServiceStatus.MAINTENANCE, "`backup --move` has stopped it until `resume`", hint)
+        return Diagnosis(ServiceStatus.MAINTENANCE, problem, hint)
     if inputs.stopped_process and not inputs.blocker:
         command = inputs.format_command("scale", f"{inputs.stopped_process}=1")
         hint = Message("run ", command, " to start a replica")

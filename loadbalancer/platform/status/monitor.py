@@ -194,7 +194,7 @@ class StatusMonitor:
             blocker = ""
 
         has_web = spec.has_web or not (spec.processes or spec.cron) or snapshot.static is not None
-        is_stopped = fleet.version is not None and not (has_web or spec.cron or workers)
+        is_stopped = fleet.version is not None and bool(spec.processes) and not (has_web or workers)
 
         return DiagnosisInputs(
             service=fleet.name,
