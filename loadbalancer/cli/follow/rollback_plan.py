@@ -33,7 +33,10 @@ def print_plan(plan: RollbackResult, *, is_dry_run: bool, restores_access: bool)
             lines += _predict_result(planned, restores_access=restores_access)
 
     for name in plan["removed"]:
-        lines.append(f"{name}: the change has added it, so it is removed; its versions and data stay")
+        lines.append(
+            f"{name}: the change has added it, so it is removed; its versions and data stay, and if it has "
+            "data, `backup` fails until you `forget` it"
+        )
 
     for restored in plan["restored"]:
         name = restored["service"]

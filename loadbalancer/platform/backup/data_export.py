@@ -173,7 +173,7 @@ class DataExporter:
         for name, data in await self._removed.list_data():
             if data.location not in excluded and data.location not in inventory.sources:
                 inventory.problems.append(
-                    f"{name}: {data.describe()} cannot be saved, because `down` has removed the service; "
+                    f"{name}: {data.describe()} cannot be saved, because the service has been removed; "
                     f"bring it back with `up`, or give it up with `forget {name}`"
                 )
         return inventory

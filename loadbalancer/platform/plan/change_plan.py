@@ -113,6 +113,8 @@ def plan_change(
                 planner.plan_update(entry, service, service.desired)
         yield
 
+    planner.notes += data_notes.check_services_left_removed(state, request.project, wanted)
+
     uploads = [name for name, spec in request.specs.items() if spec.awaits_upload]
     return ChangePlan(wanted, planner.changes, planner.notes, uploads, planner.replaced)
 
