@@ -265,7 +265,7 @@ def test_advised_steps_keep_a_file_that_the_program_saves_by_renaming(
         assert get(lb, "/2").body == b"12"
 
         # The earlier version writes to the old place again, and the same step must not replace the data.
-        assert_succeeds(run_in(tmp_path, lb, "rollback", "--yes"))
+        assert_succeeds(loadbalancer("rollback", "--yes", "--url", url_of(lb)))
         get(lb, "/3")
         assert loadbalancer(*shlex.split(steps[1]), env={"LB_URL": url_of(lb)}).returncode == 1
 

@@ -32,7 +32,7 @@ class _WatchedReplica(NamedTuple):
 
 
 class LateFileWatcher:
-    """Watches replicas from the start of a deployment until their removal. Methods may raise `BackendError`."""
+    """Watches replicas from a deployment's start until their removal. Methods may raise `BackendError`."""
 
     def __init__(self, docker: Docker) -> None:
         self._docker = docker
