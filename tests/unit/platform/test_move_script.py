@@ -1,0 +1,47 @@
+"""The shell script with which a note tells the user to move data into a directory."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from loadbalancer.platform.plan.data_notes import format_move
+from tests.support.folders import write_files
+
+
+def run(script: str) -> "subprocess.CompletedProcess[str]":
+    return subprocess.run(["sh", "-c", script], capture_output=True, text=True)
+
+
+def read_files(directory: Path) -> dict[str, str]:
+    files = filter(Path.is_file, directory.rglob("*"))
+    return {str(file.relative_to(directory)): file.read_text() for file in files}
+
+
+@pytest.mark.parametrize("follows_links", [False, True])
+def test_nothing_moves_while_one_destination_exists(tmp_path: Path, follows_links: bool) -> None:
+    files = {"a b.jpg": "new", "app.db": "rows", "app.db-wal": "journal", "data/a b.jpg": "old"}
+    write_files(tmp_path, files)
+    script = format_move(tmp_path, ["app.db*", "*.jpg"], "data", follows_links=follows_links)
+
+    refused = run(script)
+    assert (refused.returncode, read_files(tmp_path)) == (1, files)
+    assert "data/a b.jpg" in refused.stderr
+
+    (tmp_path / "a b.jpg").rename(tmp_path / "c.jpg")
+    assert run(script).returncode == 0
+    moved = {"a b.jpg": "old", "c.jpg": "new", "app.db": "rows", "app.db-wal": "journal"}
+    assert read_files(tmp_path) == {f"data/{name}": text for name, text in moved.items()}
+
+
+@pytest.mark.parametrize("file", ["rows", "rows/first"])
+def test_a_persistent_path_gives_its_contents_and_keeps_them(tmp_path: Path, file: str) -> None:
+    write_files(tmp_path, {f"persistent/{file}": "1", "version/app.py": ""})
+    (tmp_path / "version/rows").symlink_to("../persistent/rows")
+
+    assert run(format_move(tmp_path / "version", ["rows"], "data", follows_links=True)).returncode == 0
+    assert read_files(tmp_path) == {
+        f"persistent/{file}": "1",
+        f"version/data/{file}": "1",
+        "version/app.py": "",
+    }
