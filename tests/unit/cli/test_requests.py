@@ -130,7 +130,8 @@ def test_scale_sends_the_count_instead_of_a_difference(call: mock.Mock, argument
 
 @pytest.mark.parametrize(("count", "expected"), [(5, ("POST /add", {"n": 2})), (0, ("DELETE /rm", {"n": 3}))])
 def test_scale_sends_a_difference_to_an_earlier_release(call: mock.Mock, count: int, expected: Any) -> None:
-    call.side_effect = [RESPONSE, EndpointNotFoundError("not found"), RESPONSE]
+    not_found = EndpointNotFoundError("not found")
+    call.side_effect = [not_found, RESPONSE, not_found, RESPONSE]
     assert last_request(call, f"scale {count}")[1:] == expected
 
 
