@@ -167,6 +167,8 @@ class ServiceSummary(TypedDict):
     """The version that a running deployment or rollback is moving to."""
     urls: NotRequired[list[str]]
     """Where visitors reach the service. The host `*` stands for the server. Servers before 1.2.0 omit it."""
+    is_moved: NotRequired[bool]
+    """Whether `backup --move` keeps its replicas stopped. Servers before 1.5.0 omit it."""
 
 
 class StatusReport(TypedDict):

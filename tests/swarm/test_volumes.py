@@ -4,12 +4,19 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.error_assertions import assert_mentions
 from tests.support.harness import CommandResult, eventually, loadbalancer
 from tests.support.releases import WITH_DATA_BACKUPS, Installation
-from tests.support.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer, promote
+from tests.support.swarm.engines import (
+    IMAGE,
+    WAIT_TIMEOUT_SECONDS,
+    OverlayNetwork,
+    SwarmLoadBalancer,
+    promote,
+)
 
 
 def run(lb: SwarmLoadBalancer, *arguments: str) -> CommandResult:
@@ -121,3 +128,20 @@ def test_backup_freezes_and_reads_each_volume_on_its_node(anchor: OverlayNetwork
         )
         for tag in built.split():
             engines.docker("rmi", tag, node=node)
+
+
+@pytest.mark.long
+def test_backup_fails_without_the_volume_of_a_removed_service(anchor: OverlayNetwork, tmp_path: Path) -> None:
+    file = str(tmp_path / "backup.tar")
+    worker = 'bake = 0\nprocess.server = {command = "sleep 600", stop-timeout = 0}'
+    common = f'image = "{IMAGE}"\nnetwork = "{anchor.name}"\nplacement = "node.role==manager"\n{worker}'
+    config = tmp_path / "lb.toml"
+    config.write_text(f'[service.jobs]\n{common}\n[service.db]\n{common}\nvolume = "{anchor.name}:/data"')
+
+    with SwarmLoadBalancer(anchor, "--empty", replicas=None) as lb:
+        assert_succeeds(run(lb, "up", "--config", str(config)))
+        assert_succeeds(run(lb, "down", "db", "--config", str(config)))
+        assert run(lb, "backup", file).error_code is ErrorCode.INCOMPLETE_BACKUP
+
+        assert_succeeds(run(lb, "forget", "db"))
+        assert_succeeds(run(lb, "backup", file))

@@ -92,4 +92,5 @@ def serialize_service(service: ServiceSummary) -> status.ServiceSummary:
         "drift_advice": list(service.drift_advice),
         "deploying": service.deploying,
         "urls": list(service.urls),
+        "is_moved": service.is_moved,
     }
