@@ -19,19 +19,26 @@ def read_files(directory: Path) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("follows_links", [False, True])
-def test_nothing_moves_while_one_destination_exists(tmp_path: Path, follows_links: bool) -> None:
-    files = {"a b.jpg": "new", "app.db": "rows", "app.db-wal": "journal", "data/a b.jpg": "old"}
-    write_files(tmp_path, files)
+def test_files_move_beside_others(tmp_path: Path, follows_links: bool) -> None:
+    files = {"a b.jpg": "photo", "app.db": "rows", "app.db-wal": "journal"}
+    write_files(tmp_path, files | {"data/other": ""})
+
     script = format_move(tmp_path, ["app.db*", "*.jpg"], "data", follows_links=follows_links)
-
-    refused = run(script)
-    assert (refused.returncode, read_files(tmp_path)) == (1, files)
-    assert "data/a b.jpg" in refused.stderr
-
-    (tmp_path / "a b.jpg").rename(tmp_path / "c.jpg")
     assert run(script).returncode == 0
-    moved = {"a b.jpg": "old", "c.jpg": "new", "app.db": "rows", "app.db-wal": "journal"}
-    assert read_files(tmp_path) == {f"data/{name}": text for name, text in moved.items()}
+    assert read_files(tmp_path) == {f"data/{name}": text for name, text in (files | {"other": ""}).items()}
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [("app.db", "app.db"), ("app.db-wal", "app.db"), ("app.db", "app.db-wal"), ("a.jpg", "a.jpg")],
+)
+def test_nothing_moves_to_a_place_that_has_such_data(tmp_path: Path, old: str, new: str) -> None:
+    files = {old: "written after a rollback", f"data/{new}": "real"}
+    write_files(tmp_path, files)
+
+    refused = run(format_move(tmp_path, ["app.db*", "*.jpg"], "data"))
+    assert (refused.returncode, read_files(tmp_path)) == (1, files)
+    assert f"data/{new}" in refused.stderr
 
 
 @pytest.mark.parametrize("file", ["rows", "rows/first"])
