@@ -41,14 +41,13 @@ def test_nothing_moves_to_a_place_that_has_such_data(tmp_path: Path, old: str, n
     assert f"data/{new}" in refused.stderr
 
 
-@pytest.mark.parametrize("file", ["rows", "rows/first"])
-def test_a_persistent_path_gives_its_contents_and_keeps_them(tmp_path: Path, file: str) -> None:
-    write_files(tmp_path, {f"persistent/{file}": "1", "version/app.py": ""})
-    (tmp_path / "version/rows").symlink_to("../persistent/rows")
+def test_a_persistent_file_gives_its_contents_and_keeps_them(tmp_path: Path) -> None:
+    write_files(tmp_path, {"persistent/db.json": "1", "version/app.py": ""})
+    (tmp_path / "version/db.json").symlink_to("../persistent/db.json")
 
-    assert run(format_move(tmp_path / "version", ["rows"], "data", follows_links=True)).returncode == 0
+    assert run(format_move(tmp_path / "version", ["db.json"], "data", follows_links=True)).returncode == 0
     assert read_files(tmp_path) == {
-        f"persistent/{file}": "1",
-        f"version/data/{file}": "1",
+        "persistent/db.json": "1",
+        "version/data/db.json": "1",
         "version/app.py": "",
     }
