@@ -282,9 +282,9 @@ def _diagnose_healthchecks(inputs: DiagnosisInputs) -> Diagnosis | None:
 
 def _diagnose_processes(inputs: DiagnosisInputs) -> Diagnosis:
     if inputs.is_moved:
-        problem = "it stays stopped after `backup --move`, until `resume`"
+        trouble = "it stays stopped after `backup --move`, until `resume`"
         hint = Message("to call off the move, run ", inputs.format_command("resume"))
-        return Diagnosis(ServiceStatus.MAINTENANCE, problem, hint)
+        return Diagnosis(ServiceStatus.MAINTENANCE, trouble, hint)
     if inputs.stopped_process and not inputs.blocker:
         command = inputs.format_command("scale", f"{inputs.stopped_process}=1")
         hint = Message("run ", command, " to start a replica")
