@@ -70,7 +70,7 @@ def test_suggested_commands_stay_in_the_destination(lb: LoadBalancer, shop: Path
 
     write_files(shop, {"lb.toml": '[service.other]\nstatic = "public"', "lb.staging.toml": ""})
     follow(lb, "up --dry-run -d staging")
-    assert "web-staging" not in assert_succeeds(run(lb, "up --dry-run -d staging"))
+    assert "web-staging: it stays removed" in assert_succeeds(run(lb, "up --dry-run -d staging"))
     assert get(lb, "/").body == b"old"
     assert len(describe(lb, "versions", "web")["versions"]) == 1
 
