@@ -94,7 +94,7 @@ class DataExporter:
         controller = self._controllers.get(name)
         if controller is None or name not in self._moved_while_serving:
             return False
-        return MOVED in controller.service.fleet.replica_set.quiesced_by
+        return controller.service.fleet.replica_set.is_moved
 
     async def export(
         self, *, is_move: bool, excluded: Collection[str] = (), move_id: str = ""
@@ -239,7 +239,7 @@ class DataExporter:
             fleet = controller.service.fleet
             if self.is_in_maintenance_for_move(name):
                 await fleet.pauses.stop_maintenance()
-            elif MOVED in fleet.replica_set.quiesced_by:  # The user's own maintenance mode stays.
+            elif fleet.replica_set.is_moved:  # The user's own maintenance mode stays.
                 fleet.replica_set.end_quiescing(MOVED)
 
     async def close(self) -> None:

@@ -27,7 +27,6 @@ from loadbalancer.artifacts.disk import LOW_SPACE_BYTES, read_free_space
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.fleet.core import Fleet
-from loadbalancer.fleet.model.replica_set import MOVED
 from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.platform.certificates.status import CertificateState, describe_missing_host
 from loadbalancer.platform.control.control import Control
@@ -354,7 +353,7 @@ def _summarize_service(
         urls=urls,
         state=state,
         deploying=deployment.target if deployment else None,
-        is_moved=MOVED in fleet.replica_set.quiesced_by,
+        is_moved=fleet.replica_set.is_moved,
         level=get_severity(state),
         N=fleet.size,
         up=fleet.replica_set.count_by_state()["up"],

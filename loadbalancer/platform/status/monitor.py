@@ -10,7 +10,6 @@ import structlog
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_load import ReportedLoad
-from loadbalancer.fleet.model.replica_set import MOVED
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.state.rollback import find_default_target
@@ -225,7 +224,7 @@ class StatusMonitor:
                 if (reason := worker.display_reason)
             ],
             has_web=has_web,
-            is_moved=MOVED in fleet.replica_set.quiesced_by,
+            is_moved=fleet.replica_set.is_moved,
             stopped_process=spec.processes[0].name if is_stopped else "",
             is_external=bool(spec.upstream),
             has_static_files=snapshot.static is not None,
