@@ -6,6 +6,7 @@ files, and the next `up` may bring it back. A backup or a restore of the project
 
 import asyncio
 from collections.abc import Callable
+from pathlib import PurePath
 
 from loadbalancer.artifacts.backup.format import ExternalData
 from loadbalancer.artifacts.backup.selection import ServiceData
@@ -62,12 +63,19 @@ async def _list_existing_data(backend: Backend) -> list[ExternalData]:
     if saved is None or (version := saved.current_version) is None:
         return []
 
-    declared = [data for data in await list_mounts(backend, version) if data.kind == "volume"]
+    volumes = [data for data in await list_mounts(backend, version) if data.kind == "volume"]
+    existing = [data for data in volumes if (await look_up(backend, data)).exists is not False]
 
-    # The value of `persist` has gone with the service's options, but its folder still has the links.
     if version.spec.files:
         persistent = PersistentPaths(FolderStore(backend.folders().root))
-        paths = await asyncio.to_thread(persistent.list_linked, version.spec.files)
-        declared += [await describe_persistent_path(backend, str(path)) for path in paths]
+        paths = await asyncio.to_thread(_list_existing_paths, persistent, version.spec.files)
+        existing += [await describe_persistent_path(backend, str(path)) for path in paths]
+    return existing
 
-    return [data for data in declared if (await look_up(backend, data)).exists is not False]
+
+def _list_existing_paths(persistent: PersistentPaths, folder: str) -> list[PurePath]:
+    """Return a version folder's persistent paths that exist, also where the program has replaced the link.
+
+    The value of `persist` has gone with the service's options, but the folder has a record of its links.
+    """
+    return [path for path in persistent.read_linked_paths(folder) if persistent.find_data(folder, path)]
