@@ -170,8 +170,8 @@ def test_a_first_row_during_the_deployment_of_its_volume_is_kept(notes: Notes) -
     result = notes.up("replicas = 1", volume, f'''release-command = """python -c "{write}" """''')
 
     assert_succeeds(result)
-    assert f"{notes.name}-data-HOSTNAME" in result.stderr
 
     warning = notes.lb.wait_for(LogCode.VOLUME_LACKS_FILES)
+    assert warning["remedy"] in " ".join(result.stderr.split())
     docker(*warning["remedy"].partition("run: docker ")[2].split())
     assert notes.add() == ["late"]

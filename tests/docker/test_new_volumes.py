@@ -165,13 +165,31 @@ async def test_files_that_are_written_after_the_start_of_the_deployment_are_kept
 
     # The next deployment begins while the old replicas are still stopping, and the volume exists by then.
     await create_volume(replicas.docker, replicas.volume)
-    await replicas.seed()
+    result = await replicas.seeder.seed(replicas.make_spec("/data"), nullcontext)
 
     for container in (idle, busy, busy):
-        await replicas.seeder.late_files.keep_files(container.id)
+        await replicas.seeder.late_files.save_files(container.id)
 
     _, kept = await replicas.list_volumes()
     assert kept == f"{replicas.volume}-web-2"
+    assert [late.copy for late in result.late_copies] == [kept]
+    assert await replicas.read(kept) == make_files(upload="late")
+
+
+async def test_replica_is_watched_only_if_it_starts_during_the_deployment(replicas: Replicas) -> None:
+    late_files = replicas.seeder.late_files
+    await replicas.seed()
+    during = await replicas.add(make_files(upload="late"))
+    late_files.watch_started(await during.show())
+
+    replicas.seeder.end_deployment()
+    after = await replicas.add(make_files(upload="later"))
+    late_files.watch_started(await after.show())
+
+    for container in (during, after):
+        await late_files.save_files(container.id)
+
+    (kept,) = await replicas.list_volumes()
     assert await replicas.read(kept) == make_files(upload="late")
 
 

@@ -1,8 +1,8 @@
-"""Keeps the files that an old replica first writes during the deployment that mounts a volume in their place.
+"""Saves the files that an old replica writes below a new volume's mount point during the deployment.
 
 A replica that has nothing there is not restarted for a copy, so it runs without the volume until it is
 replaced. By then, the new version uses the volume, and a copy into it could replace a file that is open. The
-files therefore go to a volume of their own, and the log says how to add them.
+files therefore go to a volume of their own, and the deployment says how to add them.
 """
 
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ from loadbalancer.backends.docker.volumes.directories import (
     Directory,
     copy_to_separate_volume,
     find_sources,
-    is_kept_by_mount,
+    has_declared_mount,
 )
 from loadbalancer.config.values.mounts import Mount
 from loadbalancer.fleet.model.container_data import SeparateCopy
@@ -38,44 +38,67 @@ class LateFileWatcher:
         self._docker = docker
         self._watched: dict[str, _WatchedReplica] = {}
         """The replicas, by the ID of their container."""
+        self._mounts: list[Mount] = []
+        """The named volumes of the deployment in progress, and of those that it has superseded."""
+        self.copies: list[SeparateCopy] = []
+        """The files that have been saved since the latest deployment began."""
 
-    async def watch(self, replicas: Sequence[dict[str, Any]], mounts: Sequence[Mount]) -> list[Mount]:
-        """Remember and return the mounts that replicas lack, and below which they have no files yet."""
-        watched = []
-        for details in replicas:
-            lacking = [mount for mount in mounts if not is_kept_by_mount(details, mount.target)]
-            unused = [mount for mount in lacking if not await self._find_files(details, mount)]
-            watched += unused
+    def begin_deployment(self, mounts: Sequence[Mount]) -> None:
+        self._mounts += mounts
+        self.copies = []
 
-            # A replica may still be stopping when the next deployment begins, so its mounts only add up.
-            replica = self._watched.setdefault(details["Id"], _WatchedReplica(details, {}))
-            replica.mounts.update((mount.target, mount) for mount in unused)
-        return [mount for mount in mounts if mount in watched]
+    def end_deployment(self) -> None:
+        """Watch no further replicas. Those that are watched stay so, because they may still be stopping."""
+        self._mounts = []
+
+    async def watch_running(self, details: dict[str, Any]) -> None:
+        """Watch a replica that is older than the deployment, except where it has files already. Those are
+        copied into the new volume, or the plan has asked about them.
+        """
+        for mount in self._list_lacking_mounts(details):
+            if not await self._find_files(details, mount):
+                self._watch(details, mount)
+
+    def watch_started(self, details: dict[str, Any]) -> None:
+        """Watch a replica that has just started, such as the replacement of an old one that has crashed."""
+        for mount in self._list_lacking_mounts(details):
+            self._watch(details, mount)
 
     def unwatch(self, target: str) -> None:
         """Stop watching a directory, because a new volume has got the files of all replicas there."""
         for replica in self._watched.values():
             replica.mounts.pop(target, None)
 
-    async def keep_files(self, container_id: str) -> None:
-        """Copy what a container has written there since. This must precede its removal."""
+    async def save_files(self, container_id: str) -> None:
+        """Copy a container's watched directories to separate volumes, if they have files. This must precede
+        the container's removal.
+        """
         if (replica := self._watched.get(container_id)) is None:
             return
 
         # A mount is dropped only after its copy, because a stop that fails is tried again.
         for mount in list(replica.mounts.values()):
             if source := await self._find_files(replica.details, mount):
-                copy = await copy_to_separate_volume(self._docker, source, mount.source)
+                volume = await copy_to_separate_volume(self._docker, source, mount.source)
+                copy = SeparateCopy(mount.source, source.name, volume)
+                self.copies.append(copy)
                 log.warning(
                     "volume lacks the files that a replica has written during the deployment",
                     code=LogCode.VOLUME_LACKS_FILES,
                     volume=mount.source,
                     replica=source.name,
-                    remedy=SeparateCopy(mount.source, source.name, copy).describe_remedy(),
+                    remedy=copy.describe_remedy(),
                 )
             replica.mounts.pop(mount.target, None)
 
         self._watched.pop(container_id, None)
+
+    def _list_lacking_mounts(self, details: dict[str, Any]) -> list[Mount]:
+        return [mount for mount in self._mounts if not has_declared_mount(details, mount.target)]
+
+    def _watch(self, details: dict[str, Any], mount: Mount) -> None:
+        replica = self._watched.setdefault(details["Id"], _WatchedReplica(details, {}))
+        replica.mounts[mount.target] = mount
 
     async def _find_files(self, details: dict[str, Any], mount: Mount) -> Directory | None:
         sources = await find_sources(self._docker, [details], mount.target)
