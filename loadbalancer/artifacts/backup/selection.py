@@ -42,7 +42,7 @@ def list_declared(services: Iterable[ServiceBackup]) -> list[ServiceData]:
     return list(declared.values())
 
 
-def list_expected(server: ServerBackup) -> list[ServiceData]:
+def list_declared_and_removed(server: ServerBackup) -> list[ServiceData]:
     """Return all the data that a whole backup has, unless the user excludes it."""
     expected = {entry.data.location: entry for entry in list_declared(server.services)}
     for service, removed in server.removed_data.items():

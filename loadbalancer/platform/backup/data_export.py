@@ -160,7 +160,7 @@ class DataExporter:
                 lookup = await look_up(controller.backend, data)
                 if is_diverged(data, diverged):
                     inventory.problems.append(
-                        f"{name}: {data.describe()} is out of date, because the program uses its own copy"
+                        f"{name}: {data.describe()} is out of date, because the program has replaced its link"
                     )
                 elif lookup.exists is None:
                     problem = lookup.problem or "the load balancer cannot reach it"
