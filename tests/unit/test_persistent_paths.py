@@ -7,6 +7,7 @@ import pytest
 from pydantic import ValidationError
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.artifacts.folders.data_comparison import DataRules
 from loadbalancer.config.options.data import DataOptions
 from loadbalancer.errors import BackendError
 from tests.support.folders import write_files
@@ -88,6 +89,26 @@ async def test_committed_file_counts_as_hidden_only_if_it_was_edited(
 
     new = await folders.upload({"app.db": contents})
     assert (await folders.compare(current, ["app.db"], new)).shadowed == shadowed
+
+
+async def test_comparison_finds_the_paths_of_an_earlier_version_that_have_left_persist(
+    tmp_path: Path,
+) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["store/", "db.json", "media/"])
+    earlier = await folders.serve({"store/1": "", "db.json": "[]", "media/1": ""})
+    (folders.root / earlier / "db.json").unlink()
+
+    await folders.persist(["data/", "media/"], earlier)
+    current = await folders.serve({})
+
+    rollback = await folders.compare(current, ["data/", "media/"], earlier)
+    assert (rollback.formerly_persistent, rollback.missing) == (["store/"], ["db.json"])
+
+    # A path that is still persistent is linked again, and a disposable one does not matter.
+    rules = DataRules(["data/", "db.json", "media/"], disposable=["store"])
+    rollback = await folders.manager.compare_data(current, earlier, rules)
+    assert (rollback.formerly_persistent, rollback.missing) == ([], [])
 
 
 async def test_comparison_finds_hidden_and_unlinked_paths(tmp_path: Path) -> None:

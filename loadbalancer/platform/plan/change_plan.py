@@ -154,7 +154,7 @@ class _ServicePlanner:
         if name in self._data:
             self.notes += data_notes.check_removed_service(name, self._data[name].own)
         if name in self._previous:
-            self.notes += data_notes.check_backups_without(entry, self._wanted)
+            self.notes += data_notes.check_later_backups(entry, self._wanted)
 
     def check_volumes(self, entry: ServiceEntry) -> None:
         """Check the volumes that a service shares with others."""

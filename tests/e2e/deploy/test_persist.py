@@ -264,6 +264,9 @@ def test_advised_steps_keep_a_file_that_the_program_saves_by_renaming(
             assert_succeeds(loadbalancer(*shlex.split(step), env={"LB_URL": url_of(lb)}))
         assert get(lb, "/2").body == b"12"
 
+        if persist:
+            assert loadbalancer("rollback", "--url", url_of(lb)).error_code is ErrorCode.CONFIRMATION_REQUIRED
+
         # The earlier version writes to the old place again, and the same step must not replace the data.
         assert_succeeds(loadbalancer("rollback", "--yes", "--url", url_of(lb)))
         get(lb, "/3")
