@@ -12,7 +12,8 @@ def find_dependency_error(graph: DependencyGraph) -> tuple[str, str] | None:
     for service, dependencies in graph.items():
         for name in dependencies:
             if name not in graph:
-                return service, f"there is no service '{name}'; the services are: {', '.join(graph)}"
+                # The service may still run, if this is the configuration that `down` would leave.
+                return service, f"there would be no service '{name}', but only: {', '.join(graph)}"
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:
