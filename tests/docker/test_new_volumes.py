@@ -176,6 +176,20 @@ async def test_files_that_are_written_after_the_start_of_the_deployment_are_kept
     assert await replicas.read(kept) == make_files(upload="late")
 
 
+@pytest.mark.long
+async def test_late_files_below_a_bind_mount_are_kept(replicas: Replicas) -> None:
+    container = await replicas.add()
+    spec = ServiceSpec(image=BASE_IMAGE, volumes=("/srv/uploads:/data",))
+    result = await replicas.seeder.seed(spec, nullcontext)
+    await container.put_archive("/", pack_tree(make_files(upload="late"), "data"))
+
+    await replicas.seeder.late_files.save_files(container.id)
+
+    (late,) = result.late_copies
+    assert await replicas.read(late.copy) == make_files(upload="late")
+    await remove_volume(replicas.docker, late.copy)
+
+
 async def test_replica_is_watched_only_if_it_starts_during_the_deployment(replicas: Replicas) -> None:
     late_files = replicas.seeder.late_files
     await replicas.seed()

@@ -1,4 +1,4 @@
-"""Saves the files that an old replica writes below a new volume's mount point during the deployment.
+"""Saves the files that an old replica writes below a new mount point during the deployment.
 
 A replica that has nothing there is not restarted for a copy, so it runs without the volume until it is
 replaced. By then, the new version uses the volume, and a copy into it could replace a file that is open. The
@@ -34,12 +34,13 @@ class _WatchedReplica(NamedTuple):
 class LateFileWatcher:
     """Watches replicas from a deployment's start until their removal. Methods may raise `BackendError`."""
 
-    def __init__(self, docker: Docker) -> None:
+    def __init__(self, docker: Docker, fleet: str) -> None:
         self._docker = docker
+        self._fleet = fleet
         self._watched: dict[str, _WatchedReplica] = {}
         """The replicas, by the ID of their container."""
         self._mounts: list[Mount] = []
-        """The named volumes of the deployment in progress, and of those that it has superseded."""
+        """The writable mounts of the deployment in progress, and of those that it has superseded."""
         self.copies: list[SeparateCopy] = []
         """The files that have been saved since the latest deployment began."""
 
@@ -79,7 +80,9 @@ class LateFileWatcher:
         # A mount is dropped only after its copy, because a stop that fails is tried again.
         for mount in list(replica.mounts.values()):
             if source := await self._find_files(replica.details, mount):
-                volume = await copy_to_separate_volume(self._docker, source, mount.source)
+                # The source of a bind mount is a path, which cannot be part of a volume's name.
+                prefix = self._fleet if mount.source.startswith("/") else mount.source
+                volume = await copy_to_separate_volume(self._docker, source, prefix)
                 copy = SeparateCopy(mount.source, source.name, volume)
                 self.copies.append(copy)
                 log.warning(
