@@ -181,7 +181,7 @@ async def test_late_files_below_a_bind_mount_are_kept(replicas: Replicas) -> Non
     container = await replicas.add()
     spec = ServiceSpec(image=BASE_IMAGE, volumes=("/srv/uploads:/data",))
     result = await replicas.seeder.seed(spec, nullcontext)
-    await container.put_archive("/", pack_tree(make_files(upload="late"), "data"))
+    await container.put_archive("/", pack_tree(make_files(upload="late"), "data"))  # type: ignore[no-untyped-call]
 
     await replicas.seeder.late_files.save_files(container.id)
 
