@@ -97,18 +97,15 @@ async def test_comparison_finds_the_paths_of_an_earlier_version_that_have_left_p
     folders = VersionFolders(tmp_path)
     await folders.persist(["store/", "db.json", "media/"])
     earlier = await folders.serve({"store/1": "", "db.json": "[]", "media/1": ""})
-    (folders.root / earlier / "db.json").unlink()
 
     await folders.persist(["data/", "media/"], earlier)
     current = await folders.serve({})
 
     rollback = await folders.compare(current, ["data/", "media/"], earlier)
-    assert (rollback.formerly_persistent, rollback.missing) == (["store/"], ["db.json"])
+    assert rollback.formerly_persistent == ["db.json", "store/"]
 
-    # A path that is still persistent is linked again, and a disposable one does not matter.
     rules = DataRules(["data/", "db.json", "media/"], disposable=["store"])
-    rollback = await folders.manager.compare_data(current, earlier, rules)
-    assert (rollback.formerly_persistent, rollback.missing) == ([], [])
+    assert (await folders.manager.compare_data(current, earlier, rules)).formerly_persistent == []
 
 
 async def test_comparison_finds_hidden_and_unlinked_paths(tmp_path: Path) -> None:

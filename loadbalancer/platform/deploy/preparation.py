@@ -22,14 +22,10 @@ from loadbalancer.config.procfile import describe_postdeploy
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backend import Backend, resolve_version
-from loadbalancer.fleet.model.container_data import RestartGuard, SeedingResult
+from loadbalancer.fleet.model.container_data import RestartGuard
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
 from loadbalancer.platform.deploy.new_hosts import NewHostCheck
-from loadbalancer.platform.deploy.new_volumes import (
-    describe_separate_copies,
-    inherit_seeded_volumes,
-    seed_volumes,
-)
+from loadbalancer.platform.deploy.new_volumes import inherit_seeded_volumes, seed_volumes
 from loadbalancer.platform.deploy.static_files import StaticFilePublisher
 from loadbalancer.platform.deploy.version_folder import (
     describe_build,
@@ -121,7 +117,6 @@ class VersionPreparation:
         self._static_files = static_files
         self._check_hostnames = check_hostnames
         self._command_state = ""
-        self._seeding = SeedingResult()
         self.deployment_id = 0
         """The ID of the deployment, once it is recorded."""
         self.resolved: ServiceVersion | None = None
@@ -138,17 +133,6 @@ class VersionPreparation:
     def respond(self) -> None:
         if not self.responded.done():
             self.responded.set_result(None)
-
-    def end_deployment(self) -> None:
-        """Tell the backend that the rollout has ended too, in whatever way."""
-        if (seeder := self._backend.volume_seeder()) is not None:
-            seeder.end_deployment()
-
-    def describe_notes(self) -> str | None:
-        """Return all notes for the user. Those about volumes can still grow while the old replicas stop."""
-        notes = [self.note] if self.note else []
-        notes += describe_separate_copies(self._seeding)
-        return "; ".join(notes) or None
 
     def describe_commands(self) -> PreDeployState | None:
         """Return the status of the commands and the tail of their output, or None if there are none."""
@@ -197,7 +181,7 @@ class VersionPreparation:
             return new
 
         self._warn_about_skipped_commands(new, carried.rebuild_note)
-        self._seeding = await seed_volumes(self._backend, new.spec, self._restart_guard)
+        await self._seed_volumes(new)
         await self._run_build_and_release(new, desired, options, before, timeout)
         await self._store_static_files(new)
         return new
@@ -248,6 +232,10 @@ class VersionPreparation:
         if rebuild_note:
             log.warning("command skipped", code=LogCode.CONFIG_WARNING, reason=rebuild_note)
             self._add_note(rebuild_note)
+
+    async def _seed_volumes(self, version: ServiceVersion) -> None:
+        if note := await seed_volumes(self._backend, version.spec, self._restart_guard):
+            self._add_note(note)
 
     async def _run_build_and_release(
         self,

@@ -264,12 +264,12 @@ def test_advised_steps_keep_a_file_that_the_program_saves_by_renaming(
             assert_succeeds(loadbalancer(*shlex.split(step), env={"LB_URL": url_of(lb)}))
         assert get(lb, "/2").body == b"12"
 
-        if persist:
-            assert loadbalancer("rollback", "--url", url_of(lb)).error_code is ErrorCode.CONFIRMATION_REQUIRED
-
-        # The earlier version writes to the old place again, and the same step must not replace the data.
-        assert_succeeds(loadbalancer("rollback", "--yes", "--url", url_of(lb)))
-        get(lb, "/3")
+        # The earlier version finds the data, but writes to the old place again. The same step must then not
+        # replace the data.
+        rollback = loadbalancer("rollback", "--url", url_of(lb))
+        assert_succeeds(rollback)
+        assert ("no longer in persist" in rollback.stderr) == bool(persist)
+        assert get(lb, "/3").body == b"123"
         assert loadbalancer(*shlex.split(steps[1]), env={"LB_URL": url_of(lb)}).returncode == 1
 
         write_project("./data/db.json", 'persist = "data/"')

@@ -18,12 +18,11 @@ def read_files(directory: Path) -> dict[str, str]:
     return {str(file.relative_to(directory)): file.read_text() for file in files}
 
 
-@pytest.mark.parametrize("follows_links", [False, True])
-def test_files_move_beside_others(tmp_path: Path, follows_links: bool) -> None:
+def test_files_move_beside_others(tmp_path: Path) -> None:
     files = {"a b.jpg": "photo", "app.db": "rows", "app.db-wal": "journal"}
     write_files(tmp_path, files | {"data/other": ""})
 
-    script = format_move(tmp_path, ["app.db*", "*.jpg"], "data", follows_links=follows_links)
+    script = format_move(tmp_path, ["app.db*", "*.jpg"], "data")
     assert run(script).returncode == 0
     assert read_files(tmp_path) == {f"data/{name}": text for name, text in (files | {"other": ""}).items()}
 
@@ -49,5 +48,7 @@ def test_a_persistent_file_gives_its_contents_and_keeps_them(tmp_path: Path) -> 
     assert read_files(tmp_path) == {
         "persistent/db.json": "1",
         "version/data/db.json": "1",
+        "version/db.json": "1",
         "version/app.py": "",
     }
+    assert (tmp_path / "version/db.json").resolve() == tmp_path / "version/data/db.json"
