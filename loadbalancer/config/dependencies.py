@@ -13,7 +13,8 @@ def find_dependency_error(graph: DependencyGraph) -> tuple[str, str] | None:
         for name in dependencies:
             if name not in graph:
                 # The service may still run, if this is the configuration that `down` would leave.
-                return service, f"there would be no service '{name}', but only: {', '.join(graph)}"
+                remedy = "to remove a service, first take it out of depends-on"
+                return service, f"'{name}' would not be among the services ({', '.join(graph)}); {remedy}"
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:
