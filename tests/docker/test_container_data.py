@@ -52,9 +52,9 @@ class Notes:
         )
         docker("build", "--tag", self.name, str(self._directory))
 
-    def up(self, *keys: str, yes: bool = False) -> CommandResult:
+    def up(self, *keys: str, yes: bool = False, skew_window: int = 0) -> CommandResult:
         table = [f"[service.{self.name}]", 'host = "shop.test"', f'image = "{self.name}"', "bake = 0", *keys]
-        (self._directory / "lb.toml").write_text("\n".join([*table, "skew-window = 0"]))
+        (self._directory / "lb.toml").write_text("\n".join([*table, f"skew-window = {skew_window}"]))
         return run_in(self._directory, self.lb, "up", *(["--yes"] if yes else []))
 
     def down(self) -> CommandResult:
@@ -159,15 +159,16 @@ def test_the_databases_of_all_replicas_are_kept(notes: Notes, instruction: str) 
     assert sorted([*notes.add(), *others]) == list("1234")
 
 
-@pytest.mark.long  # `test_new_volumes.py` tests the copy.
 def test_a_first_row_during_the_deployment_of_its_volume_is_kept(notes: Notes) -> None:
     notes.build()
     assert_succeeds(notes.up("replicas = 1"))
+    get(notes.lb, "/")  # A replica that has served a page outlives its replacement by the skew window.
 
     # The release command runs after the volume has been looked at, and while the old replica serves.
     write = f"import urllib.request as u; u.urlopen('http://{notes.name}:5000/rows/late')"
     volume = f'volume = "{notes.name}-data:/data"'
-    result = notes.up("replicas = 1", volume, f'''release-command = """python -c "{write}" """''')
+    release = f'''release-command = """python -c "{write}" """'''
+    result = notes.up("replicas = 1", volume, release, skew_window=3)
 
     assert_succeeds(result)
 

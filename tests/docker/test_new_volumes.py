@@ -18,6 +18,7 @@ from loadbalancer.backends.docker.volumes.directories import open_volume
 from loadbalancer.backends.docker.volumes.named import create_volume, remove_volume
 from loadbalancer.backends.docker.volumes.seeding import DockerVolumeSeeder
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.errors import BackendError
 from tests.support.docker.user_project import BASE_IMAGE
 from tests.support.file_trees import Entry, Tree, make_tree, pack_tree, read_tree
@@ -57,8 +58,7 @@ class Replicas:
         return ServiceSpec(image=BASE_IMAGE, volumes=(f"{self.volume}:{target}",))
 
     async def seed(self, target: str = "/data") -> list[str]:
-        result = await self.seeder.seed(self.make_spec(target), nullcontext)
-        return [kept.copy for kept in result.conflicts]
+        return [kept.copy for kept in await self.seeder.seed(self.make_spec(target), nullcontext)]
 
     async def interrupt(self, error: BaseException) -> None:
         """Fail once the volume exists, and has a file that is cut off."""
@@ -158,53 +158,29 @@ async def test_directory_is_copied_only_if_the_program_has_changed_it(replicas: 
     assert await replicas.read() == tree
 
 
-async def test_files_that_are_written_after_the_start_of_the_deployment_are_kept(replicas: Replicas) -> None:
-    idle, busy = await replicas.add(), await replicas.add()
+async def test_files_that_no_volume_has_are_saved_once(replicas: Replicas) -> None:
+    mount = parse_mount(f"{replicas.volume}:/data")
+    seeded = await replicas.add(make_files(upload="early"))
     await replicas.seed()
-    await busy.put_archive("/", pack_tree(make_files(upload="late"), "data"))  # type: ignore[no-untyped-call]
+    idle, busy = await replicas.add(), await replicas.add(make_files(upload="late"))
 
-    # The next deployment begins while the old replicas are still stopping, and the volume exists by then.
-    await create_volume(replicas.docker, replicas.volume)
-    result = await replicas.seeder.seed(replicas.make_spec("/data"), nullcontext)
-
-    for container in (idle, busy, busy):
-        await replicas.seeder.late_files.save_files(container.id)
+    for container_id in (seeded.id, idle.id, busy.id, busy.id, "removed"):
+        await replicas.seeder.late_files.save(container_id, mount)
 
     _, kept = await replicas.list_volumes()
-    assert kept == f"{replicas.volume}-web-2"
-    assert [late.copy for late in result.late_copies] == [kept]
+    assert kept == f"{replicas.volume}-web-3"
     assert await replicas.read(kept) == make_files(upload="late")
 
 
 @pytest.mark.long
-async def test_late_files_below_a_bind_mount_are_kept(replicas: Replicas) -> None:
-    container = await replicas.add()
-    spec = ServiceSpec(image=BASE_IMAGE, volumes=("/srv/uploads:/data",))
-    result = await replicas.seeder.seed(spec, nullcontext)
-    await container.put_archive("/", pack_tree(make_files(upload="late"), "data"))  # type: ignore[no-untyped-call]
+async def test_files_below_a_bind_mount_are_saved(replicas: Replicas) -> None:
+    container = await replicas.add(make_files(upload="late"))
 
-    await replicas.seeder.late_files.save_files(container.id)
+    kept = await replicas.seeder.late_files.save(container.id, parse_mount("/srv/uploads:/data"))
 
-    (late,) = result.late_copies
-    assert await replicas.read(late.copy) == make_files(upload="late")
-    await remove_volume(replicas.docker, late.copy)
-
-
-async def test_replica_is_watched_only_if_it_starts_during_the_deployment(replicas: Replicas) -> None:
-    late_files = replicas.seeder.late_files
-    await replicas.seed()
-    during = await replicas.add(make_files(upload="late"))
-    late_files.watch_started(await during.show())
-
-    replicas.seeder.end_deployment()
-    after = await replicas.add(make_files(upload="later"))
-    late_files.watch_started(await after.show())
-
-    for container in (during, after):
-        await late_files.save_files(container.id)
-
-    (kept,) = await replicas.list_volumes()
-    assert await replicas.read(kept) == make_files(upload="late")
+    assert kept is not None
+    assert await replicas.read(kept.copy) == make_files(upload="late")
+    await remove_volume(replicas.docker, kept.copy)
 
 
 @pytest.mark.parametrize("error", [Killed(), pytest.param(BackendError("full"), marks=pytest.mark.long)])

@@ -35,6 +35,18 @@ def list_data_mounts(volumes: Iterable[str]) -> list[Mount]:
     ]
 
 
+def list_added_mounts(before: Iterable[str], after: Iterable[str]) -> list[Mount]:
+    """Return the writable mounts of `after` whose files no named volume or bind mount of `before` keeps."""
+    kept = [mount.target for mount in map(parse_mount, before) if mount.source]
+    return [
+        mount
+        for mount in list_data_mounts(after)
+        if mount.source
+        and mount.is_writable
+        and not any(map(PurePosixPath(mount.target).is_relative_to, kept))
+    ]
+
+
 def list_writable_targets(mounts: Iterable[Mount]) -> list[str]:
     """Return where named volumes and directories of the host are mounted for writing."""
     return [mount.target for mount in mounts if mount.source and mount.is_writable]
