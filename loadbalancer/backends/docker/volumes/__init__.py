@@ -10,7 +10,7 @@ The modules, in reading order:
 - `named`: creates, finds and removes named volumes.
 - `directories`: copies whole directories of containers into a volume.
 - `seeding`: starts a new named volume with the replicas' files.
-- `late_files`: keeps the files that a replica writes there afterwards.
+- `late_files`: saves the other files that a new mount hides, when their replica stops.
 - `salvage`: completes an interrupted copy whose replicas are gone.
 - `data_container`: runs the program that copies volumes for a backup.
 """
