@@ -13,7 +13,7 @@ def find_dependency_error(graph: DependencyGraph) -> tuple[str, str] | None:
         for name in dependencies:
             if name not in graph:
                 # The service may still run, if this is the configuration that `down` would leave.
-                remedy = "to remove a service, first take it out of depends-on"
+                remedy = "correct the name, or take it out of depends-on"
                 return service, f"'{name}' would not be among the services ({', '.join(graph)}); {remedy}"
     try:
         TopologicalSorter(graph).prepare()

@@ -174,5 +174,5 @@ def test_a_first_row_during_the_deployment_of_its_volume_is_kept(notes: Notes) -
 
     warning = notes.lb.wait_for(LogCode.VOLUME_LACKS_FILES)
     assert warning["remedy"] in " ".join(result.stderr.split())
-    docker(*warning["remedy"].partition("run: docker ")[2].split())
+    docker(*warning["remedy"].split("`")[1].split()[1:])
     assert notes.add() == ["late"]

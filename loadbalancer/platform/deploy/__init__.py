@@ -16,7 +16,7 @@ The modules, in reading order:
 - `group_decision`: what a service must do because of the other services in its change.
 - `static_files`: stores and publishes the static files of the versions.
 - `new_volumes`: starts a version's new volumes with the files of the running containers.
-- `late_copies`: finds the mounts that a stopping replica lacks, and reports the copies of its files.
+- `late_copies`: reports the files of old replicas that were saved, because a new mount would hide them.
 - `version_folder`: takes over the data of process replicas, and repeats a build whose variables change.
 - `new_hosts`: obtains the certificates for a new version's hosts.
 - `own_data`: recognizes a service whose earlier version may be unable to read its data. No I/O.
