@@ -36,17 +36,10 @@ def list_data_mounts(volumes: Iterable[str]) -> list[Mount]:
 
 
 def list_added_mounts(before: Iterable[str], after: Iterable[str]) -> list[Mount]:
-    """Return the writable mounts of `after` that overlap no named volume or bind mount of `before`."""
-    existing = [PurePosixPath(mount.target) for mount in map(parse_mount, before) if mount.source]
-
-    def overlaps(target: PurePosixPath) -> bool:
-        return any(target.is_relative_to(other) or other.is_relative_to(target) for other in existing)
-
-    return [
-        mount
-        for mount in list_data_mounts(after)
-        if mount.source and mount.is_writable and not overlaps(PurePosixPath(mount.target))
-    ]
+    """Return the writable mounts of `after` that lie in no named volume or bind mount of `before`."""
+    existing = [mount.target for mount in map(parse_mount, before) if mount.source]
+    writable = [mount for mount in list_data_mounts(after) if mount.source and mount.is_writable]
+    return [mount for mount in writable if not any(map(PurePosixPath(mount.target).is_relative_to, existing))]
 
 
 def list_writable_targets(mounts: Iterable[Mount]) -> list[str]:

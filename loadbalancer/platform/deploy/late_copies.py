@@ -30,8 +30,8 @@ class LateCopies(LateCopyObserver):
             return
 
         self._notes[deployment.id].append(
-            f"{copy.replica} had files in {mount.target} that neither {mount.source} nor a backup has; once "
-            f"you add them, they appear in the versions that mount it; {copy.describe_remedy()}"
+            f"{copy.replica} had files in {mount.target} that neither {mount.source} nor a backup has; only "
+            f"a version that mounts {mount.source} shows them after you add them; {copy.describe_remedy()}"
         )
 
     def list_notes(self, deployment: Deployment) -> list[str]:

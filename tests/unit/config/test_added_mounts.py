@@ -10,7 +10,7 @@ from loadbalancer.config.values.mounts import list_added_mounts
     [
         ([], ["rows:/data", "/srv/media:/media/"], ["/data", "/media"]),
         (["/data"], ["rows:/data"], ["/data"]),
-        (["rows:/data/rows"], ["all:/data"], []),
+        (["rows:/data/rows"], ["all:/data"], ["/data"]),
         (["rows:/data"], ["rows:/data"], []),
         (["rows:/data"], ["other:/data", "media:/data/media"], []),
         ([], ["/data", "rows:/rows:ro", "/var/run/docker.sock:/var/run/docker.sock"], []),
