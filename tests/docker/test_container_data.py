@@ -176,3 +176,19 @@ def test_a_first_row_during_the_deployment_of_its_volume_is_kept(notes: Notes) -
     assert warning["remedy"] in " ".join(result.stderr.split())
     docker(*warning["remedy"].split("`")[1].split()[1:])
     assert notes.add() == ["late"]
+
+
+@pytest.mark.long
+def test_a_rollback_that_adds_a_volume_saves_the_rows_that_it_hides(notes: Notes) -> None:
+    notes.build()
+    assert_succeeds(notes.up("replicas = 1", f'volume = "{notes.name}-data:/data"'))
+    assert_succeeds(notes.up("replicas = 1", yes=True))
+    notes.add("late")
+
+    result = notes.run("rollback", "--yes")
+
+    assert_succeeds(result)
+    remedy = notes.lb.wait_for(LogCode.VOLUME_LACKS_FILES)["remedy"]
+    assert remedy in " ".join(result.stderr.split())
+    docker(*remedy.split("`")[1].split()[1:])
+    assert notes.add() == ["late"]

@@ -3,6 +3,9 @@
 `tests/unit/simulation/test_product.py` has load balancers that are killed.
 """
 
+from loadbalancer.config.values.mounts import parse_mount
+from loadbalancer.fleet.model.container_data import SeparateCopy
+from loadbalancer.platform.deploy.late_copies import LateCopies
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from tests.support.fleet.fakes import FakeBackend, advance_time, make_service, scenario, wait_until
 
@@ -23,3 +26,24 @@ async def test_deployment_resumes_after_shutdown() -> None:
     await successor.fleet.remove(2)
     await successor.close()
     assert not backend.engine.containers
+
+
+@scenario
+async def test_successor_reports_a_late_copy_once_the_deployment_has_ended() -> None:
+    backend = FakeBackend()
+    service, _ = make_service(backend, replicas=2)
+    await service.open()
+    await advance_time(1.0)
+    await service.deployer.deploy(DeploymentRequest(bake=5.0))
+    await wait_until(lambda: service.deployer.describe().state == "baking", within=5)
+
+    copy = SeparateCopy("uploads", "web-1", "uploads-web-1")
+    await LateCopies(service.fleet.store).record_copy(parse_mount("uploads:/data"), copy)
+    assert service.deployer.describe().note is None
+    await service.close(keep=True)
+
+    successor, _ = make_service(FakeBackend(engine=backend.engine), replicas=2)
+    await successor.open()
+    await wait_until(lambda: successor.deployer.describe().state == "done", within=30)
+    assert copy.describe_remedy() in str(successor.deployer.describe().note)
+    await successor.close()
