@@ -69,14 +69,9 @@ async def find_sources(docker: Docker, replicas: Sequence[dict[str, Any]], targe
         return list(filter(None, await asyncio.gather(*map(find, replicas))))
 
 
-def has_declared_mount(details: dict[str, Any], target: str) -> bool:
-    """Return whether a container has a mount at `target` that is not an anonymous volume."""
-    return PurePath(target) in _list_mount_points(details) and target not in find_unnamed_mounts(details)
-
-
 async def _find_directory(docker: Docker, details: dict[str, Any], target: str) -> Directory | None:
-    """Return the directory at `target`, unless there is none, or a mount keeps it."""
-    if has_declared_mount(details, target):
+    """Return the directory at `target`, unless there is none, or a named volume or a bind mount keeps it."""
+    if PurePath(target) in _list_mount_points(details) and target not in find_unnamed_mounts(details):
         return None
 
     with ignore_not_found():
