@@ -108,6 +108,29 @@ async def test_comparison_finds_the_paths_of_an_earlier_version_that_have_left_p
     assert (await folders.manager.compare_data(current, earlier, rules)).formerly_persistent == []
 
 
+async def test_comparison_finds_the_former_paths_of_a_shared_folder(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["store/", "empty/", "db.json", "moved.json"])
+    name = await folders.serve({"store/1": "", "db.json": "[]", "moved.json": "[]"})
+    await folders.persist(["data/"], name)
+
+    # The program renames a file over one link, and the user points the other one to the new place.
+    folder = folders.manager.root / name
+    (folder / "next").write_text("[1]")
+    (folder / "next").rename(folder / "db.json")
+    (folder / "data/moved.json").write_text("[]")
+    (folder / "moved.json").unlink()
+    (folder / "moved.json").symlink_to("data/moved.json")
+
+    switch = await folders.compare(name, ["data/"], name)
+    assert (switch.unlinked, switch.replaced, switch.shadowed) == (["store/"], ["db.json"], [])
+    assert switch.formerly_persistent == ["db.json", "empty/", "moved.json", "store/"]
+
+    rules = DataRules(["data/", "store/"], disposable=["db.json"])
+    switch = await folders.manager.compare_data(name, name, rules)
+    assert (switch.unlinked, switch.replaced) == ([], [])
+
+
 async def test_comparison_finds_hidden_and_unlinked_paths(tmp_path: Path) -> None:
     folders = VersionFolders(tmp_path)
     current = await folders.serve({"data/app.db": "live", "data/photo.jpg": ""})

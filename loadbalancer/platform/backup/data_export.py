@@ -26,12 +26,7 @@ from loadbalancer.platform.backup.lease import Lease
 from loadbalancer.platform.backup.live_copy import LiveCopy, Source
 from loadbalancer.platform.backup.quiescing import keep_stopped, quiesce, select_writers
 from loadbalancer.platform.backup.removed_services import RemovedServices
-from loadbalancer.platform.backup.unsaved_data import (
-    check_unsaved_data,
-    is_diverged,
-    list_diverged_paths,
-    reject_data_loss,
-)
+from loadbalancer.platform.backup.unsaved_data import check_unsaved_data, find_unsaved_paths, reject_data_loss
 from loadbalancer.platform.control.service_controller import ServiceController
 
 MAX_LISTED_FILES = 10
@@ -151,17 +146,15 @@ class DataExporter:
 
             # The service does not write to these, so a move need not stop it for them.
             detached = await list_detached_volumes(controller.backend, controller.service.desired)
-            diverged = await list_diverged_paths(controller.service)
+            unsaved = await find_unsaved_paths(controller.service)
 
-            for data in (*mounted, *detached):
+            for data in dict.fromkeys((*mounted, *detached, *unsaved)):
                 if not data.is_copyable or data.location in excluded:
                     continue
 
                 lookup = await look_up(controller.backend, data)
-                if is_diverged(data, diverged):
-                    inventory.problems.append(
-                        f"{name}: {data.describe()} is out of date, because the program has replaced its link"
-                    )
+                if data in unsaved:
+                    inventory.problems.append(f"{name}: {unsaved[data]}")
                 elif lookup.exists is None:
                     problem = lookup.problem or "the load balancer cannot reach it"
                     inventory.problems.append(f"{name}: {data.describe()} cannot be read: {problem}")

@@ -25,7 +25,7 @@ from loadbalancer.errors import BackendError, BadRequestError, ConflictError
 from loadbalancer.platform.backup.data_export import DataExporter
 from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes, look_up
 from loadbalancer.platform.backup.removed_services import RemovedServices
-from loadbalancer.platform.backup.unsaved_data import check_unsaved_data, is_diverged, list_diverged_paths
+from loadbalancer.platform.backup.unsaved_data import check_unsaved_data, find_unsaved_paths
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
@@ -184,9 +184,9 @@ async def _add_versions(
     # What the application has not created yet is not missing on the next server either. Any other persistent
     # path or volume is listed, and the client fails unless it gets all of it.
     data = []
-    diverged = await list_diverged_paths(running)
-    for needed in await list_data(backend, state):
-        is_known_to_exist = not needed.is_copyable or is_diverged(needed, diverged)
+    unsaved = await find_unsaved_paths(running)
+    for needed in (*await list_data(backend, state), *unsaved):
+        is_known_to_exist = not needed.is_copyable or needed in unsaved
         if is_known_to_exist or (await look_up(backend, needed)).exists is not False:
             data.append(needed)
         elif needed.kind == "volume":

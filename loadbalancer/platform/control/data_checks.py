@@ -136,14 +136,25 @@ async def check_switch(service: Service, running: ServiceSpec, version: ServiceV
             mounted = new.model_copy(update={"volumes": volumes})
             notes = list(data_notes.check_detached_volumes("", running, mounted, running))
 
-    if running.files and running.files != new.files:
-        options = service.options
-        rules = make_data_rules(options.settings.persist, options.settings.disposable, running)
-        try:
-            data = await service.backend.folders().compare_data(running.files, new.files, rules)
-        except LoadBalancerError as error:
-            message = f"cannot check whether files are left behind: {error}"
-            notes.append(PlanNote(service="", code="leaves_files", message=message))
-        else:
-            notes += data_notes.check_new_folder("", rules.persist, rules.disposable, data)
+    if running.files:
+        notes += await _check_folders(service, running, version)
+    return notes
+
+
+async def _check_folders(service: Service, running: ServiceSpec, version: ServiceVersion) -> list[PlanNote]:
+    settings = service.options.settings
+    rules = make_data_rules(settings.persist, settings.disposable, running)
+    try:
+        data = await service.backend.folders().compare_data(running.files, version.spec.files, rules)
+    except LoadBalancerError as error:
+        message = f"cannot check whether files are left behind: {error}"
+        return [PlanNote(service="", code="leaves_files", message=message)]
+
+    if running.files != version.spec.files:
+        return list(data_notes.check_new_folder("", rules.persist, rules.disposable, data))
+
+    # The folder does not record which of its versions has used which path, so every rollback warns.
+    notes = list(data_notes.check_same_folder("", rules.persist, rules.disposable, data))
+    if version.number in service.desired.served:
+        notes += data_notes.check_earlier_code("", data)
     return notes
