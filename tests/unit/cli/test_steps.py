@@ -50,6 +50,15 @@ def test_terminal_shows_the_latest_line_in_place(monkeypatch: pytest.MonkeyPatch
     assert "first" in terminal.getvalue()
 
 
+def test_spinner_breaks_no_line_that_is_printed_beside_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setenv("COLUMNS", "40")
+    command = "docker run --rm -v uploads-web-1:/from -v uploads:/to debian cp -an /from/. /to"
+    with redirect_stderr(Terminal()) as terminal, steps.Step("deploying"):
+        steps.print_step(command)
+    assert command in terminal.getvalue()
+
+
 def test_verbose_step_shows_whole_lines_while_it_runs(request: pytest.FixtureRequest) -> None:
     steps.verbose.set()
     request.addfinalizer(steps.verbose.clear)
