@@ -169,7 +169,10 @@ def test_renamed_project_takes_its_data_along(tmp_path: Path) -> None:
         (advice,) = re.findall(r'renamed-from = ".*"', refused.stderr)
         assert_succeeds(run_in(write_files(tmp_path, {"lb.toml": renamed + advice}), lb, "up"))
 
-        assert lb.call("DELETE", "/lb/retired/shop").status == 200
+        forgotten = lb.call("DELETE", "/lb/retired/shop")
+        (archive,) = re.findall(r"/\S*kept-[^;]*", forgotten.json["message"])
+        assert Path(archive, "persistent").is_dir()
+
         assert (get(lb, "/8").json, list_uploads(lb, "web")) == ([7, 8], [7, 8])
         assert "warning" not in run_in(tmp_path, lb, "up").stderr
 
