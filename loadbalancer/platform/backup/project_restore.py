@@ -14,7 +14,6 @@ from loadbalancer.platform.backup.inventory import list_data, locate_links, look
 from loadbalancer.platform.backup.quiescing import Controllers, check_stoppable, quiesce, select_writers
 from loadbalancer.platform.backup.unsaved_data import list_diverged_paths
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.platform.plan.data_notes import advise_on_replaced_link
 
 
 class ProjectRestore:
@@ -120,11 +119,11 @@ class ProjectRestore:
         """Raise `ConflictError` if a program would keep reading its own file instead of the restored one."""
         replaced = {(target.found.service, target.found.data.name) for target in plan.destinations}
         for name, controller in self._running.items():
-            for path in await list_diverged_paths(controller.service):
+            for path, remedy in (await list_diverged_paths(controller.service)).items():
                 if (name, str(path)) in replaced:
                     raise ConflictError(
                         f"{name} has its own copy of {path} instead of the persistent data, so it would not "
-                        f"read the restored one; {advise_on_replaced_link(name, path)}",
+                        f"read the restored one; {remedy}",
                         code=ErrorCode.CONFLICT,
                     )
 

@@ -136,25 +136,33 @@ async def check_switch(service: Service, running: ServiceSpec, version: ServiceV
             mounted = new.model_copy(update={"volumes": volumes})
             notes = list(data_notes.check_detached_volumes("", running, mounted, running))
 
+    is_rollback = version.number in service.desired.served
+    if is_rollback:
+        notes += data_notes.check_hidden_volumes(running, new)
+
     if running.files:
-        notes += await _check_folders(service, running, version)
+        notes += await _check_folders(service, running, new, is_rollback=is_rollback)
     return notes
 
 
-async def _check_folders(service: Service, running: ServiceSpec, version: ServiceVersion) -> list[PlanNote]:
+async def _check_folders(
+    service: Service, running: ServiceSpec, new: ServiceSpec, *, is_rollback: bool
+) -> list[PlanNote]:
     settings = service.options.settings
     rules = make_data_rules(settings.persist, settings.disposable, running)
     try:
-        data = await service.backend.folders().compare_data(running.files, version.spec.files, rules)
+        data = await service.backend.folders().compare_data(running.files, new.files, rules)
     except LoadBalancerError as error:
         message = f"cannot check whether files are left behind: {error}"
         return [PlanNote(service="", code="leaves_files", message=message)]
 
-    if running.files != version.spec.files:
+    if running.files != new.files and is_rollback:
+        return list(data_notes.check_earlier_folder(rules.persist, rules.disposable, data))
+    if running.files != new.files:
         return list(data_notes.check_new_folder("", rules.persist, rules.disposable, data))
 
     # The folder does not record which of its versions has used which path, so every rollback warns.
     notes = list(data_notes.check_same_folder("", rules.persist, rules.disposable, data))
-    if version.number in service.desired.served:
+    if is_rollback:
         notes += data_notes.check_earlier_code("", data)
     return notes

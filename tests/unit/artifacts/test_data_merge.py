@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.folders import write_files
 from tests.support.version_folders import VersionFolders, read_files
 
@@ -54,6 +56,27 @@ async def test_running_version_loses_no_write_beside_existing_data(tmp_path: Pat
     assert read_files(new / "data") == data
     assert read_files(await folders.start(running) / "data") == data
     assert read_files(new / "data") == data
+
+
+@pytest.mark.parametrize(("file", "stays_apart"), [("data/1.jpg", False), ("data/other.db", True)])
+async def test_comparison_finds_the_folder_that_cannot_link_a_widened_path(
+    tmp_path: Path, file: str, stays_apart: bool
+) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["data/app.db"])
+    earlier = await folders.serve({"data/app.db": "rows", "media/1.jpg": "", file: ""})
+    entries = ["data/", "media/"]
+    assert (await folders.compare(earlier, entries)).own_copies == ["data/"]
+
+    await folders.persist(entries, earlier)
+    current = await folders.serve({"data/new.jpg": ""})
+    rollback = await folders.compare(current, entries, earlier)
+    assert (rollback.own_copies, rollback.next_own_copies) == ([], ["data/"])
+
+    # An idle folder gets the link, unless a part of the data has had to stay in it.
+    await folders.stop(earlier)
+    assert bool((await folders.compare(current, entries, earlier)).next_own_copies) == stays_apart
+    assert (await folders.start(earlier) / "data/new.jpg").exists() != stays_apart
 
 
 async def test_database_directories_are_never_mixed(tmp_path: Path) -> None:

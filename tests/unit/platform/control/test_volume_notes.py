@@ -1,0 +1,37 @@
+"""What a plan and a rollback say about the volumes that the next version no longer shows."""
+
+import pytest
+
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.platform.plan.data_notes import check_detached_volumes, check_hidden_volumes
+
+
+def make_spec(*volumes: str) -> ServiceSpec:
+    return ServiceSpec(image="shop", volumes=volumes)
+
+
+@pytest.mark.parametrize(("planned", "warnings"), [("second:/uploads", 1), ("first:/uploads", 0)])
+def test_plan_warns_if_the_file_drops_a_volume_that_a_rollback_has_unmounted(
+    planned: str, warnings: int
+) -> None:
+    notes = list(check_detached_volumes("web", make_spec(), make_spec(planned), make_spec("first:/uploads")))
+
+    assert len(notes) == warnings
+    assert all("first" in note["message"] and not note.get("needs_confirmation") for note in notes)
+
+
+@pytest.mark.parametrize(
+    ("running", "warnings"),
+    [
+        (["all:/data"], 1),
+        (["all:/data", "uploads:/data/uploads"], 0),
+        (["all:/data:ro"], 0),
+        (["all:/data/up"], 0),
+    ],
+)
+def test_rollback_warns_about_a_mount_that_hides_a_part_of_a_volume(
+    running: list[str], warnings: int
+) -> None:
+    notes = check_hidden_volumes(make_spec(*running), make_spec("uploads:/data/uploads"))
+
+    assert len(list(notes)) == warnings
