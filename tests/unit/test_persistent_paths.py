@@ -131,6 +131,29 @@ async def test_comparison_finds_the_former_paths_of_a_shared_folder(tmp_path: Pa
     assert (switch.unlinked, switch.replaced) == ([], [])
 
 
+@pytest.mark.parametrize(("other", "unsaved"), [("data/uploads/2.jpg", []), ("data/notes/1", ["data/"])])
+async def test_narrowed_path_is_unsaved_only_if_a_file_has_left_persist(
+    tmp_path: Path, other: str, unsaved: list[str]
+) -> None:
+    folders = VersionFolders(tmp_path)
+    await folders.persist(["data/"])
+    name = await folders.serve(
+        {"data/app.db": "", "data/app.db-wal": "", "data/uploads/1.jpg": "", other: ""}
+    )
+
+    data = await folders.compare(name, ["data/app.db", "data/uploads/"])
+    assert (data.unlinked, data.unsaved) == (unsaved, unsaved)
+
+
+async def test_former_path_whose_data_is_in_the_running_folder_is_saved_with_it(tmp_path: Path) -> None:
+    folders = VersionFolders(tmp_path)
+    name = await folders.serve({"data/1.jpg": ""})
+    await folders.persist(["data/"], name)
+
+    data = await folders.compare(name, [])
+    assert (data.unlinked, data.unsaved) == (["data/"], [])
+
+
 async def test_comparison_finds_hidden_and_unlinked_paths(tmp_path: Path) -> None:
     folders = VersionFolders(tmp_path)
     current = await folders.serve({"data/app.db": "live", "data/photo.jpg": ""})

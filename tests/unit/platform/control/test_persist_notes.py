@@ -65,7 +65,7 @@ def test_detaching_a_path_asks_unless_this_change_removes_it(before: list[str], 
 
 
 @pytest.mark.parametrize("planned", [None, WITH_VARIABLE])
-@pytest.mark.parametrize("own", [FolderData(unlinked=["media/"]), FolderData(replaced=["db.json"])])
+@pytest.mark.parametrize("own", [FolderData(unsaved=["media/"]), FolderData(replaced=["db.json"])])
 def test_plan_that_keeps_the_folder_warns_about_a_former_path(
     planned: ServiceSpec | None, own: FolderData
 ) -> None:
