@@ -33,6 +33,9 @@ NOT_FOUND = 404
 CONFLICT = 409
 INTERNAL_ERROR = 500
 
+MAX_IMAGE_READS = 4
+"""How often to try a read of images that collides with the removal of one."""
+
 NEWEST_TESTED_API_VERSION = "1.51"
 """The API version of Docker Engine 28.5. A later one may lack fields that the backends read."""
 
@@ -98,6 +101,17 @@ def choose_api_version(oldest: str, newest: str) -> str:
     return max(oldest, capped, key=parse_api_version)
 
 
+def _may_be_image_race(method: str, path: str, status: int) -> bool:
+    """Return whether a call may have failed only because another client was removing an image.
+
+    The containerd image store reads images without a lock. Its list then fails with 404, although the removed
+    image may be any other one, and the details of an image fail with 500.
+    """
+    if method != "GET" or not (path.startswith("images/") and path.endswith("/json")):
+        return False
+    return status == (NOT_FOUND if path == "images/json" else INTERNAL_ERROR)
+
+
 class EngineClient(Docker):
     """A Docker Engine client without a connection limit, so that no call waits for another to finish.
 
@@ -144,7 +158,14 @@ class EngineClient(Docker):
         """Send a request to the Docker Engine and return the parsed JSON response. Each distinct warning in a
         response, such as one about an ignored resource limit, is logged once.
         """
-        response = await super()._query_json(path, method, **options)
+        for attempt in range(1, MAX_IMAGE_READS + 1):
+            try:
+                response = await super()._query_json(path, method, **options)
+                break
+            except DockerError as error:
+                if attempt == MAX_IMAGE_READS or not _may_be_image_race(method, str(path), error.status):
+                    raise
+
         if method == "POST" and isinstance(response, dict):
             for warning in response.get("Warnings") or ():
                 if warning not in self._logged_warnings:
