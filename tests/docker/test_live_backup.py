@@ -17,7 +17,7 @@ from tests.support.live_database import (
     back_up_under_writes,
     check_contents,
     check_restores,
-    prolong_freezes,
+    force_freezes,
     start_backup,
     write_steadily,
 )
@@ -141,7 +141,7 @@ def test_the_database_runs_again_after_any_failure(fleet: str, tmp_path: Path) -
     file = tmp_path / "backup.tar"
     marker = tmp_path / "stay frozen"
     lb = create_server(fleet)
-    prolong_freezes(lb, marker)
+    force_freezes(lb, marker)
 
     with run_server(lb, fleet):
         deploy(lb, tmp_path, fleet, "postgresql")

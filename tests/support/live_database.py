@@ -16,7 +16,7 @@ from tests.support.harness import LoadBalancer, eventually, loadbalancer
 APP = (Path(__file__).parents[1] / "replicas/numbered_writes.py").read_text()
 HOST = {"Host": "shop.test"}
 
-_PROLONGING_PROGRAM = """
+_FREEZING_PROGRAM = """
 import asyncio, os, runpy
 from loadbalancer.artifacts.backup.data_stream import DataTool
 
@@ -25,7 +25,11 @@ async def request(tool, command, *arguments, send=DataTool.request, **fields):
         await asyncio.sleep(0.05)
     await send(tool, command, *arguments, **fields)
 
+def parse_message(tool, frame, parse=DataTool.parse_message):
+    return {**parse(tool, frame), "is_consistent": False}
+
 DataTool.request = request
+DataTool.parse_message = parse_message
 runpy.run_module("loadbalancer", run_name="__main__")
 """
 
@@ -116,6 +120,9 @@ def start_backup(lb: LoadBalancer, file: Path) -> "Iterator[subprocess.Popen[byt
             client.kill()
 
 
-def prolong_freezes(lb: LoadBalancer, marker: Path) -> None:
-    """Make a server that has yet to start stay in each freeze for as long as the file `marker` exists."""
-    lb.replace_program("-c", _PROLONGING_PROGRAM.replace("MARKER", repr(str(marker))))
+def force_freezes(lb: LoadBalancer, marker: Path) -> None:
+    """Make a server that has yet to start freeze in each backup, and stay so while the file `marker` exists.
+
+    On its own, a backup needs no freeze if one of its scans happens to fit between two writes.
+    """
+    lb.replace_program("-c", _FREEZING_PROGRAM.replace("MARKER", repr(str(marker))))

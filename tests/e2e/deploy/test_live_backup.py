@@ -17,7 +17,7 @@ from tests.support.live_database import (
     back_up_under_writes,
     check_contents,
     check_restores,
-    prolong_freezes,
+    force_freezes,
     start_backup,
     write_steadily,
 )
@@ -88,7 +88,11 @@ def find_child(lb: LoadBalancer, word: bytes) -> int:
 @pytest.mark.timeout(1500)
 @pytest.mark.parametrize("times", [1, pytest.param(10, marks=pytest.mark.long)])
 def test_restores_postgresql_under_writes(tmp_path: Path, times: int) -> None:
-    with create_server() as old:
+    old = create_server()
+    if times == 1:  # Of many backups, some need a freeze by themselves.
+        force_freezes(old, tmp_path / "stay frozen")
+
+    with old:
         deploy(old, tmp_path)
         backups = back_up_under_writes(old, tmp_path, times)
 
@@ -102,7 +106,7 @@ def test_the_database_runs_again_after_any_failure(tmp_path: Path) -> None:
     file = tmp_path / "backup.tar"
     marker = tmp_path / "stay frozen"
     lb = create_server("--on-exit", "keep")
-    prolong_freezes(lb, marker)
+    force_freezes(lb, marker)
 
     with lb:
         deploy(lb, tmp_path)
