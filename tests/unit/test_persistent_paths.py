@@ -123,17 +123,28 @@ async def test_comparison_finds_the_former_paths_of_a_shared_folder(tmp_path: Pa
     (folder / "moved.json").symlink_to("data/moved.json")
 
     switch = await folders.compare(name, ["data/"], name)
-    assert (switch.unlinked, switch.replaced, switch.shadowed) == (["store/"], ["db.json"], [])
+    assert (switch.unlinked, switch.unsaved, switch.shadowed) == (
+        ["db.json", "store/"],
+        ["db.json", "store/"],
+        [],
+    )
     assert switch.formerly_persistent == ["db.json", "empty/", "moved.json", "store/"]
 
     rules = DataRules(["data/", "store/"], disposable=["db.json"])
     switch = await folders.manager.compare_data(name, name, rules)
-    assert (switch.unlinked, switch.replaced) == ([], [])
+    assert switch.unlinked == []
 
 
-@pytest.mark.parametrize(("other", "unsaved"), [("data/uploads/2.jpg", []), ("data/notes/1", ["data/"])])
-async def test_narrowed_path_is_unsaved_only_if_a_file_has_left_persist(
-    tmp_path: Path, other: str, unsaved: list[str]
+@pytest.mark.parametrize(
+    ("other", "unlinked"),
+    [
+        ("data/uploads/2.jpg", []),
+        ("data/notes/1", ["data/notes/"]),
+        ("data/uploads-journal", ["file:data/uploads-journal"]),
+    ],
+)
+async def test_comparison_names_only_the_files_that_a_narrowed_path_has_lost(
+    tmp_path: Path, other: str, unlinked: list[str]
 ) -> None:
     folders = VersionFolders(tmp_path)
     await folders.persist(["data/"])
@@ -141,17 +152,20 @@ async def test_narrowed_path_is_unsaved_only_if_a_file_has_left_persist(
         {"data/app.db": "", "data/app.db-wal": "", "data/uploads/1.jpg": "", other: ""}
     )
 
-    data = await folders.compare(name, ["data/app.db", "data/uploads/"])
-    assert (data.unlinked, data.unsaved) == (unsaved, unsaved)
+    data = await folders.compare(name, ["data/app.db", "data/uploads/"], name)
+    assert (data.unlinked, data.formerly_persistent) == (unlinked, unlinked)
 
 
-async def test_former_path_whose_data_is_in_the_running_folder_is_saved_with_it(tmp_path: Path) -> None:
+async def test_comparison_names_the_files_that_a_widened_path_brings_back(tmp_path: Path) -> None:
     folders = VersionFolders(tmp_path)
-    name = await folders.serve({"data/1.jpg": ""})
+    await folders.persist(["data/app.db"])
+    name = await folders.serve({"data/app.db": "", "data/kept.jpg": "1", "data/gone.jpg": "2"})
     await folders.persist(["data/"], name)
+    assert (await folders.compare(name, ["data/"])).revived == []
 
-    data = await folders.compare(name, [])
-    assert (data.unlinked, data.unsaved) == (["data/"], [])
+    (folders.root / name / "data/gone.jpg").unlink()
+    assert (await folders.compare(name, ["data/"])).revived == ["data/gone.jpg"]
+    assert (await folders.compare(name, ["data/app.db"])).revived == []
 
 
 async def test_comparison_finds_hidden_and_unlinked_paths(tmp_path: Path) -> None:

@@ -112,9 +112,15 @@ class BackupExporter:
                 "no retained version has this code; if a deployment has removed it, run the backup again",
                 code=ErrorCode.INCOMPLETE_BACKUP,
             )
-        if any(version.image_id == artifact for version in controller.service.desired.versions):
+
+        state = controller.service.desired
+        if any(version.image_id == artifact for version in state.versions):
             return drop_layers(controller.backend.backup_driver().export_image(artifact), known_layers)
-        return _export_folder(controller.backend.folders(), artifact)
+
+        serving = {
+            version.spec.files for version in state.versions if version.number in state.serving_versions
+        }
+        return _export_folder(controller.backend.folders(), artifact, is_serving=artifact in serving)
 
     async def _list_compose_projects(self, desired: DesiredServices) -> list[str]:
         """Return the Compose projects to which this server forwards, or that run beside it."""
@@ -215,8 +221,8 @@ def _list_interpreters(store: FolderStore, folders: Sequence[str]) -> Iterator[E
                 yield ExternalData(kind="interpreter", name=python, location=python)
 
 
-async def _export_folder(folders: FolderManager, name: str) -> AsyncGenerator[bytes]:
-    blocks = pack_folder(FolderStore(folders.root), name, folders.get_persist())
+async def _export_folder(folders: FolderManager, name: str, *, is_serving: bool) -> AsyncGenerator[bytes]:
+    blocks = pack_folder(FolderStore(folders.root), name, folders.get_persist(), is_serving=is_serving)
     try:
         while block := await asyncio.to_thread(next, blocks, b""):
             yield block

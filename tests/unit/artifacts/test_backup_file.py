@@ -17,6 +17,7 @@ from loadbalancer.artifacts.folders.data_merge import DataMerge
 from loadbalancer.artifacts.folders.persistent_paths import PersistentPaths
 from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.artifacts.uploads import compute_blob
+from tests.support.version_folders import VersionFolders, read_files
 
 NAME = "20260101-000000-00000000"
 
@@ -118,17 +119,46 @@ def test_linked_path_is_left_out_only_while_it_is_persistent(tmp_path: Path) -> 
             assert (f"{NAME}/app.db" in archive.getnames()) == (not persist)
 
 
-def test_persistent_database_is_left_out_with_its_journals(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_sqlite", [True, False])
+def test_only_sqlite_is_left_out_with_its_journals(tmp_path: Path, is_sqlite: bool) -> None:
     store = FolderStore(tmp_path)
     store.create(NAME, [])
-    for name in ("app.db", "app.db-wal", "app.db-shm", "app.db-journal", "app.db-schema.sql"):
+    with closing(sqlite3.connect(tmp_path / NAME / "app.db")) as database:
+        database.execute("CREATE TABLE t (n)" if is_sqlite else "SELECT 1")
+    journals = ["app.db-journal", "app.db-shm", "app.db-wal"]
+    for name in (*journals, "app.db.sql"):
         (tmp_path / NAME / name).touch()
 
     PersistentPaths(store).link(NAME, ["app.db"], may_replace=False)
 
     with tarfile.open(fileobj=io.BytesIO(b"".join(pack_folder(store, NAME, ["app.db"])))) as archive:
-        packed = [name for name in archive.getnames() if name.startswith(f"{NAME}/")]
-    assert packed == [f"{NAME}/app.db-schema.sql"]
+        packed = [name.removeprefix(f"{NAME}/") for name in archive.getnames() if name.startswith(f"{NAME}/")]
+    assert packed == [*([] if is_sqlite else journals), "app.db.sql"]
+
+
+@pytest.mark.parametrize("is_serving", [True, False])
+async def test_serving_folder_has_the_data_that_has_left_persist(tmp_path: Path, is_serving: bool) -> None:
+    folders = VersionFolders(tmp_path)
+
+    # The first of these files stays in the folder of the first version, and the data only links to it.
+    first = await folders.serve({"data/notes.txt": "early"})
+    await folders.persist(["data/notes.txt"], first)
+    await folders.persist(["data/"], first)
+    name = await folders.serve({"data/uploads/1.jpg": "saved as data", "data/uploads-journal": "late"})
+    os.utime(folders.root / name / "data/notes.txt", (0, 0))
+
+    blocks = pack_folder(FolderStore(folders.root), name, ["data/uploads/"], is_serving=is_serving)
+    restored = VersionFolders(tmp_path, "restored")
+    store = FolderStore(restored.root)
+    unpack_folder(store, name, io.BytesIO(b"".join(blocks)), str(folders.root))
+    assert PersistentPaths(store).read_linked_paths(name) == [PurePath("data")]
+
+    expected = {"notes.txt": "early", "uploads-journal": "late"} if is_serving else {}
+    assert read_files(store.root / name / "data") == expected
+
+    # The files count as written, so a later version gets them if the path returns to `persist`.
+    await restored.persist(["data/"])
+    assert read_files(store.root / "persistent/data") == expected
 
 
 def test_merged_upload_is_left_out_once_it_has_been_deleted(tmp_path: Path) -> None:

@@ -65,11 +65,9 @@ def test_detaching_a_path_asks_unless_this_change_removes_it(before: list[str], 
 
 
 @pytest.mark.parametrize("planned", [None, WITH_VARIABLE])
-@pytest.mark.parametrize("own", [FolderData(unsaved=["media/"]), FolderData(replaced=["db.json"])])
-def test_plan_that_keeps_the_folder_warns_about_a_former_path(
-    planned: ServiceSpec | None, own: FolderData
-) -> None:
-    assert list_marks(DesiredServices(), make_entry(), planned, ServiceData(RUNNING, own)) == ["leaves_files"]
+def test_plan_that_keeps_the_folder_warns_about_a_former_path(planned: ServiceSpec | None) -> None:
+    data = ServiceData(RUNNING, FolderData(unlinked=["media/"]))
+    assert list_marks(DesiredServices(), make_entry(), planned, data) == ["leaves_files"]
 
 
 def test_new_path_whose_kind_is_a_guess_gets_a_note_once() -> None:
