@@ -123,7 +123,7 @@ async def test_comparison_finds_the_former_paths_of_a_shared_folder(tmp_path: Pa
     (folder / "moved.json").symlink_to("data/moved.json")
 
     switch = await folders.compare(name, ["data/"], name)
-    assert (switch.unlinked, switch.unsaved, switch.shadowed) == (
+    assert (switch.unlinked, switch.undeclared, switch.shadowed) == (
         ["db.json", "store/"],
         ["db.json", "store/"],
         [],
@@ -153,7 +153,7 @@ async def test_comparison_names_only_the_files_that_a_narrowed_path_has_lost(
     )
 
     data = await folders.compare(name, ["data/app.db", "data/uploads/"], name)
-    assert (data.unlinked, data.formerly_persistent) == (unlinked, unlinked)
+    assert (data.unlinked, data.formerly_persistent) == (unlinked, ["data/"])
 
 
 async def test_comparison_names_the_files_that_a_widened_path_brings_back(tmp_path: Path) -> None:

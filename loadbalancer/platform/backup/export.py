@@ -25,9 +25,14 @@ from loadbalancer.errors import BackendError, BadRequestError, ConflictError
 from loadbalancer.platform.backup.data_export import DataExporter
 from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes, look_up
 from loadbalancer.platform.backup.removed_services import RemovedServices
-from loadbalancer.platform.backup.unsaved_data import check_unsaved_data, find_unsaved_paths
+from loadbalancer.platform.backup.unsaved_data import (
+    check_unsaved_data,
+    find_unsaved_paths,
+    list_earlier_data,
+)
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
+from loadbalancer.platform.plan.data_notes import list_paths
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.service.service import Service
 from loadbalancer.platform.state.desired import DesiredFleet
@@ -117,10 +122,8 @@ class BackupExporter:
         if any(version.image_id == artifact for version in state.versions):
             return drop_layers(controller.backend.backup_driver().export_image(artifact), known_layers)
 
-        serving = {
-            version.spec.files for version in state.versions if version.number in state.serving_versions
-        }
-        return _export_folder(controller.backend.folders(), artifact, is_serving=artifact in serving)
+        is_serving = artifact in state.serving_folders
+        return _export_folder(controller.backend.folders(), artifact, is_serving=is_serving)
 
     async def _list_compose_projects(self, desired: DesiredServices) -> list[str]:
         """Return the Compose projects to which this server forwards, or that run beside it."""
@@ -197,6 +200,12 @@ async def _add_versions(
             data.append(needed)
         elif needed.kind == "volume":
             notes.append(f"{service.name}: {needed.describe()} does not exist, so it has nothing to save")
+
+    if earlier := await list_earlier_data(running):
+        notes.append(
+            f"{service.name}: the backup lacks data that has left persist, and that a rollback may need: "
+            f"{list_paths(earlier)}; add it to persist or disposable"
+        )
 
     data += await list_detached_volumes(backend, state)
     if folders:

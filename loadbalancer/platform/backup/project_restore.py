@@ -12,8 +12,9 @@ from loadbalancer.platform.backup.data_import import StagedData, assign_nodes, m
 from loadbalancer.platform.backup.data_plan import DataPlan, FoundData, plan_replacement
 from loadbalancer.platform.backup.inventory import list_data, locate_links, look_up
 from loadbalancer.platform.backup.quiescing import Controllers, check_stoppable, quiesce, select_writers
-from loadbalancer.platform.backup.unsaved_data import list_diverged_paths
+from loadbalancer.platform.backup.unsaved_data import list_diverged_paths, list_undeclared_data
 from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.platform.plan.data_notes import list_paths
 
 
 class ProjectRestore:
@@ -88,6 +89,9 @@ class ProjectRestore:
         needed = []
         warnings = []
         for name, controller in self._running.items():
+            if entries := await list_undeclared_data(controller.service):
+                warnings.append(f"{name}: the data outside persist stays as it is: {list_paths(entries)}")
+
             for data in await list_data(controller.backend, controller.service.desired):
                 counterpart = saved.pop(_make_key(name, data), None)
 

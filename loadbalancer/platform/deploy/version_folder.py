@@ -53,7 +53,7 @@ async def renew_folder(
     if not (options.project and new.cause == "config"):
         rules = make_data_rules(options.settings.persist, options.settings.disposable, base.spec)
         data = await folders.compare_data(base.spec.files, "", rules)
-        if left := [*data.unsaved, *data.unknown]:
+        if left := [*data.undeclared, *data.unknown]:
             return new, (
                 "build-command has not run with the changed variables, because a new folder would lack "
                 f"{_list_files(left)}; add that to persist or disposable, and deploy the code again"
