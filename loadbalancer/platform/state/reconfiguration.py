@@ -9,9 +9,10 @@ from datetime import datetime
 from loadbalancer.config.options.middleware import to_key
 from loadbalancer.config.service_spec import ServiceSpec, get_spec
 from loadbalancer.platform.state import config_merge
-from loadbalancer.platform.state.changes import ChangeStage, ConfigChange
+from loadbalancer.platform.state.changes import ChangeStage, ConfigChange, UnversionedChange
 from loadbalancer.platform.state.deployment import DeploymentStage
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.rollback import ChangeResult, find_last_change
 from loadbalancer.platform.state.service_config import ResolvedConfig, ServiceConfig
 from loadbalancer.platform.state.version_plan import (
     VersionPlan,
@@ -279,9 +280,16 @@ def record_without_deployment(
 
 def finish_without_deployment(desired: DesiredFleet) -> DesiredFleet:
     """Return a copy of `desired` in which a change that needs no version has taken effect."""
-    if desired.change is None:
+    if (change := desired.change) is None:
         return desired
-    return desired.attach_configuration(desired.change).finish_change()
+
+    # A service that returns after `down` may still have the record of a failure, if only because it had to
+    # wait for its code. `rollback` must not take the return for that failure.
+    if desired.is_removed and find_last_change(desired).result is ChangeResult.FAILED:
+        returned = UnversionedChange(started_at=change.started_at, group=change.group)
+        desired = desired.model_copy(update={"unversioned_change": returned})
+
+    return desired.attach_configuration(change).finish_change()
 
 
 def _complete_current_settings(desired: DesiredFleet, request: ServiceChangeRequest) -> DesiredFleet:

@@ -32,7 +32,7 @@ class ChangeResult(Enum):
     DEPLOYED = auto()
     FAILED = auto()
     OPERATION_ONLY = auto()
-    """The change has edited only keys that a rollback keeps."""
+    """The change has edited only keys that a rollback keeps, or has only started the service again."""
     ROLLED_BACK = auto()
     """The last change is a user's rollback that has ended."""
 
@@ -331,11 +331,14 @@ def _restore_settings(
 
 
 def make_operation_error(desired: DesiredFleet, last: LastChange, service: str) -> BadRequestError:
-    """Return the error for a `rollback` after a change that has edited only scaling and rollout settings."""
-    message = (
-        f"nothing to roll back: the last change has edited only {format_keys(last.keys)}, which a rollback "
-        "keeps; to undo it, revert that edit"
-    )
+    """Return the error for a `rollback` after a change that has succeeded without a new version."""
+    message = "nothing to roll back: the last change has only started the service again"
+    if last.keys:
+        message = (
+            f"nothing to roll back: the last change has edited only {format_keys(last.keys)}, which a "
+            "rollback keeps; to undo it, revert that edit"
+        )
+
     if desired.rollback_target is not None:
         command = Command("rollback", [str(desired.rollback_target)], service)
         message = Message(message, "; to return to the version before, run `", command, "`")

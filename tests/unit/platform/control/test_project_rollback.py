@@ -9,6 +9,7 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from tests.support.control.change_machine import RESTARTS, make_table, run_machine
+from tests.support.control.change_stages import Stage
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.fleet.fakes import advance_time
 
@@ -234,6 +235,31 @@ async def test_rollback_after_down_and_up_stops_no_service(world: ControlPlaneRi
 
     assert status == (200 if is_edited else 400)
     assert world.running_images() == {"db": ["db:1"], "web": ["web:1"]}
+
+
+@pytest.mark.parametrize("scope", ["project", "service"])
+@pytest.mark.parametrize(("source", "has_failed"), [("code", False), ("code", True), ("image", True)])
+@scenario
+async def test_return_after_down_is_no_failed_change(
+    world: ControlPlaneRig, source: str, has_failed: bool, scope: str
+) -> None:
+    async with run_machine(world, source, ["web"], is_project=True) as machine:
+        good = machine.writer.make_request(machine.file)
+        if has_failed:
+            machine.build("web", Stage.START)
+            await machine.change(name="web", stage=Stage.START, fails=True)
+        await world.admin_request("DELETE", "/lb/projects/shop?services=web")
+
+        # Until its code is uploaded, the service only waits.
+        if source == "code":
+            waiting = {"services": {"web": {**good["services"]["web"], "code": {"digest": "ff"}}}}
+            assert (await world.admin_request("PUT", "/lb/projects/shop", waiting))[1]["uploads"] == ["web"]
+        await world.admin_request("PUT", "/lb/projects/shop", good)
+        await world.settle()
+
+        status, result = await world.admin_request("POST", "/lb/services/web/rollback", {"scope": scope})
+
+    assert status == 400, result
 
 
 @pytest.mark.parametrize("source", ["image", "code"])
