@@ -126,23 +126,33 @@ async def _compare(
     return await service.get_manager().compare_data(service.spec.files, folder, rules)
 
 
-async def check_switch(service: Service, running: ServiceSpec, version: ServiceVersion) -> list[PlanNote]:
+async def check_switch(service: Service, current: ServiceVersion, target: ServiceVersion) -> list[PlanNote]:
     """Return the notes for a `deploy` or a `rollback` about data that stays on the server."""
-    new = version.spec
-    notes = list(data_notes.check_detached_volumes("", running, new, running))
-    if notes and (seeder := service.backend.volume_seeder()) is not None:
-        with suppress(LoadBalancerError):
-            volumes = (*new.volumes, *await seeder.list_seeded_volumes(version))
-            mounted = new.model_copy(update={"volumes": volumes})
-            notes = list(data_notes.check_detached_volumes("", running, mounted, running))
+    running, new = current.spec, target.spec
+    is_rollback = target.number in service.desired.served
 
-    is_rollback = version.number in service.desired.served
+    # The version of a `deploy` gets the seeded volumes of the running one, so only a rollback can lose them.
+    mounted = await _add_seeded_volumes(service, current) if is_rollback else running
+    notes = list(data_notes.check_detached_volumes("", mounted, new, running))
+    if notes:
+        planned = await _add_seeded_volumes(service, target)
+        notes = list(data_notes.check_detached_volumes("", mounted, planned, running))
+
     if is_rollback:
         notes += data_notes.check_hidden_volumes(running, new)
 
     if running.files:
         notes += await _check_folders(service, running, new, is_rollback=is_rollback)
     return notes
+
+
+async def _add_seeded_volumes(service: Service, version: ServiceVersion) -> ServiceSpec:
+    """Return the spec of a version with all volumes that it mounts, as far as the engine can tell."""
+    if (seeder := service.backend.volume_seeder()) is not None:
+        with suppress(LoadBalancerError):
+            volumes = (*version.spec.volumes, *await seeder.list_seeded_volumes(version))
+            return version.spec.model_copy(update={"volumes": volumes})
+    return version.spec
 
 
 async def _check_folders(

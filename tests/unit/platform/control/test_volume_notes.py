@@ -1,8 +1,11 @@
 """What a plan and a rollback say about the volumes that the next version no longer shows."""
 
+from unittest import mock
+
 import pytest
 
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.platform.control.data_checks import check_switch
 from loadbalancer.platform.plan.data_notes import check_detached_volumes, check_hidden_volumes
 
 
@@ -35,3 +38,18 @@ def test_rollback_warns_about_a_mount_that_hides_a_part_of_a_volume(
     notes = check_hidden_volumes(make_spec(*running), make_spec("uploads:/data/uploads"))
 
     assert len(list(notes)) == warnings
+
+
+@pytest.mark.parametrize(("volume", "questions"), [("second:/uploads", [True]), ("first:/uploads", [])])
+async def test_rollback_asks_before_it_detaches_a_seeded_volume(volume: str, questions: list[bool]) -> None:
+    running = ServiceVersion(number=1, spec=make_spec())
+    target = ServiceVersion(number=2, spec=make_spec(volume))
+
+    async def list_seeded_volumes(version: ServiceVersion) -> list[str]:
+        return ["first:/uploads"] if version is running else []
+
+    service = mock.Mock()
+    service.desired.served = {1: None, 2: None}
+    service.backend.volume_seeder().list_seeded_volumes = list_seeded_volumes
+
+    assert [note["needs_confirmation"] for note in await check_switch(service, running, target)] == questions
