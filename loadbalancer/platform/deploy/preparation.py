@@ -27,6 +27,7 @@ from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dep
 from loadbalancer.platform.deploy.new_hosts import NewHostCheck
 from loadbalancer.platform.deploy.new_volumes import inherit_seeded_volumes, seed_volumes
 from loadbalancer.platform.deploy.static_files import StaticFilePublisher
+from loadbalancer.platform.deploy.unshared_data import list_unshared_data
 from loadbalancer.platform.deploy.version_folder import (
     describe_build,
     renew_folder,
@@ -185,6 +186,14 @@ class VersionPreparation:
         await self._run_build_and_release(new, desired, options, before, timeout)
         await self._store_static_files(new)
         return new
+
+    async def list_unshared_data(
+        self, old: ServiceVersion | None, new: ServiceVersion, options: ResolvedConfig
+    ) -> list[str]:
+        """Return `Deployment.unshared_data` for a version that has been prepared."""
+        if self.cancelled.done():
+            return []
+        return await list_unshared_data(self._backend, old, new.spec, options.settings.persist)
 
     async def _carry_over_data(
         self, new: ServiceVersion, desired: DesiredFleet, options: ResolvedConfig

@@ -128,6 +128,26 @@ async def test_only_side_effects_need_a_confirmation(world: ControlPlaneRig) -> 
     assert list_marks(await up(world, "shop", "renamed", volume="new:/db")) == [("shares_data", True)]
 
 
+@pytest.mark.parametrize(
+    ("image", "volume", "is_named"),
+    [
+        ("bad:1", "new:/db", True),
+        ("bad:1", "new:/db:ro", False),
+        ("bad:1", "old:/db", False),
+        ("one:2", "new:/db", False),
+    ],
+)
+@scenario
+async def test_failed_deployment_names_the_volume_that_leaves_the_site(
+    world: ControlPlaneRig, image: str, volume: str, is_named: bool
+) -> None:
+    await world.start("")
+    await up(world, "shop", "one", volume="old:/db")
+    await up(world, "shop", "one", volume=volume, image=image)
+
+    assert ("the volume new" in (await world.call("GET", "/one/deploy")).get("note", "")) == is_named
+
+
 def test_side_effect_needs_yes_without_a_terminal() -> None:
     confirm_notes([make_data_note("db", "shares_data", "", is_edited=True)], yes=False)
     side_effect = [make_data_note("db", "shares_data", "", is_edited=False)]
