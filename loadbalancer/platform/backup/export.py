@@ -203,8 +203,8 @@ async def _add_versions(
 
     if earlier := await list_earlier_data(running):
         notes.append(
-            f"{service.name}: the backup lacks data that has left persist, and that a rollback may need: "
-            f"{list_paths(earlier)}; add it to persist or disposable"
+            f"{service.name}: the backup lacks data of versions that do not run: {list_paths(earlier)}; to "
+            "include it, deploy with it in persist; if no version needs it, add it to disposable"
         )
 
     data += await list_detached_volumes(backend, state)

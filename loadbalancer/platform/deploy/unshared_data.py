@@ -19,9 +19,10 @@ async def list_unshared_data(
         paths = await backend.folders().list_own_copies(old.spec.files, persist)
         return [f"the persistent path {path}" for path in paths]
 
-    sources = _list_unmounted(new.volumes, old.spec.volumes)
+    sources = _list_unmounted(new.all_volumes, old.spec.all_volumes)
     if sources and (seeder := backend.volume_seeder()) is not None:
-        sources = _list_unmounted(new.volumes, [*old.spec.volumes, *await seeder.list_seeded_volumes(old)])
+        seeded = await seeder.list_seeded_volumes(old)
+        sources = _list_unmounted(new.all_volumes, [*old.spec.all_volumes, *seeded])
     return [source if source.startswith("/") else f"the volume {source}" for source in sources]
 
 
@@ -39,6 +40,6 @@ def describe_unshared_data(record: Deployment) -> list[str]:
         return []
 
     return [
-        f"version {record.old} does not use {', '.join(record.unshared_data)}, so the site lacks anything "
-        f"that version {record.new} has written there; that stays on the server for the next deployment"
+        f"version {record.old} does not use {', '.join(record.unshared_data)}; if another version has "
+        "written anything there, it stays on the server, but the site does not show it now"
     ]

@@ -4,8 +4,10 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.platform.control.data_checks import check_switch
+from loadbalancer.platform.deploy.unshared_data import list_unshared_data
 from loadbalancer.platform.plan.data_notes import check_detached_volumes, check_hidden_volumes
 
 
@@ -53,3 +55,19 @@ async def test_rollback_asks_before_it_detaches_a_seeded_volume(volume: str, que
     service.backend.volume_seeder().list_seeded_volumes = list_seeded_volumes
 
     assert [note["needs_confirmation"] for note in await check_switch(service, running, target)] == questions
+
+
+@pytest.mark.parametrize(
+    ("volume", "unshared"), [("first:/data", []), ("second:/uploads", ["the volume second"])]
+)
+async def test_unshared_data_includes_the_volumes_of_a_compose_service(
+    volume: str, unshared: list[str]
+) -> None:
+    def make_compose_spec(volume: str) -> ServiceSpec:
+        template = ContainerTemplate(image="shop", image_id=f"sha256:{0:064}", volumes=(volume,))
+        return ServiceSpec(container_template=template)
+
+    backend = mock.Mock(volume_seeder=lambda: None)
+    old = ServiceVersion(number=1, spec=make_compose_spec("first:/uploads"))
+
+    assert await list_unshared_data(backend, old, make_compose_spec(volume), persist=()) == unshared
