@@ -16,6 +16,14 @@ class Mount(NamedTuple):
     target: str
     is_writable: bool
 
+    @property
+    def data_key(self) -> tuple[str, str]:
+        """What identifies the data: the source, or the mount point of an anonymous volume."""
+        return self.source, "" if self.source else self.target
+
+    def describe(self) -> str:
+        return f"the volume {self.source}" if self.source else f"the anonymous volume at {self.target}"
+
 
 def parse_mount(volume: str) -> Mount:
     """Parse a valid value of `--volume`, and normalize its paths."""
@@ -40,6 +48,12 @@ def list_added_mounts(before: Iterable[str], after: Iterable[str]) -> list[Mount
     existing = [mount.target for mount in map(parse_mount, before) if mount.source]
     writable = [mount for mount in list_data_mounts(after) if mount.source and mount.is_writable]
     return [mount for mount in writable if not any(map(PurePosixPath(mount.target).is_relative_to, existing))]
+
+
+def list_detached_mounts(before: Iterable[Mount], after: Iterable[Mount]) -> list[Mount]:
+    """Return the writable mounts of `before` whose data `after` does not mount anywhere."""
+    kept = {mount.data_key for mount in after}
+    return [mount for mount in before if mount.is_writable and mount.data_key not in kept]
 
 
 def list_writable_targets(mounts: Iterable[Mount]) -> list[str]:

@@ -1,7 +1,6 @@
 """Looks at folders and volumes to find what a change does to their data. `data_notes` says it."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
 from typing import NamedTuple
 
 from loadbalancer.api.plan import PlanNote
@@ -10,8 +9,10 @@ from loadbalancer.artifacts.folders.manager import FolderManager
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import ServiceSettings
+from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.platform.deploy.detached_data import add_implied_volumes
 from loadbalancer.platform.deploy.version_folder import make_data_rules
 from loadbalancer.platform.plan import data_notes, renaming
 from loadbalancer.platform.plan.data_notes import ServiceData
@@ -131,12 +132,14 @@ async def check_switch(service: Service, current: ServiceVersion, target: Servic
     running, new = current.spec, target.spec
     is_rollback = target.number in service.desired.served
 
-    # The version of a `deploy` gets the seeded volumes of the running one, so only a rollback can lose them.
-    mounted = await _add_seeded_volumes(service, current) if is_rollback else running
-    notes = list(data_notes.check_detached_volumes("", mounted, new, running))
-    if notes:
-        planned = await _add_seeded_volumes(service, target)
-        notes = list(data_notes.check_detached_volumes("", mounted, planned, running))
+    # The version of a `deploy` gets the seeded volumes of the running one, and its image is not known yet.
+    mounted = await add_implied_volumes(service.backend, current) if is_rollback else running
+    planned = await add_implied_volumes(service.backend, target) if mounted.all_volumes else new
+
+    # As in `up`, only a seeded volume needs a question.
+    anonymous = [volume for volume in mounted.volumes if not parse_mount(volume).source]
+    known = running.model_copy(update={"volumes": (*running.volumes, *anonymous)})
+    notes = list(data_notes.check_detached_volumes("", mounted, planned, known))
 
     if is_rollback:
         notes += data_notes.check_hidden_volumes(running, new)
@@ -144,15 +147,6 @@ async def check_switch(service: Service, current: ServiceVersion, target: Servic
     if running.files:
         notes += await _check_folders(service, running, new, is_rollback=is_rollback)
     return notes
-
-
-async def _add_seeded_volumes(service: Service, version: ServiceVersion) -> ServiceSpec:
-    """Return the spec of a version with all volumes that it mounts, as far as the engine can tell."""
-    if (seeder := service.backend.volume_seeder()) is not None:
-        with suppress(LoadBalancerError):
-            volumes = (*version.spec.volumes, *await seeder.list_seeded_volumes(version))
-            return version.spec.model_copy(update={"volumes": volumes})
-    return version.spec
 
 
 async def _check_folders(

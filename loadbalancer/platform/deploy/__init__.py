@@ -16,7 +16,7 @@ The modules, in reading order:
 - `group_decision`: what a service must do because of the other services in its change.
 - `static_files`: stores and publishes the static files of the versions.
 - `new_volumes`: starts a version's new volumes with the files of the running containers.
-- `unshared_data`: names the data that leaves the site when a deployment fails.
+- `detached_data`: finds the data that leaves the site when one version takes the place of another.
 - `late_copies`: reports the files of old replicas that were saved, because a new mount would hide them.
 - `version_folder`: takes over the data of process replicas, and repeats a build whose variables change.
 - `new_hosts`: obtains the certificates for a new version's hosts.

@@ -24,10 +24,10 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backend import Backend, resolve_version
 from loadbalancer.fleet.model.container_data import RestartGuard
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
+from loadbalancer.platform.deploy.detached_data import DetachedData, find_detached_data
 from loadbalancer.platform.deploy.new_hosts import NewHostCheck
 from loadbalancer.platform.deploy.new_volumes import inherit_seeded_volumes, seed_volumes
 from loadbalancer.platform.deploy.static_files import StaticFilePublisher
-from loadbalancer.platform.deploy.unshared_data import list_unshared_data
 from loadbalancer.platform.deploy.version_folder import (
     describe_build,
     renew_folder,
@@ -187,13 +187,12 @@ class VersionPreparation:
         await self._store_static_files(new)
         return new
 
-    async def list_unshared_data(
+    async def find_detached_data(
         self, old: ServiceVersion | None, new: ServiceVersion, options: ResolvedConfig
-    ) -> list[str]:
-        """Return `Deployment.unshared_data` for a version that has been prepared."""
+    ) -> DetachedData:
         if self.cancelled.done():
-            return []
-        return await list_unshared_data(self._backend, old, new.spec, options.settings.persist)
+            return DetachedData()
+        return await find_detached_data(self._backend, old, new, options.settings.persist)
 
     async def _carry_over_data(
         self, new: ServiceVersion, desired: DesiredFleet, options: ResolvedConfig

@@ -1,5 +1,6 @@
 """What a plan and a rollback say about the volumes that the next version no longer shows."""
 
+from collections.abc import Sequence
 from unittest import mock
 
 import pytest
@@ -7,7 +8,7 @@ import pytest
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.platform.control.data_checks import check_switch
-from loadbalancer.platform.deploy.unshared_data import list_unshared_data
+from loadbalancer.platform.deploy.detached_data import DetachedData, find_detached_data
 from loadbalancer.platform.plan.data_notes import check_detached_volumes, check_hidden_volumes
 
 
@@ -42,32 +43,61 @@ def test_rollback_warns_about_a_mount_that_hides_a_part_of_a_volume(
     assert len(list(notes)) == warnings
 
 
-@pytest.mark.parametrize(("volume", "questions"), [("second:/uploads", [True]), ("first:/uploads", [])])
-async def test_rollback_asks_before_it_detaches_a_seeded_volume(volume: str, questions: list[bool]) -> None:
-    running = ServiceVersion(number=1, spec=make_spec())
-    target = ServiceVersion(number=2, spec=make_spec(volume))
-
-    async def list_seeded_volumes(version: ServiceVersion) -> list[str]:
-        return ["first:/uploads"] if version is running else []
-
-    service = mock.Mock()
-    service.desired.served = {1: None, 2: None}
-    service.backend.volume_seeder().list_seeded_volumes = list_seeded_volumes
-
-    assert [note["needs_confirmation"] for note in await check_switch(service, running, target)] == questions
+def make_backend(seeded: Sequence[str] = (), declared: Sequence[Sequence[str]] = ((), ())) -> mock.Mock:
+    """`seeded` belongs to version 1, and `declared` has the volumes of the images of versions 1 and 2."""
+    backend = mock.Mock()
+    backend.volume_seeder().list_seeded_volumes = mock.AsyncMock(
+        side_effect=lambda version: seeded if version.number == 1 else ()
+    )
+    backend.list_image_volumes = mock.AsyncMock(side_effect=lambda version: declared[version.number - 1])
+    return backend
 
 
 @pytest.mark.parametrize(
-    ("volume", "unshared"), [("first:/data", []), ("second:/uploads", ["the volume second"])]
+    ("seeded", "declared", "volume", "questions"),
+    [
+        (["first:/uploads"], [], "second:/uploads", [True]),
+        (["first:/uploads"], [], "first:/uploads", []),
+        ([], ["/uploads"], "other:/data", [False]),
+    ],
 )
-async def test_unshared_data_includes_the_volumes_of_a_compose_service(
-    volume: str, unshared: list[str]
+async def test_rollback_names_the_volumes_that_the_running_spec_lacks(
+    seeded: list[str], declared: list[str], volume: str, questions: list[bool]
 ) -> None:
-    def make_compose_spec(volume: str) -> ServiceSpec:
-        template = ContainerTemplate(image="shop", image_id=f"sha256:{0:064}", volumes=(volume,))
-        return ServiceSpec(container_template=template)
+    running = ServiceVersion(number=1, spec=make_spec())
+    target = ServiceVersion(number=2, spec=make_spec(volume))
+    service = mock.Mock(backend=make_backend(seeded, [declared, []]))
+    service.desired.served = {1: None, 2: None}
 
-    backend = mock.Mock(volume_seeder=lambda: None)
-    old = ServiceVersion(number=1, spec=make_compose_spec("first:/uploads"))
+    notes = await check_switch(service, running, target)
 
-    assert await list_unshared_data(backend, old, make_compose_spec(volume), persist=()) == unshared
+    assert [bool(note.get("needs_confirmation")) for note in notes] == questions
+
+
+def make_compose_spec(*volumes: str) -> ServiceSpec:
+    template = ContainerTemplate(image="shop", image_id=f"sha256:{0:064}", volumes=volumes)
+    return ServiceSpec(container_template=template)
+
+
+ANONYMOUS = ("the anonymous volume at /up",)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "backend", "detached"),
+    [
+        (make_spec(), make_spec("up:/up"), make_backend(), DetachedData(if_failed=("the volume up",))),
+        (make_spec(), make_spec("up:/up"), make_backend(["up:/up"]), DetachedData()),
+        (make_compose_spec("up:/up"), make_compose_spec("up:/data"), make_backend(), DetachedData()),
+        (make_compose_spec(), make_compose_spec("/up"), make_backend(), DetachedData(if_failed=ANONYMOUS)),
+        (make_compose_spec("/up"), make_compose_spec(), make_backend(), DetachedData()),
+        (make_spec(), make_spec(), make_backend(declared=[[], ["/up"]]), DetachedData(if_failed=ANONYMOUS)),
+        (make_spec(), make_spec(), make_backend(declared=[["/up"], []]), DetachedData(if_done=ANONYMOUS)),
+        (make_spec(), make_spec(), make_backend(declared=[["/up"], ["/up"]]), DetachedData()),
+    ],
+)
+async def test_deployment_finds_the_volumes_that_only_one_version_mounts(
+    old: ServiceSpec, new: ServiceSpec, backend: mock.Mock, detached: DetachedData
+) -> None:
+    versions = ServiceVersion(number=1, spec=old), ServiceVersion(number=2, spec=new)
+
+    assert await find_detached_data(backend, *versions, persist=()) == detached
