@@ -1,6 +1,6 @@
 """Tells which data a volume mount refers to. No I/O."""
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from pathlib import PurePosixPath
 from posixpath import normpath
 from typing import NamedTuple
@@ -54,6 +54,19 @@ def list_detached_mounts(before: Iterable[Mount], after: Iterable[Mount]) -> lis
     """Return the writable mounts of `before` whose data `after` does not mount anywhere."""
     kept = {mount.data_key for mount in after}
     return [mount for mount in before if mount.is_writable and mount.data_key not in kept]
+
+
+def list_hiding_mounts(before: Collection[Mount], after: Iterable[Mount]) -> list[tuple[Mount, Mount]]:
+    """Return each new mount of `after` that hides a part of a writable mount of `before`, with that mount."""
+    targets = {mount.target for mount in before}
+    return [
+        (inner, outer)
+        for inner in after
+        for outer in before
+        if inner.target not in targets
+        and outer.is_writable
+        and PurePosixPath(inner.target).is_relative_to(outer.target)
+    ]
 
 
 def list_writable_targets(mounts: Iterable[Mount]) -> list[str]:

@@ -142,7 +142,7 @@ async def check_switch(service: Service, current: ServiceVersion, target: Servic
     notes = list(data_notes.check_detached_volumes("", mounted, planned, known))
 
     if is_rollback:
-        notes += data_notes.check_hidden_volumes(running, new)
+        notes += data_notes.check_hidden_volumes(mounted, planned)
 
     if running.files:
         notes += await _check_folders(service, running, new, is_rollback=is_rollback)

@@ -3,13 +3,17 @@
 A plan sees only the specs. A container may mount more: a seeded volume, or a `VOLUME` of its image.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
-from pathlib import PurePosixPath
 from typing import NamedTuple
 
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.config.values.mounts import list_data_mounts, list_detached_mounts
+from loadbalancer.config.values.mounts import (
+    Mount,
+    list_data_mounts,
+    list_detached_mounts,
+    list_hiding_mounts,
+)
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.platform.state.deployment import Deployment, DeploymentStage, RollbackCause
@@ -52,30 +56,26 @@ async def find_detached_data(
         paths = await backend.folders().list_own_copies(old.spec.files, persist)
         return DetachedData(if_failed=tuple(f"the persistent path {path}" for path in paths))
 
-    before = await add_implied_volumes(backend, old)
-    after = await add_implied_volumes(backend, new)
-    return compare_volumes(before.all_volumes, after.all_volumes, planned=old.spec.all_volumes)
+    before = list_data_mounts((await add_implied_volumes(backend, old)).all_volumes)
+    after = list_data_mounts((await add_implied_volumes(backend, new)).all_volumes)
+
+    # The plan has already said so if a named volume is detached, or one that the spec lists.
+    listed = list_data_mounts(old.spec.all_volumes)
+    reported = [mount for mount in before if mount.source or mount in listed]
+    return DetachedData(_describe_switch(before, after, reported), _describe_switch(after, before))
 
 
-def compare_volumes(before: Sequence[str], after: Sequence[str], *, planned: Sequence[str]) -> DetachedData:
-    """Compare the volumes of two versions. `planned` are those of `before` that the plan has seen."""
-    old_mounts = list_data_mounts(before)
-    new_mounts = list_data_mounts(after)
+def _describe_switch(
+    before: Sequence[Mount], after: Sequence[Mount], reported: Collection[Mount] = ()
+) -> tuple[str, ...]:
+    """Return the volumes of `before` that `after` lacks, except `reported`, and the parts that it hides."""
+    detached = list_detached_mounts(before, after)
+    phrases = [mount.describe() for mount in detached if mount not in reported]
 
-    # Only an anonymous volume can be news. The plan has named it if it is in the spec, or if a new mount
-    # takes its place.
-    targets = [mount.target for mount in (*list_data_mounts(planned), *new_mounts)]
-    dropped = [
-        mount
-        for mount in list_detached_mounts(old_mounts, new_mounts)
-        if not mount.source and not any(map(PurePosixPath(mount.target).is_relative_to, targets))
-    ]
-
-    added = list_detached_mounts(new_mounts, old_mounts)
-    return DetachedData(
-        if_done=tuple(mount.describe() for mount in dropped),
-        if_failed=tuple(dict.fromkeys(mount.describe() for mount in added)),
-    )
+    for inner, outer in list_hiding_mounts(before, after):
+        if outer not in detached:
+            phrases.append(f"{inner.target} in {outer.describe()}")
+    return tuple(dict.fromkeys(phrases))
 
 
 def describe_detached_data(record: Deployment) -> list[str]:

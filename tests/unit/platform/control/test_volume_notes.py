@@ -80,6 +80,7 @@ def make_compose_spec(*volumes: str) -> ServiceSpec:
 
 
 ANONYMOUS = ("the anonymous volume at /up",)
+HIDDEN = ("/up in the volume all",)
 
 
 @pytest.mark.parametrize(
@@ -93,6 +94,25 @@ ANONYMOUS = ("the anonymous volume at /up",)
         (make_spec(), make_spec(), make_backend(declared=[[], ["/up"]]), DetachedData(if_failed=ANONYMOUS)),
         (make_spec(), make_spec(), make_backend(declared=[["/up"], []]), DetachedData(if_done=ANONYMOUS)),
         (make_spec(), make_spec(), make_backend(declared=[["/up"], ["/up"]]), DetachedData()),
+        (
+            make_spec(),
+            make_spec(),
+            make_backend(declared=[["/up/a"], ["/up"]]),
+            DetachedData(("the anonymous volume at /up/a",), ANONYMOUS),
+        ),
+        (
+            make_spec("all:/"),
+            make_spec("all:/"),
+            make_backend(declared=[[], ["/up"]]),
+            DetachedData(HIDDEN, ANONYMOUS),
+        ),
+        (
+            make_spec("all:/"),
+            make_spec("all:/"),
+            make_backend(declared=[["/up"], []]),
+            DetachedData(ANONYMOUS, HIDDEN),
+        ),
+        (make_spec("all:/"), make_spec("all:/", "up:/up"), make_backend(["up:/up"]), DetachedData()),
     ],
 )
 async def test_deployment_finds_the_volumes_that_only_one_version_mounts(
