@@ -1,5 +1,6 @@
 """All users of a local volume run on its node, also after an upgrade, and a backup reads it there."""
 
+import time
 from pathlib import Path
 
 import pytest
@@ -66,7 +67,7 @@ def test_upgrade_keeps_separate_copies_until_one_is_given_up(anchor: OverlayNetw
 def list_pauses(lb: SwarmLoadBalancer, hostname: str) -> list[str]:
     replica = lb.state()[hostname]
     filters = (f"--filter=container={replica['id']}", "--filter=event=pause", "--filter=event=unpause")
-    command = ("events", "--since=10m", "--until=0s", "--format={{.Action}}", *filters)
+    command = ("events", "--since=10m", f"--until={time.time():.9f}", "--format={{.Action}}", *filters)
     return lb.anchor.engines.docker(*command, node=replica["node"]).split()
 
 
