@@ -134,7 +134,11 @@ async def check_switch(service: Service, current: ServiceVersion, target: Servic
 
     # The version of a `deploy` gets the seeded volumes of the running one, and its image is not known yet.
     mounted = await add_implied_volumes(service.backend, current) if is_rollback else running
-    planned = await add_implied_volumes(service.backend, target) if mounted.all_volumes else new
+
+    # That lookup waits for a copy into a new volume, so a `deploy` that keeps all mounts goes without it.
+    planned = new
+    if is_rollback or any(data_notes.check_detached_volumes("", running, new, running)):
+        planned = await add_implied_volumes(service.backend, target)
 
     # As in `up`, only a seeded volume needs a question.
     anonymous = [volume for volume in mounted.volumes if not parse_mount(volume).source]
