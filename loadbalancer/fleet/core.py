@@ -306,6 +306,7 @@ class Fleet(Generic[DesiredT]):
 
     def start(self) -> None:
         """Begin to start and replace replicas, and accept commands."""
+        self.ring_history.start()
         self.replica_set.phase = FleetPhase.OPEN
         self.replica_set.publish()
         self._reconciler.start()

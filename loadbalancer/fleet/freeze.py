@@ -64,7 +64,7 @@ class Freezer:
         self.backend = backend
         self.replica_set = replica_set
         self._pauses = pauses
-        self._list_jobs = list_jobs
+        self.list_jobs = list_jobs
         self._pause_deadline: float | None = None
 
     @property
@@ -80,7 +80,7 @@ class Freezer:
         """Return the instances that the backend has started."""
         replicas = self.replica_set.all_replicas
         instances = [instance for replica in replicas for instance in replica.instances]
-        instances += self._list_jobs()
+        instances += self.list_jobs()
         return [instance for instance in instances if instance.id and instance.origin is None]
 
     @contextmanager

@@ -42,8 +42,10 @@ class RingHistory:
         self._starting: set[int] = set()
         """The numbers of the first replicas that have not reached the ring yet."""
 
+    def start(self) -> None:
+        """Record every change from the present ring on."""
         self._record()
-        replica_set.publisher.on_change.append(self._record)
+        self._replica_set.publisher.on_change.append(self._record)
 
     def _record(self) -> None:
         snapshot = self._replica_set.publisher.snapshot

@@ -49,7 +49,6 @@ class WorkerSupervisor:
             WorkerHandle(context, number, self._on_change)
             for number in range(1, context.settings.workers + 1)
         ]
-        context.registry.on_change.append(self._send_services)
         self._ready = asyncio.Event()
         self._changed = asyncio.Event()
         self._stopping = asyncio.Event()
@@ -60,6 +59,7 @@ class WorkerSupervisor:
 
     def start(self) -> None:
         """Start the proxy processes and keep them running until `drain` or `stop` is called."""
+        self._context.registry.on_change.append(self._send_services)
         for task in self._tasks:
             task.start()
 

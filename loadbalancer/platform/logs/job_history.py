@@ -24,7 +24,6 @@ class JobHistory:
         self._runner = runner
         self._archive = archive
         self._recorder = recorder
-        runner.on_job.append(self._track)
 
     async def list_jobs(self) -> list[JobState]:
         """Return the running and the most recent jobs, oldest first."""
@@ -62,10 +61,12 @@ class JobHistory:
             with suppress(ValidationError):  # A later release may have written it.
                 jobs.append(_JOB_STATE.validate_json(record))
         earlier = [_mark_interrupted(job) for job in jobs if self._runner.find(job["id"]) is None]
-        room = MAX_FINISHED_JOBS - sum(job.result is not None for job in self._runner.jobs)
-        return earlier[max(len(earlier) - room, 0) :]
+        capacity = MAX_FINISHED_JOBS - sum(job.result is not None for job in self._runner.jobs)
+        return earlier[max(len(earlier) - capacity, 0) :]
 
-    def _track(self, job: Job) -> None:
+    def track(self, job: Job) -> None:
+        """Save a new job's state now and when it ends, and record its output."""
+
         def save(_: object = None) -> None:
             self._archive.save_job(job.id, json.dumps(job.describe()))
 

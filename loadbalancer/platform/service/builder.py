@@ -122,9 +122,11 @@ def build_service(
     archive = LogArchive(backend.log_folder, lambda: parse_size(switch.config.options.log_size))
     recorder = LogRecorder(archive, wall_clock)
     reader = ReplicaLogReader(replica_set, archive)
-    logs = ServiceLogs(archive, recorder, reader, JobHistory(jobs, archive, recorder))
+    job_history = JobHistory(jobs, archive, recorder)
+    logs = ServiceLogs(archive, recorder, reader, job_history)
 
-    # These parts are built on the replica set and the backend, so neither could get them as arguments.
+    # Each of these parts is built on the object that calls it, which thus cannot get it as an argument.
+    jobs.on_job.append(job_history.track)
     replica_set.gate = switch
     replica_set.observers += [recorder, rollouts]
     backend.follow_persist(lambda: switch.config.options.persist)

@@ -62,7 +62,7 @@ class StatusMonitor:
 
     def __init__(self, service: Service, rates: RateTracker, counters: Counters) -> None:
         self._service = service
-        self._fleet = fleet = service.fleet
+        self._fleet = service.fleet
         self._rates = rates
         self._counters = counters
         self._clock = asyncio.get_running_loop().time
@@ -87,8 +87,6 @@ class StatusMonitor:
         """The event loop time at which the current problem began, or None if there is none."""
         self._logged_states: set[ServiceStatus] = set()
         """The statuses that were logged since the service was last healthy."""
-
-        fleet.replica_set.observers.append(self)
 
     def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
         """Update a replica's crash history when the replica set reports an event for it. Consecutive failed

@@ -43,6 +43,9 @@ def create_admin(
     **options: Any,
 ) -> Quart:
     """Make the application. `options` are those of the service."""
+    sampler = recorder or TrafficSampler(service, metrics)
+    sampler.attach()
+
     published = ServiceSettings(DEFAULT_SERVICE, Settings.model_construct(**options))
     controller: Any = SimpleNamespace(
         published=published,
@@ -50,7 +53,7 @@ def create_admin(
         service=service,
         fleet=service.fleet,
         events=events,
-        sampler=recorder or TrafficSampler(service, metrics),
+        sampler=sampler,
     )
 
     context = SimpleNamespace(
