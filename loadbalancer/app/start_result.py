@@ -31,7 +31,7 @@ def judge_start(services: Iterable[Service]) -> str | None:
         for service in services
         if service.fleet.replica_set.phase is FleetPhase.OPEN
         and service.fleet.version is not None
-        and not service.config.project
+        and not service.effective_config.project
     ]
 
     if any(map(is_starting, configured)):

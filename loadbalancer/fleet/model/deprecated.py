@@ -1,15 +1,14 @@
-"""Members that `Backend` and `Instance` had in earlier releases, and that a user's backend may still call.
+"""Members that a backend's interfaces had in earlier releases, and that a user's program may still call.
 
 They are added at run time, so type checkers do not see them and new code cannot rely on them.
 `fleet.adapters` covers the other direction: the old methods that such a backend implements.
 """
 
 import functools
-import warnings
 from collections.abc import Collection, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
-ClassT = TypeVar("ClassT", bound=type)
+from loadbalancer.util.deprecation import ClassT, renamed_field, warn_deprecated
 
 
 def add_state_methods(backend_class: ClassT) -> ClassT:
@@ -22,7 +21,7 @@ def add_state_methods(backend_class: ClassT) -> ClassT:
         if backend.storage is backend:
             return super(patched, backend)
 
-        _warn(f"Backend.{member}", f"Backend.storage.{member}", stacklevel=4)
+        warn_deprecated(f"Backend.{member}", f"Backend.storage.{member}", stacklevel=4)
         return backend.storage
 
     async def read_state(self: Any) -> str:
@@ -93,31 +92,37 @@ class _MovedMember:
         return default.__get__(instance, owner) if callable(default) else default
 
 
-def add_field_alias(data_class: ClassT, old: str, new: str) -> ClassT:
-    """Let a class accept the old name of a field, both as an attribute and as a keyword argument."""
-    patched: Any = data_class
-    initialize = patched.__init__
-    name = patched.__name__
-
-    @functools.wraps(initialize)
-    def initialize_with_alias(self: Any, *args: Any, **kwargs: Any) -> None:
-        if old in kwargs:
-            _warn(f"{name}({old}=…)", f"{name}({new}=…)", stacklevel=3)
-            kwargs[new] = kwargs.pop(old)
-        initialize(self, *args, **kwargs)
-
-    def get_field(self: Any) -> object:
-        _warn(f"{name}.{old}", f"{name}.{new}", stacklevel=3)
-        return getattr(self, new)
-
-    patched.__init__ = initialize_with_alias
-    setattr(patched, old, property(get_field))
-    return data_class
-
-
 def add_spec_alias(instance_class: ClassT) -> ClassT:
-    return add_field_alias(instance_class, "spec", "identity")
+    return renamed_field("spec", "identity")(instance_class)
 
 
-def _warn(old_name: str, new_name: str, stacklevel: int) -> None:
-    warnings.warn(f"{old_name} is deprecated; use {new_name}", DeprecationWarning, stacklevel=stacklevel)
+def accept_disposable(seeder_class: ClassT) -> ClassT:
+    """Let a `VolumeSeeder` be called as in 1.4.0, with `disposable`. Such a call returns volume names.
+
+    The argument has no effect, because a new volume now gets all files.
+    """
+    patched: Any = seeder_class
+    current_list = patched.list_volumes_to_seed
+    current_seed = patched.seed
+
+    @functools.wraps(current_list)
+    async def list_volumes_to_seed(self: Any, spec: Any, disposable: Any = None, **kwargs: Any) -> Any:
+        if disposable is None:
+            return await current_list(self, spec, **kwargs)
+
+        warn_deprecated("list_volumes_to_seed(spec, disposable)", "list_volumes_to_seed(spec)", stacklevel=3)
+        return [volume.mount.source for volume in await current_list(self, spec)]
+
+    async def seed_with_disposable(self: Any, spec: Any, disposable: Any, guard: Any) -> list[str]:
+        warn_deprecated("seed(spec, disposable, guard)", "seed(spec, guard)", stacklevel=4)
+        return [kept.copy for kept in await current_seed(self, spec, guard)]
+
+    @functools.wraps(current_seed)
+    async def seed(self: Any, *args: Any, **kwargs: Any) -> Any:
+        has_disposable = len(args) + len(kwargs) == 3
+        method = seed_with_disposable if has_disposable else current_seed
+        return await method(self, *args, **kwargs)
+
+    patched.list_volumes_to_seed = list_volumes_to_seed
+    patched.seed = seed
+    return seeder_class

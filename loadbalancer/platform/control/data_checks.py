@@ -162,7 +162,7 @@ async def check_switch(service: Service, current: ServiceVersion, target: Servic
 async def _check_folders(
     service: Service, running: ServiceSpec, new: ServiceSpec, *, is_rollback: bool
 ) -> list[PlanNote]:
-    options = service.config.options
+    options = service.effective_config.options
     rules = make_data_rules(options.persist, options.disposable, running)
     try:
         data = await service.backend.folders().compare_data(running.files, new.files, rules)

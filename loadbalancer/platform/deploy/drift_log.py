@@ -9,6 +9,7 @@ from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.service_config import EffectiveConfig
+from loadbalancer.util.deprecation import renamed_argument
 
 log = structlog.get_logger(__name__)
 
@@ -26,6 +27,7 @@ def _list_drifted_options(
     return [*config_merge.diff_options(version.spec, config.spec), *size]
 
 
+@renamed_argument("options", "config")
 def log_restored_state(
     replica_set: ReplicaSet, config: EffectiveConfig, version: ServiceVersion, *, has_moved_tag: bool
 ) -> None:
@@ -73,6 +75,7 @@ def log_restored_state(
         )
 
 
+@renamed_argument("options", "config")
 def log_retained_state(
     replica_set: ReplicaSet, config: EffectiveConfig, version: ServiceVersion, reset_command: str
 ) -> None:

@@ -110,7 +110,7 @@ class GroupFollower:
         if run.keeps_replicas or self._store.desired.is_removed:
             return False
 
-        config = self._runner.switch.config
+        config = self._runner.switch.effective
         for replica in self._replica_set.all_replicas:
             # A replica without an old instance, as after a reboot, has the new version from the start. A
             # rollback would first let it come up, and then run the old version on the data that it leaves.

@@ -38,6 +38,7 @@ from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.service_config import EffectiveConfig
 from loadbalancer.platform.state.shared_replicas import inherit_replicas
+from loadbalancer.util.deprecation import renamed_argument
 from loadbalancer.util.waiting import wait_for_first
 
 MAX_OUTPUT_LINES = 200
@@ -51,6 +52,7 @@ BEFORE_SKIPPED_NOTE = (
 log = structlog.get_logger(__name__)
 
 
+@renamed_argument("options", "config")
 def plan_commands(
     config: EffectiveConfig,
     version: ServiceVersion,
@@ -144,6 +146,7 @@ class VersionPreparation:
             else None
         )
 
+    @renamed_argument("options", "config")
     async def run(
         self,
         new: ServiceVersion,

@@ -121,7 +121,7 @@ def add_status_route(app: Quart, control: Control) -> None:
     async def check_pages() -> Response:
         """Request the `check-paths` from a replica in rotation."""
         service = current_service()
-        checks = await check_serving_pages(service.fleet.replica_set.members(), service.config)
+        checks = await check_serving_pages(service.fleet.replica_set.members(), service.effective_config)
         return success_response(PageCheckList(checks=[check.as_dict() for check in checks]))
 
     @app.get("/lb/status")
@@ -365,7 +365,7 @@ def _summarize_service(
         buffering=_summarize_buffering(service.settings.buffering, fleet),
         cron=tuple(controller.service.cron.describe()),
         commit=fleet.version.commit if fleet.version else None,
-        project=controller.service.config.project or None,
+        project=controller.service.effective_config.project or None,
         workers=tuple(process for process in fleet.describe_processes() if process["name"] != WEB)
         if fleet.replica_set.workers or fleet.running_spec.processes
         else (),

@@ -84,12 +84,14 @@ def build_service(
     context: ServiceContext | None = None,
     *,
     name: str = "",
+    service_factory: Callable[..., Service] = Service,
 ) -> Service:
     """Return a service that is ready for `Service.open`.
 
     Args:
         config: The initial configuration.
         name: The service name, which prefixes generated hostnames. It is empty for the unnamed service.
+        service_factory: Creates the service from its parts, as the constructor of `Service` does.
     """
     context = context or ServiceContext()
     wall_clock = context.wall_clock
@@ -119,7 +121,7 @@ def build_service(
     switch = rollouts.switch
 
     jobs = JobRunner(backend, wall_clock, replica_set.freeze_gate)
-    archive = LogArchive(backend.log_folder, lambda: parse_size(switch.config.options.log_size))
+    archive = LogArchive(backend.log_folder, lambda: parse_size(switch.effective.options.log_size))
     recorder = LogRecorder(archive, wall_clock)
     reader = ReplicaLogReader(replica_set, archive)
     job_history = JobHistory(jobs, archive, recorder)
@@ -129,7 +131,7 @@ def build_service(
     jobs.on_job.append(job_history.track)
     replica_set.gate = switch
     replica_set.observers += [recorder, rollouts]
-    backend.follow_persist(lambda: switch.config.options.persist)
+    backend.follow_persist(lambda: switch.effective.options.persist)
     backend.follow_deployments(LateCopies(store))
 
     make_preparation = partial(
@@ -162,7 +164,7 @@ def build_service(
         list_jobs=jobs.list_instances,
     )
 
-    service: Service = Service(
+    service: Service = service_factory(
         backend, fleet, startup, deployer, rollouts, static_files, jobs, cron, logs, wall_clock
     )
     return service

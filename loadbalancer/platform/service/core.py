@@ -54,6 +54,7 @@ from loadbalancer.platform.state.service_config import EffectiveConfig, StoredCo
 from loadbalancer.platform.state.version_settings import replace_users
 from loadbalancer.telemetry.logs import switch_sample_log_to_json
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
+from loadbalancer.util.deprecation import renamed_argument, renamed_attribute
 from loadbalancer.util.tasks import SupervisedTask
 
 log = structlog.get_logger(__name__)
@@ -67,6 +68,8 @@ async def save_state(backend: FullBackend, desired: DesiredFleet) -> None:
         await save_with_artifacts(backend, desired.serialize(), desired.retained_images)
 
 
+@renamed_attribute("options", "effective_config")
+@renamed_attribute("config", "stored_config")
 class Service:
     """Opens and closes the parts of one service, and runs the control loop. `build_service` creates it.
 
@@ -115,9 +118,9 @@ class Service:
     # Queries
 
     @property
-    def config(self) -> EffectiveConfig:
+    def effective_config(self) -> EffectiveConfig:
         """The configuration that is in effect."""
-        return self._switch.config
+        return self._switch.effective
 
     @property
     def stored_config(self) -> StoredConfig:
@@ -154,7 +157,7 @@ class Service:
         See `VersionHistory.find_drift`.
         """
         version = self.desired.current_version
-        is_project = bool(self.config.project)
+        is_project = bool(self.effective_config.project)
         fields = await self.history.find_drift(
             version, self.configured_spec, max_age, keeps_variables=is_project
         )
@@ -261,6 +264,7 @@ class Service:
 
     # Reconfiguration
 
+    @renamed_argument("options", "config")
     async def configure(self, config: EffectiveConfig, request: ServiceChangeRequest) -> None:
         """Record the change to new options. A changed version starts a deployment, and the other options take
         effect when that succeeds.
@@ -384,6 +388,7 @@ class Service:
 
     # Startup and shutdown
 
+    @renamed_argument("new_options", "new_config")
     async def open(
         self,
         serving: Collection[str] = (),
@@ -411,7 +416,7 @@ class Service:
         Raises:
             BackendError: No replica can be started. Nothing has changed, and the call may be retried.
         """
-        config = new_config or self.config
+        config = new_config or self.effective_config
         request = request or reconfiguration.request_options(config)
 
         failure: LoadBalancerError | None
@@ -480,7 +485,7 @@ class Service:
         await self.fleet.replica_count.update()
         if (version := self.fleet.version) is not None and not self.deployer.is_running:
             has_moved_tag = MOVED_TAG in await self.find_drift()
-            log_restored_state(self._replica_set, self.config, version, has_moved_tag=has_moved_tag)
+            log_restored_state(self._replica_set, self.effective_config, version, has_moved_tag=has_moved_tag)
         return failure
 
     def release_clients(self) -> None:
@@ -516,7 +521,10 @@ class Service:
             keep = keep or lost_leadership or await self.backend.has_successor()
             if not keep and self.fleet.version is not None:
                 log_retained_state(
-                    self._replica_set, self.config, self.fleet.version, self.backend.storage.reset_command
+                    self._replica_set,
+                    self.effective_config,
+                    self.fleet.version,
+                    self.backend.storage.reset_command,
                 )
         try:
             await self._stop(keep=keep, lost_leadership=lost_leadership)

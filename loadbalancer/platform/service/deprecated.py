@@ -6,16 +6,15 @@ The manual of those releases shows how to try a custom backend with them, so suc
 from typing import Any
 
 from loadbalancer.config.options.service_options import ServiceOptions
-from loadbalancer.errors import LoadBalancerError
 from loadbalancer.fleet.health.monitor import HealthProbe
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.platform.service import core
 from loadbalancer.platform.service.builder import ServiceContext, ServiceObserver, build_service
-from loadbalancer.platform.state.reconfiguration import ServiceChangeRequest
-from loadbalancer.platform.state.service_config import EffectiveConfig, StoredConfig
+from loadbalancer.platform.state.service_config import EffectiveConfig
 
 
-class Service:
+class Service(core.Service):
     """The service of the releases up to 1.5.0, which built its own parts."""
 
     def __init__(
@@ -28,26 +27,19 @@ class Service:
         name: str = "",
         **context: Any,
     ) -> None:
-        self._service = build_service(backend, probe, observer, options, ServiceContext(**context), name=name)
+        def initialize(*parts: Any) -> core.Service:
+            core.Service.__init__(self, *parts)
+            return self
 
-    @property
-    def options(self) -> EffectiveConfig:
-        return self._service.config
-
-    @property
-    def config(self) -> StoredConfig:
-        return self._service.stored_config
-
-    async def configure(self, options: EffectiveConfig, request: ServiceChangeRequest) -> None:
-        await self._service.configure(options, request)
-
-    async def open(self, *args: Any, **kwargs: Any) -> LoadBalancerError | None:
-        if "new_options" in kwargs:
-            kwargs["new_config"] = kwargs.pop("new_options")
-        return await self._service.open(*args, **kwargs)
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self.__getattribute__("_service"), name)
+        build_service(
+            backend,
+            probe,
+            observer,
+            options,
+            ServiceContext(**context),
+            name=name,
+            service_factory=initialize,
+        )
 
 
 class Fleet(Service):
@@ -67,5 +59,4 @@ class Fleet(Service):
         super().__init__(backend, probe, observer, config, **parts)
 
     def __getattr__(self, name: str) -> Any:
-        service = self.__getattribute__("_service")
-        return getattr(service if hasattr(service, name) else service.fleet, name)
+        return getattr(self.__getattribute__("fleet"), name)

@@ -17,9 +17,9 @@ from pydantic import BaseModel, ConfigDict, Field
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.model.deprecated import add_field_alias
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.rules.page_check import PageRequest
+from loadbalancer.util.deprecation import renamed_field
 
 
 class StoredConfig(BaseModel):
@@ -49,6 +49,7 @@ class StoredConfig(BaseModel):
         return self.model_copy(update={"settings": settings})
 
 
+@renamed_field("settings", "options")
 @dataclass(frozen=True, slots=True)
 class EffectiveConfig:
     """A configuration with its defaults, and with the objects that are built from it.
@@ -75,8 +76,6 @@ class EffectiveConfig:
     def with_spec(self, spec: ServiceSpec) -> "EffectiveConfig":
         return replace(self, fleet=replace(self.fleet, spec=spec))
 
-
-add_field_alias(EffectiveConfig, "settings", "options")
 
 ResolveConfig = Callable[[ServiceSpec, StoredConfig], EffectiveConfig]
 """Resolves a stored configuration."""

@@ -86,7 +86,7 @@ def is_starting(service: Service) -> bool:
 def has_failed_change(service: Service) -> bool:
     """Return whether a service runs an earlier version than the server's own configuration describes."""
     change = service.desired.change
-    if change is None or service.config.project or service.fleet.version is None:
+    if change is None or service.effective_config.project or service.fleet.version is None:
         return False
     return change.stage is ChangeStage.FAILED
 

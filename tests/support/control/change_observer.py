@@ -179,7 +179,7 @@ class Observer:
                 *({key: getattr(one.settings, key)} for one in (registered.service, expected))
             )
         options = build_fleet_options(expected.settings, self._world.rng)
-        in_effect = self._world.controllers[name].service.config
+        in_effect = self._world.controllers[name].service.effective_config
         for key in _DEPLOYMENT_FIELDS:
             pair = in_effect.options, expected.settings
             yield from diff_facts(*({f"service.{key}": getattr(source, key)} for source in pair))

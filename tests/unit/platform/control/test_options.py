@@ -68,7 +68,7 @@ async def get_components(world: ControlPlaneRig) -> SimpleNamespace:
         backend=world.lb.backends["shop"],
         check=controller._prober._config,
         fleet=options,
-        resolved=controller.service.config,
+        resolved=controller.service.effective_config,
         timing=options.timing,
         rules=getattr(controller.fleet.autoscaler._policy, "options", None),
         scaling=SimpleNamespace(**await world.call("GET", "/shop/scaling")),

@@ -85,7 +85,7 @@ def capture_state(world: ControlPlaneRig) -> dict[str, Any]:
     state = {
         "services": services.services,
         "routes": [services.find(host, path) is not None for host, path in product(HOSTS, (b"/", b"/api"))],
-        "fleet": controller.service.config,
+        "fleet": controller.service.effective_config,
         "health check": controller._prober._config,
         "version": controller.fleet.running_spec,
         # An edit of the start timeout keeps the containers, which have started already.
