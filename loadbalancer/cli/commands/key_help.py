@@ -1,19 +1,18 @@
 """Explains the configuration keys from their declarations, for `help KEY` and the configuration reference."""
 
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Literal, get_args, get_origin
 
 import click
-from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
 from loadbalancer.cli.project.code import BuildTable, FolderTable
 from loadbalancer.config.options.cron import CronOptions
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.config.options.process import ProcessOptions
-from loadbalancer.config.options.routes import RouteOptions
+from loadbalancer.config.options.routes import ROUTE_FIELDS
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.settings import (
     FLAG_OPTIONS,
@@ -25,28 +24,28 @@ from loadbalancer.config.settings import (
 from loadbalancer.config.values.traits import Guide, NeedsBackend, SetByUp, find_trait
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, eq=False)
 class Table:
     """A place in a configuration file that holds keys.
 
     Args:
-        model: The model that declares the keys.
+        fields: The declaration of each key.
         first_line: The line above each example, which shows where the key belongs.
         prefix: What tells these keys apart from a service's keys of the same name.
     """
 
-    model: type[BaseModel]
+    fields: Mapping[str, FieldInfo]
     first_line: str
     prefix: str = ""
 
 
-ROUTES = Table(RouteOptions, "[service.shop]")
-SERVICE = Table(ServiceOptions, "[service.shop]")
-BUILD = Table(BuildTable, "[service.shop.build]", "build.")
-FOLDER = Table(FolderTable, "[service.shop.folder]", "folder.")
-PROCESS = Table(ProcessOptions, "[service.shop.process.mail]", "process.TYPE.")
-CRON = Table(CronOptions, "[service.shop.cron.nightly]", "cron.JOB.")
-GLOBAL = Table(GlobalOptions, "# server.toml")
+ROUTES = Table(ROUTE_FIELDS, "[service.shop]")
+SERVICE = Table(ServiceOptions.model_fields, "[service.shop]")
+BUILD = Table(BuildTable.model_fields, "[service.shop.build]", "build.")
+FOLDER = Table(FolderTable.model_fields, "[service.shop.folder]", "folder.")
+PROCESS = Table(ProcessOptions.model_fields, "[service.shop.process.mail]", "process.TYPE.")
+CRON = Table(CronOptions.model_fields, "[service.shop.cron.nightly]", "cron.JOB.")
+GLOBAL = Table(GlobalOptions.model_fields, "# server.toml")
 
 TABLES = (ROUTES, SERVICE, BUILD, FOLDER, PROCESS, CRON, GLOBAL)
 
@@ -99,7 +98,7 @@ def list_keys(*tables: Table) -> list[Key]:
     return [
         Key(table, name, field)
         for table in tables
-        for name, field in table.model.model_fields.items()
+        for name, field in table.fields.items()
         if not find_trait(field, SetByUp)
     ]
 

@@ -7,9 +7,9 @@ from typing import Any
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.named_tables import DescribeError, TableLocation, iter_tables, validate_table
 from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError, normalize_keys
-from loadbalancer.config.loader.service_tables import ROUTE_FIELDS
 from loadbalancer.config.loader.tolerated_errors import check_env_file
 from loadbalancer.config.options.process import ProcessOptions
+from loadbalancer.config.options.routes import ROUTE_FIELDS
 from loadbalancer.config.procfile import MAX_TYPE_NAME_LENGTH, PROCESS_NAME_PATTERN
 from loadbalancer.config.service_spec import MAX_WORKER_PREFIX_LENGTH, WEB, format_worker_prefix
 from loadbalancer.config.services import DEFAULT_SERVICE, ConfigWarning, ServiceSettings

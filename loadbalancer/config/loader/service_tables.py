@@ -18,7 +18,7 @@ from loadbalancer.config.loader.option_origins import (
     normalize_keys,
     suggest_name,
 )
-from loadbalancer.config.options.routes import RouteOptions
+from loadbalancer.config.options.routes import ROUTE_FIELDS
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import (
@@ -39,9 +39,6 @@ names and metric names.
 
 HOST_PATTERN = re.compile(r"(\*\.)?([a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}|\[[0-9a-f:]+\]")
 PATH_PATTERN = re.compile(r"/|(/[A-Za-z0-9._~!$&'()*+,=:@-]+)+/?")
-
-ROUTE_FIELDS = RouteOptions.model_fields
-"""The keys of a service table that define its routes. They are not fields of `Settings`."""
 
 SERVICE_FIELDS = ServiceOptions.model_fields.keys() - UPLOADED_OPTIONS
 """The field names of the per-service options."""
