@@ -149,6 +149,7 @@ async def test_details_list_the_latest_changes_but_not_the_start(monkeypatch: py
 
 async def test_shares_and_moved_keys_follow_weights() -> None:
     service, _ = make_service(FakeBackend())
+    service.fleet.ring_history.start()
     app = create_admin(service, ServiceMetrics(), EventStream(), None)
     make_snapshot = snapshot_maker("consistent-hash", "default", 1.25, random.Random(1))
 
