@@ -43,21 +43,7 @@ CONTAINER_KEYS = "build = '.'\nreplica-port = 8000\nreplicas = 3"
 USUAL_ENVIRONMENT = 'env = ["PYTHONPATH=", "PYTHONSAFEPATH=", "PYTHONPYCACHEPREFIX="]'
 """Processes inherit the variables of `_select_build`, which a user's server does not have."""
 
-PROGRAM = """\
-import os
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-
-PAGE = b"{page}"
-
-class Handler(BaseHTTPRequestHandler):
-    def do_GET(self):
-        self.send_response(200)
-        self.send_header("Content-Length", str(len(PAGE)))
-        self.end_headers()
-        self.wfile.write(PAGE)
-
-ThreadingHTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
-"""
+PROGRAM = Path(__file__).with_name("page_server.py").read_text(encoding="utf-8")
 
 TINY = Application("app.py", PROGRAM, lambda folder: None)
 
