@@ -16,9 +16,6 @@ from loadbalancer.platform.plan.desired_state import DesiredServices, LoadedConf
 _SAMPLE_FLEETS = ("bookings", "bookings-sqlite", "likes", "ratings")
 """The values of `fleet` and `FLEET_SUFFIX` in the files of `server/` that earlier releases also had."""
 
-_PROGRAM_OPTIONS = ("image", "command", "env")
-"""The options that tell the sample services apart."""
-
 
 @dataclass(frozen=True, slots=True)
 class FormerFleet:
@@ -68,4 +65,5 @@ async def find_former_fleet(
 
 
 def _list_programs(config: LoadedConfig) -> list[list[object]]:
-    return [[entry.options.get(name) for name in _PROGRAM_OPTIONS] for entry in config.services]
+    """Return the options that tell the sample services apart."""
+    return [[entry.raw.image, entry.raw.command, entry.raw.env] for entry in config.services]

@@ -13,6 +13,7 @@ from loadbalancer.api.commands import Command
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.config.raw_options import RawOptions
 
 
 def require_release(client: AdminClient, needed: str, feature: str, alternative: str) -> None:
@@ -43,11 +44,8 @@ def _parse_release(release: str) -> list[int]:
 def check_values(client: AdminClient, tables: Iterable[Mapping[str, Any]]) -> None:
     """Raise `CommandError` for a value that the server would misread. `tables` has one for each service."""
     for table in tables:
-        value = table.get("persist", "")
-        entries = value if isinstance(value, list | tuple) else str(value).splitlines()
-
         # Release 1.2.0 takes the prefix for a part of the path, so the file would not be kept.
-        if any(str(entry).strip().startswith("file:") for entry in entries):
+        if any(str(entry).strip().startswith("file:") for entry in RawOptions(table).persist):
             require_release(client, "1.3.0", '"file:" in persist', "name the file's directory instead")
             return
 

@@ -110,9 +110,9 @@ def _list_stopped_after_reboot(plan: Plan) -> Iterator[str]:
 def _describe_process(process: ProcessPlan, title: str) -> str:
     count = f"{process.count} replica{'' if process.count == 1 else 's'}"
     if process.scaled_to is not None:
-        count += f" (scaled from {process.options['replicas']})"
-    line = f"{title}: {count}, {process.options['update_order']}"
-    if process.count > 1 and process.options["update_order"] == "stop-first":
+        count += f" (scaled from {process.raw.replicas})"
+    line = f"{title}: {count}, {process.raw.update_order}"
+    if process.count > 1 and process.raw.update_order == "stop-first":
         line += " for each in turn"
     return f"{line}, because {process.reason}" if process.reason and process.scaled_to is None else line
 

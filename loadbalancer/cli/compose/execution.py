@@ -475,7 +475,7 @@ class Execution:
         ]
         waiting = copy.deepcopy(table)
         for worker in dependent:
-            waiting.options["process"][worker.name]["replicas"] = 0
+            waiting.raw.process[worker.name]["replicas"] = 0
         return waiting if dependent and web.fleet not in self._observed.saved else None
 
     def _build_own_model(self, change: WebChange) -> Model:

@@ -12,6 +12,7 @@ from pathlib import PurePosixPath
 from typing import Any
 
 from loadbalancer.cli.address import SERVER_SOCKET
+from loadbalancer.config.raw_options import RawOptions
 from loadbalancer.config.services import Configuration
 from loadbalancer.config.settings import (
     ENV_PREFIX,
@@ -95,7 +96,7 @@ class SystemdUnit:
         `ENV_FILE_PATH`.
         """
         names = {to_env_name(name) for name in SECRET_OPTIONS - {"env"} if self.options.get(name)}
-        names.update(name for name in self.options.get("env", ()) if name in self.environ)
+        names.update(name for name in RawOptions(self.options).env or () if name in self.environ)
         names.update(name for name, value in self.environ.items() if value and _is_secret(name))
         return sorted(names)
 
@@ -106,7 +107,7 @@ class SystemdUnit:
         if self.secrets:
             lines = ", ".join(f"{name}=…" for name in self.secrets)
             yield f"every user can read unit files, so put {lines} in {ENV_FILE_PATH}, with mode 600"
-        if any("=" in variable for variable in self.options.get("env", ())):
+        if any("=" in variable for variable in RawOptions(self.options).env or ()):
             yield "every user can read the values of --env in a unit file; use --env-file for secrets"
         if self.configuration.settings.fresh:
             yield "with --fresh, every restart or reboot discards the deployed versions"

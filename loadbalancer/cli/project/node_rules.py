@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from loadbalancer.cli.project.guess import COMMAND_STEP, Guess, list_files, read_source
+from loadbalancer.config.raw_options import RawOptions
 from loadbalancer.config.values.text_file import read_text
 
 _LOCK_FILES = ("package-lock.json", "pnpm-lock.yaml", "yarn.lock", "bun.lock", "bun.lockb")
@@ -46,7 +47,7 @@ def guess_node(directory: Path) -> Guess | None:
 
     guess = _guess_program(directory)
     if guess.has_replicas:
-        add_runtime(guess, directory, str(guess.options.get("command", "")))
+        add_runtime(guess, directory, RawOptions(guess.options).command or "")
     return guess
 
 

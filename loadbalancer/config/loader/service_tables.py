@@ -1,6 +1,7 @@
 """Parses named services from `[service.NAME]` tables and `LB_SERVICE_NAME_OPTION` variables."""
 
 import re
+from collections import ChainMap
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -20,6 +21,7 @@ from loadbalancer.config.loader.option_origins import (
 )
 from loadbalancer.config.options.routes import ROUTE_FIELDS
 from loadbalancer.config.options.service_options import ServiceOptions
+from loadbalancer.config.raw_options import RawOptions
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import (
     FILE_ONLY_OPTIONS,
@@ -30,7 +32,7 @@ from loadbalancer.config.settings import (
     Settings,
     resolve_field,
 )
-from loadbalancer.config.values.types import split_lines
+from loadbalancer.config.values.lists import to_list
 
 SERVICE_NAME_PATTERN = re.compile(r"[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?")
 """Matches a valid service name. The syntax is restricted, because the name becomes a prefix of container
@@ -110,9 +112,9 @@ def strip_route_fields(provided: Mapping[str, Any], origin: DescribeOrigin) -> d
         ("host", HOST_PATTERN, "example.com or *.example.com"),
         ("path", PATH_PATTERN, "/api"),
     ):
-        values = _to_tuple(provided.get(field, ()))
+        values = to_list(provided.get(field, ()))
         if not values and provided.get(field) == "":
-            values = ("",)
+            values = [""]
 
         for value in values:
             is_valid = isinstance(value, str) and pattern.fullmatch(value.lower())
@@ -152,24 +154,10 @@ def build_service(name: str, settings: Settings, sources: list[OptionSource]) ->
     """Build a `ServiceSettings` from validated settings and the `host`, `path` and `strip_path` options in
     `sources`. Earlier sources take precedence.
     """
-    provided: dict[str, Any] = {}
-    for _, values in reversed(sources):
-        provided |= {field: value for field, value in values.items() if field in ROUTE_FIELDS}
-    return ServiceSettings(
-        name,
-        settings,
-        tuple(host.lower() for host in _to_tuple(provided.get("host", ()))),
-        tuple(path.rstrip("/") or "/" for path in _to_tuple(provided.get("path", ()))),
-        str(provided.get("strip_path", False)).lower() == "true",
-    )
-
-
-def _to_tuple(value: Any) -> tuple[Any, ...]:
-    """Convert an option value to a tuple: the items of a list, the non-empty lines of a string, or else the
-    value itself as the only item.
-    """
-    split = split_lines(value)
-    return tuple(split) if isinstance(split, list | tuple) else (split,)
+    given = RawOptions(ChainMap(*(values for _, values in sources)))
+    hosts = tuple(host.lower() for host in given.host)
+    paths = tuple(path.rstrip("/") or "/" for path in given.path)
+    return ServiceSettings(name, settings, hosts, paths, given.strip_path)
 
 
 def check_option_names(values: Mapping[str, Any], location: str) -> None:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import Any, ClassVar
 
+from loadbalancer.config.raw_options import RawOptions
 from loadbalancer.config.values.htpasswd import LOCKED_ENTRY
 
 Options = Mapping[str, Any]
@@ -128,11 +129,11 @@ class HiddenEndpoint(AccessControl):
 
     def keep(self, name: str, present: Options, restored: Options) -> dict[str, Any]:
         """Hide the present path with `private`, because the restored code needs its own endpoint."""
-        return {"private": [*restored.get("private", ()), get_members_prefix(present[name])]}
+        return {"private": [*RawOptions(restored).private, get_members_prefix(present[name])]}
 
     def is_stricter(self, name: str, new: Options, old: Options) -> bool:
         """Return whether the option hides a path that `old` leaves open."""
-        hidden = list(old.get("private", ()))
+        hidden = RawOptions(old).private
         if old.get(name):
             hidden.append(get_members_prefix(old[name]))
         return bool(new.get(name)) and get_members_prefix(new[name]) not in hidden

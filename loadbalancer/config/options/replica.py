@@ -11,6 +11,7 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, Field
 from loadbalancer.config.container_template import TemplateOption
 from loadbalancer.config.values import validators
 from loadbalancer.config.values.env_file import parse_env_file
+from loadbalancer.config.values.lists import split_lines
 from loadbalancer.config.values.text_file import read_text
 from loadbalancer.config.values.traits import (
     IGNORED_WITHOUT_CONTAINERS,
@@ -25,7 +26,7 @@ from loadbalancer.config.values.traits import (
     SecretMarker,
     Versioned,
 )
-from loadbalancer.config.values.types import CommandLine, PortNumber, split_lines
+from loadbalancer.config.values.types import CommandLine, PortNumber
 
 
 def _normalize_pairs(value: Any) -> Any:

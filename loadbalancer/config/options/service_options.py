@@ -17,6 +17,7 @@ from loadbalancer.config.options.uploaded import UploadedOptions
 from loadbalancer.config.procfile import check_procfile_path
 from loadbalancer.config.service_spec import DEFAULT_HEARTBEAT_PATH, UpdateOrder
 from loadbalancer.config.upstream_options import UpstreamOptions
+from loadbalancer.config.values.lists import split_lines
 from loadbalancer.config.values.traits import (
     FileOnly,
     Guide,
@@ -41,7 +42,6 @@ from loadbalancer.config.values.types import (
     StrictCommandLine,
     UrlPath,
     Weights,
-    split_lines,
 )
 from loadbalancer.config.values.validators import check_log_size
 from loadbalancer.config.version_options import VersionOptions

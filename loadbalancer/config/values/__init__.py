@@ -3,6 +3,7 @@
 The modules, in reading order:
 
 - `types`: validated types for option values.
+- `lists`: the ways to give several values to a repeatable option.
 - `traits`: the traits with which a declaration says how its option is treated.
 - `data_paths`: the syntax of `persist`, `disposable` and `renamed-from`.
 - `mounts`: tells which data a volume mount refers to.

@@ -11,6 +11,7 @@ from yarl import URL
 
 from loadbalancer.api.defaults import format_listen_url as format_listen_url
 from loadbalancer.config.values.command_line import ASSIGNMENT_PROBLEM, is_assignment
+from loadbalancer.config.values.lists import split_lines
 from loadbalancer.config.values.traits import HoldsCommand, HoldsPath, MayHoldSecret
 from loadbalancer.net.hostnames import is_ip_address, normalize_hostname
 
@@ -74,16 +75,6 @@ def _check_network(value: str) -> str:
         ip_network(value, strict=False)
     except ValueError:
         raise ValueError("must be an address or a network such as 10.0.0.0/8") from None
-    return value
-
-
-def split_lines(value: Any) -> Any:
-    """Split a string into a tuple of its stripped, non-empty lines, and return any other value unchanged.
-
-    This lets one environment variable give several values to a repeatable option.
-    """
-    if isinstance(value, str):
-        return tuple(filter(None, (line.strip() for line in value.split("\n"))))
     return value
 
 

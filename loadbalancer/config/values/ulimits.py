@@ -5,7 +5,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, BeforeValidator
 
-from loadbalancer.config.values.types import split_lines
+from loadbalancer.config.values.lists import split_lines
 
 RESOURCES = (
     *("core", "cpu", "data", "fsize", "locks", "memlock", "msgqueue", "nice"),

@@ -75,20 +75,20 @@ class DataInspector:
             others[former.service] = await _compare(source, entry, entry.persistent_paths)
 
         has_source = former is not None and renaming.is_known(self._state, former.service)
-        if entry.has_code and not (has_source or service.spec.files):
+        if entry.raw.code and not (has_source or service.spec.files):
             for name in renaming.list_candidates(self._state, entry, names):
                 others[name] = await _compare(await self._find_folders(name), entry, ())
         return ServiceData(service.spec, own, others, self._active.get(entry.name))
 
     async def _inspect_volumes(self, entry: ServiceEntry, names: Collection[str]) -> ServiceData:
         service = self._services.get(entry.name)
-        disposable = entry.disposable
+        disposable = entry.raw.disposable
         seeder = adapt_seeder(service.backend.volume_seeder(), disposable) if service else None
         if service is None or seeder is None or (running := service.desired.expected_version) is None:
             return ServiceData()
 
         # Only a volume that another service shares needs a look into the containers, which is slow.
-        volumes = entry.mounts if len(names) > 1 else ()
+        volumes = entry.raw.volume if len(names) > 1 else ()
         added = ServiceSpec(volumes=tuple(text for text in volumes if text not in running.spec.volumes))
         try:
             seeded = await seeder.list_seeded_volumes(running)
@@ -119,7 +119,7 @@ class DataInspector:
 def _may_inherit(service: _ServiceFolders, entry: ServiceEntry, former: str) -> bool:
     """Return whether `renamed-from` has yet to take effect. It does so only once."""
     if service.get_manager is None or not service.spec.files:
-        return not entry.options.keys().isdisjoint(("code", "folder"))
+        return bool(entry.raw.code or entry.raw.folder)
     return bool(entry.persistent_paths) and not service.get_manager().has_inherited(former)
 
 
@@ -129,7 +129,7 @@ async def _compare(
     if service.get_manager is None or not (service.spec.files or folder):
         return FolderData()
 
-    rules = make_data_rules(persist, entry.disposable, service.spec)
+    rules = make_data_rules(persist, entry.raw.disposable, service.spec)
     return await service.get_manager().compare_data(service.spec.files, folder, rules)
 
 

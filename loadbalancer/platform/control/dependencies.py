@@ -47,7 +47,7 @@ def list_dependents(controllers: Controllers, service: str) -> list[ServiceContr
 
 
 def _list_dependencies(entry: ServiceEntry) -> Iterable[str]:
-    names: Iterable[str] = entry.depends_on
+    names: Iterable[str] = entry.raw.depends_on
     return names
 
 

@@ -24,9 +24,7 @@ async def reload_users(
         just_read: A configuration that has just been loaded, or None. Its htpasswd files are skipped, because
             `desired` already has their contents. They may also be files on a standby's machine.
     """
-    current = (
-        {service.name: service.files.get("basic_auth") for service in just_read.services} if just_read else {}
-    )
+    current = {service.name: service.users_file for service in just_read.services} if just_read else {}
 
     services = []
     errors: list[str] = []

@@ -87,7 +87,7 @@ def update_project(
 
 def reserve(entry: ServiceEntry) -> ServiceEntry:
     """Return the entry with which a new service waits for its code. It has no route and starts nothing."""
-    options = {"code": entry.options["code"], "replicas": 0}
+    options = {"code": entry.raw.code, "replicas": 0}
 
     # A service that returns after `down` loads its stored versions under this entry. If an earlier release
     # has stored them, they lack some settings, and take those from the entry for good.

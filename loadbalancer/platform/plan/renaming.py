@@ -17,7 +17,7 @@ from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEnt
 
 
 def get_former_name(entry: ServiceEntry) -> FormerName | None:
-    text = entry.renamed_from
+    text = entry.raw.renamed_from
     return FormerName.parse(text, entry.project) if text else None
 
 

@@ -15,6 +15,7 @@ from typing import Any
 from pydantic import BaseModel, ConfigDict, Field
 
 from loadbalancer.config.options.service_options import ServiceOptions
+from loadbalancer.config.raw_options import RawOptions
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.options import FleetOptions
@@ -40,7 +41,7 @@ class StoredConfig(BaseModel):
 
     @property
     def persistent_paths(self) -> list[str]:
-        return [*self.operation.get("persist", ())]
+        return RawOptions(self.operation).persist
 
     def with_persistent_paths(self, paths: Sequence[str]) -> "StoredConfig":
         return self.model_copy(update={"operation": self.operation | {"persist": list(paths)}})

@@ -41,7 +41,7 @@ def _find_kept_count(web: WebPlan, process: ProcessPlan, observed: ObservedProje
     kind = web.get_process_type(process)
     applied = saved.applied_replicas if kind == WEB else saved.applied_worker_counts.get(kind)
     count = len(saved.members) if kind == WEB else saved.worker_counts.get(kind)
-    return count if str(applied) == str(process.options["replicas"]) and count != applied else None
+    return count if str(applied) == str(process.raw.replicas) and count != applied else None
 
 
 def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -> Iterator[PlanNote]:

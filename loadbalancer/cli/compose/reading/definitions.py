@@ -164,7 +164,7 @@ def list_relayed_ports(web: WebPlan) -> list[int]:
     """
     if not web.settings.uses_https:
         return [*web.other_ports]
-    own = (str(web.settings.own.get("port", 443)), _get_redirect_port(web))
+    own = (web.settings.https_port, _get_redirect_port(web))
     return [port for port in (web.port, *web.other_ports) if port and str(port) not in own]
 
 
@@ -175,7 +175,7 @@ def _stays_published(web: WebPlan, port: int) -> bool:
 
 def _get_redirect_port(web: WebPlan) -> str:
     """Return the container port that redirects to HTTPS."""
-    published = str(web.settings.own.get("http_port", 80))
+    published = web.settings.http_port
     return str(_SPARE_HTTP_PORT) if published == str(web.port) == "80" else published
 
 
@@ -194,10 +194,10 @@ def is_behind_proxy(plan: Plan, web: WebPlan) -> bool:
 
 def list_https_ports(web: WebPlan) -> list[str]:
     """Return what a load balancer with HTTPS publishes instead of the web service's HTTP port."""
-    https, http = web.settings.own.get("port", 443), web.settings.own.get("http_port", 80)
+    https, http = web.settings.https_port, web.settings.http_port
     return [
         f"{https}:{https}",
-        *([f"{https}:{https}/udp"] if web.settings.is_on("http3") else []),
+        *([f"{https}:{https}/udp"] if web.settings.uses_http3 else []),
         *([f"{http}:{_get_redirect_port(web)}"] if str(http) != "0" else []),
     ]
 
@@ -215,9 +215,12 @@ def check_https_ports(plan: Plan, web: WebPlan) -> None:
 
 def compute_stop_grace(web: WebPlan) -> int:
     """Return the seconds that the load balancer may need to drain and stop its replicas."""
-    timeouts = [one.options["stop_timeout"] for one in web.processes]
+    timeouts = [one.raw.stop_timeout for one in web.processes]
+    drain_timeout = web.web.raw.drain_timeout
+    timeouts.append(10 if drain_timeout is None else drain_timeout)
+
     needed = 30
-    for timeout in (*timeouts, web.web.options.get("drain_timeout", 10)):
+    for timeout in timeouts:
         with suppress(TypeError, ValueError, OverflowError):  # The validation of the options reports this.
             needed += math.ceil(float(timeout))
     return max(MIN_STOP_GRACE_SECONDS, needed)

@@ -13,8 +13,8 @@ from loadbalancer.cli.compose.reading import model as queries
 from loadbalancer.cli.compose.reading.model import Model, Service
 from loadbalancer.cli.compose.reading.selection import Webs, suggest_workers
 from loadbalancer.cli.compose.reading.settings import Table, WebSettings, read_settings
+from loadbalancer.config.raw_options import RawOptions
 from loadbalancer.config.service_spec import WEB
-from loadbalancer.config.values.types import split_lines
 
 START_TIMEOUT_SECONDS = 300
 """Many images run their migrations when they start. A queued request waits just as long."""
@@ -65,9 +65,13 @@ class ProcessPlan:
     scaled_to: int | None = None
 
     @property
+    def raw(self) -> RawOptions:
+        return RawOptions(self.options)
+
+    @property
     def count(self) -> int:
         """The number of replicas after the deployment. The options must have been validated."""
-        return int(float(self.options["replicas"])) if self.scaled_to is None else self.scaled_to
+        return int(float(self.raw.replicas)) if self.scaled_to is None else self.scaled_to
 
 
 @dataclass(frozen=True)
@@ -286,8 +290,7 @@ def _plan_web(
 
 
 def _get_first_host(settings: WebSettings) -> str:
-    hosts = split_lines(settings.options.get("host", ()))
-    names = hosts if isinstance(hosts, list | tuple) else ()
+    names = settings.raw.host
     return next((name for name in names if isinstance(name, str) and not name.startswith("*")), "")
 
 
@@ -309,10 +312,11 @@ def _plan_process(
     }
     anonymous = _list_anonymous_volumes(service, images.get(service_name, ImageDefaults()))
 
+    raw = RawOptions(options)
     reason = ""
-    order = options.get("update_order") or deploy.get("update_config", {}).get("order")
+    order = raw.update_order or deploy.get("update_config", {}).get("order")
     if not order:
-        is_single = str(options["replicas"]) in ("0", "1")
+        is_single = str(raw.replicas) in ("0", "1")
         reason = _explain_stop_first(service, anonymous, is_single=is_single, is_worker=is_worker)
         order = "stop-first" if reason else "start-first"
 

@@ -35,7 +35,7 @@ def choose_http_port(
     """
     declared = _read_declared_ports(name, service)
 
-    if (given := settings.options.get("replica_port")) is not None:
+    if (given := settings.raw.replica_port) is not None:
         if not str(given).isdecimal():
             raise ProjectRefusedError(
                 f"{EXTENSION}.replica-port: must be a number", code=ErrorCode.INVALID_OPTION

@@ -16,8 +16,8 @@ from loadbalancer.cli.project.file import ServiceTable
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.service_tables import HOST_PATTERN
 from loadbalancer.config.loader.sources import load_settings
+from loadbalancer.config.raw_options import RawOptions
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.config.values.types import split_lines
 from loadbalancer.util.time_slicing import run_in_steps
 
 _PLACEHOLDER: RawTemplate = {
@@ -43,7 +43,7 @@ def read_table(plan: Plan, web: WebPlan, directory: str) -> ServiceTable:
     processes |= {worker.name: worker.options for worker in web.workers}
     options = copy.deepcopy({**web.web.options, **({"process": processes} if processes else {})})
 
-    if (hosts := split_lines(options.get("host"))) and isinstance(hosts, list | tuple):
+    if hosts := RawOptions(options).host:
         options["host"] = [*hosts, *(name for name in _list_internal_hosts(plan, web) if name not in hosts)]
 
     table = ServiceTable(web.web.name, Path(directory, EXTENSION), options)
@@ -80,4 +80,4 @@ def set_templates(table: ServiceTable, web: WebPlan, templates: Mapping[str, Raw
     """Give the web process and each worker the template of its Compose service."""
     table.options["container_template"] = templates[web.web.service]
     for worker in web.workers:
-        table.options["process"][worker.name]["container_template"] = templates[worker.service]
+        table.raw.process[worker.name]["container_template"] = templates[worker.service]

@@ -36,7 +36,7 @@ from loadbalancer.cli.follow.change_progress import follow_changes
 from loadbalancer.cli.follow.verdict import judge_result
 from loadbalancer.cli.server.plan import ServerFacts
 from loadbalancer.cli.server.shell import ServerShell
-from loadbalancer.config.values.types import split_lines
+from loadbalancer.config.raw_options import RawOptions
 from loadbalancer.net.hostnames import is_loopback
 
 PORT_LABEL = "loadbalancer.compose.upstream-port"
@@ -80,7 +80,7 @@ class Server:
     @contextmanager
     def connect(self, failure: str) -> Iterator[AdminClient]:
         """Yield a client. The message of an error in the block starts with `failure`."""
-        token = str(self.facts.options.get("admin-token", "")) or os.environ.get("LB_ADMIN_TOKEN")
+        token = str(self.facts.raw.admin_token or "") or os.environ.get("LB_ADMIN_TOKEN")
         try:
             with AdminClient(self.url, token) as client:
                 yield client
@@ -242,7 +242,7 @@ class SharedPorts:
 
 def wants_shared_ports(web: WebPlan) -> bool:
     """Return whether a web service has a host, and has not chosen an HTTPS port of its own."""
-    return bool(web.settings.options.get("host")) and str(web.settings.own.get("port", 443)) == "443"
+    return bool(web.settings.raw.host) and web.settings.https_port == "443"
 
 
 def find_proxy_port(plan: Plan) -> int | None:
@@ -293,8 +293,7 @@ def publish_on_loopback(plan: Plan, web: WebPlan, port: int) -> Plan:
     own = {
         key: value for key, value in web.settings.own.items() if not key.startswith(_LISTENER_KEY_PREFIXES)
     }
-    given = split_lines(own.get("trusted_proxies") or ())
-    own["trusted_proxies"] = (*PRIVATE_NETWORKS, *given) if isinstance(given, list | tuple) else given
+    own["trusted_proxies"] = (*PRIVATE_NETWORKS, *RawOptions(own).trusted_proxies)
     adapted = replace(web, settings=replace(web.settings, own=own))
     webs = tuple(adapted if other is web else other for other in plan.webs)
     return replace(plan, model={**plan.model, "services": services}, webs=webs)
