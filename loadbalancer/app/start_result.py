@@ -11,7 +11,7 @@ from pathlib import Path
 import structlog
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.fleet.model.replica_set import FleetPhase
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.status.ready_announcement import has_failed_change, is_serving, is_starting
 from loadbalancer.util.private_files import write_atomically
@@ -25,22 +25,21 @@ log = structlog.get_logger(__name__)
 
 def judge_start(services: Iterable[Service]) -> str | None:
     """Return why the start has failed, "" if it has succeeded, or None if that is still open."""
-    # A project's own `up` reports on its services, and a service without a version is waiting for `deploy`.
-    configured = [
-        service
-        for service in services
-        if service.fleet.replica_set.phase is FleetPhase.OPEN
-        and service.fleet.version is not None
-        and not service.effective_config.project
-    ]
+    # A project's own `up` reports on its services.
+    configured = [service for service in services if not service.effective_config.project]
 
-    if any(map(is_starting, configured)):
+    if any(is_starting(service) or _is_opening(service) for service in configured):
         return None
     if not all(is_serving(service.fleet) for service in configured):
         return "the replicas have failed to start; the log says why"
     if any(map(has_failed_change, configured)):
         return "the change has failed, and the last good version serves; the log says why"
     return ""
+
+
+def _is_opening(service: Service) -> bool:
+    """Return whether a service has neither its first version nor a failure yet."""
+    return Reason.from_source(service.problem).code is ReasonCode.NOT_STARTED
 
 
 async def record_start_result(get_services: Callable[[], Mapping[str, Service] | None], file: Path) -> None:

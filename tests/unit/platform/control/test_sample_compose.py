@@ -8,6 +8,7 @@ from loadbalancer.app.sample_compose import BUILT_IMAGE_VARIABLE, VOLUME_ID_FILE
 from loadbalancer.app.start_result import judge_start
 from loadbalancer.config.image_record import ImageRecord
 from tests.support.control.rig import ServiceBackend, scenario, service_table
+from tests.support.fleet.fakes import MISSING_IMAGE, FakeBackend, make_service
 
 SAMPLE = "loadbalancer-server:latest"
 
@@ -106,6 +107,25 @@ async def test_a_build_that_cannot_start_fails_the_start_and_leaves_the_last_goo
     await restart(rig)
     assert list_builds(rig) == [repair]
     assert judge_start(rig.lb.active.services.values()) == ""
+
+
+@scenario
+async def test_a_service_without_its_image_fails_the_start_until_it_is_deployed(rig):
+    await rig.start(service_table("shop") + service_table("blog", image=MISSING_IMAGE))
+    assert judge_start(rig.lb.active.services.values())
+
+    await rig.settle()
+    assert judge_start(rig.lb.active.services.values())
+
+    await rig.call("POST", "/blog/deploy", {"image": "blog:1"})
+    await rig.settle()
+    assert judge_start(rig.lb.active.services.values()) == ""
+
+
+@scenario
+async def test_a_service_that_has_not_tried_to_open_leaves_the_start_open(rig):
+    service, _ = make_service(FakeBackend())
+    assert judge_start([service]) is None
 
 
 @scenario
