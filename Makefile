@@ -169,6 +169,7 @@ check: $(VENV)/.installed-dev ## check format, lint, types, imports, unused code
 	$(VULTURE) loadbalancer server analysis --exclude 'analysis/bench/,analysis/chaos/,analysis/harness/,analysis/product_simulation/,docker/engine_types.py'
 	$(VULTURE)
 	$(BIN)/deptry .
+	$(UV) pip check --python $(BIN)/python
 	BIN="$(BIN)" sh tools/check-wheel.sh
 
 hooks: $(VENV)/.installed-dev ## install Git hooks that run make check on commit and the unit tests on push
