@@ -4,7 +4,7 @@ Only new instances and the commands of a deployment wait. Adoption never does, s
 balancer does not take a running site down because its database is slow.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from loadbalancer.config.dependencies import compute_stop_order
 from loadbalancer.fleet.model.dependencies import DependencyState
@@ -12,7 +12,6 @@ from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.rules.exit_reasons import strip_log_tail
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.state.deployment import DeploymentStage
 
 Controllers = Mapping[str, ServiceController]
@@ -22,7 +21,7 @@ def observe_dependencies(controllers: Controllers, service: str) -> list[Depende
     """Return the state of each service that `service` depends on, according to the latest configuration."""
     if (controller := controllers.get(service)) is None or controller.wanted is None:
         return []
-    names = _list_dependencies(controller.wanted)
+    names = controller.wanted.raw.depends_on
     return [_observe(name, controllers[name]) for name in names if name in controllers]
 
 
@@ -46,16 +45,11 @@ def list_dependents(controllers: Controllers, service: str) -> list[ServiceContr
     return [controllers[name] for name in earlier if service in _list_needed(controllers[name])]
 
 
-def _list_dependencies(entry: ServiceEntry) -> Iterable[str]:
-    names: Iterable[str] = entry.raw.depends_on
-    return names
-
-
 def _list_needed(controller: ServiceController) -> set[str]:
     """Return what the running replicas may need. During a change, they follow the old or the new options."""
     return {
-        *_list_dependencies(controller.published_entry),
-        *_list_dependencies(controller.wanted or controller.published_entry),
+        *controller.published_entry.raw.depends_on,
+        *(controller.wanted or controller.published_entry).raw.depends_on,
     }
 
 
