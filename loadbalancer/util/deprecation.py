@@ -21,8 +21,8 @@ def renamed_argument(old: str, new: str) -> Callable[[FunctionT], FunctionT]:
         name = function.__qualname__.removesuffix(".__init__")
 
         def rename(kwargs: dict[str, Any]) -> dict[str, Any]:
-            # If both names are given, the function itself rejects the old one.
-            if old in kwargs and new not in kwargs:
+            # The old name wins, because `dataclasses.replace` always passes the new one too.
+            if old in kwargs:
                 warn_deprecated(f"{name}({old}=…)", f"{name}({new}=…)", stacklevel=4)
                 kwargs[new] = kwargs.pop(old)
             return kwargs

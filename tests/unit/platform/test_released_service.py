@@ -1,5 +1,7 @@
 """A program that builds or extends the `Service` of release 1.5.0 keeps working."""
 
+from dataclasses import replace
+
 import pytest
 
 from loadbalancer.config.service_spec import ServiceSpec
@@ -46,6 +48,7 @@ async def test_old_names_keep_their_meaning():
     assert {warning.filename for warning in warnings} == {__file__}
 
 
-def test_argument_under_both_names_is_refused():
-    with pytest.raises(TypeError, match="options"):
-        request_options(config=CONFIG, options=CONFIG)
+def test_replace_takes_the_old_name_of_a_field():
+    options = CONFIG.options.model_copy(update={"keep_versions": 7})
+    with pytest.deprecated_call():
+        assert replace(CONFIG, settings=options).options is options
