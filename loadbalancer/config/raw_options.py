@@ -1,4 +1,4 @@
-"""Reads single options from a table that has not been validated.
+"""Gives access to single options in a table that has not been validated.
 
 Code that has a `Settings` reads its fields instead. But two kinds of tables cannot be validated where they
 are read. The client must not judge a table that is meant for a server of another release, and a stored table
@@ -8,7 +8,7 @@ The client imports this module for most commands, so it does not import pydantic
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from loadbalancer.config.values.lists import to_list
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class _Option(Generic[T]):
-    """An attribute that reads the option of the same name. `convert` gets None if that is not set."""
+    """An attribute that stands for the option of the same name. `convert` gets None if that is not set."""
 
     def __init__(self, convert: Callable[[Any], T]) -> None:
         self._convert = convert
@@ -25,17 +25,26 @@ class _Option(Generic[T]):
         self._name = name
 
     def __get__(self, options: "RawOptions", _owner: type) -> T:
-        key = self._name.replace("_", options.separator)
-        return self._convert(options.table.get(key))
+        return self._convert(options.table.get(self._get_key(options)))
+
+    def __set__(self, options: "RawOptions", value: T) -> None:
+        cast(dict[str, Any], options.table)[self._get_key(options)] = value
+
+    def __delete__(self, options: "RawOptions") -> None:
+        cast(dict[str, Any], options.table).pop(self._get_key(options), None)
+
+    def _get_key(self, options: "RawOptions") -> str:
+        return self._name.replace("_", options.separator)
 
 
-def _single() -> _Option[Any]:
+def _verbatim() -> _Option[Any]:
     """Declare an option whose value is returned as it was written, or as None if it is not set."""
     return _Option(lambda value: value)
 
 
 def _repeatable() -> _Option[list[Any]]:
-    return _Option(lambda value: [] if value is None else to_list(value))
+    """Declare an option whose values are returned as a list, however they were written."""
+    return _Option(lambda value: to_list(value) if value else [])
 
 
 def _flag() -> _Option[bool]:
@@ -50,7 +59,8 @@ def is_true(value: object) -> bool:
 class RawOptions:
     """A view of a table with an attribute for each option, so that mypy finds a misspelled name.
 
-    It fills in no defaults and rejects nothing. Add an attribute when you need another option.
+    It fills in no defaults and rejects nothing. Setting or deleting an attribute edits the table. Add an
+    attribute when you need another option.
 
     Args:
         separator: What stands between the words of a key in this table.
@@ -61,55 +71,60 @@ class RawOptions:
         self.separator = separator
 
     # The load balancer
-    acme_email = _single()
+    acme_email = _verbatim()
     acme_host = _repeatable()
-    acme_root = _single()
-    admin_listen = _single()
-    admin_token = _single()
-    backend = _single()
+    acme_root = _verbatim()
+    admin_listen = _verbatim()
+    admin_token = _verbatim()
+    backend = _verbatim()
     http3 = _flag()
-    http_port = _single()
-    port = _single()
+    http_port = _verbatim()
+    port = _verbatim()
     tls_cert = _repeatable()
     tls_local = _flag()
     trusted_proxies = _repeatable()
 
     # What a service runs
-    build = _single()
-    build_command = _single()
-    code = _single()
-    command = _single()
-    container_template = _single()
-    cron = _single()
-    env = _single()  # It may be a table, which a destination merges in another way than a list.
-    folder = _single()
-    image = _single()
-    process = _single()
-    replica_port = _single()
-    static = _single()
+    build = _verbatim()
+    build_command = _verbatim()
+    code = _verbatim()
+    command = _verbatim()
+    container_template = _verbatim()
+    cron = _verbatim()
+    env = _verbatim()  # It may be a table, which a destination merges in another way than a list.
+    env_file = _verbatim()
+    folder = _verbatim()
+    image = _verbatim()
+    process = _verbatim()
+    procfile = _verbatim()
+    replica_port = _verbatim()
+    static = _verbatim()
     upstream = _repeatable()
+    upstream_ca = _verbatim()
 
     # Its requests
     basic_auth = _repeatable()
-    forward_auth = _single()
+    basic_auth_file = _verbatim()
+    error_pages = _verbatim()
+    forward_auth = _verbatim()
     host = _repeatable()
     path = _repeatable()
     private = _repeatable()
     redirect_host = _repeatable()
     request_header = _repeatable()
-    ring = _single()
+    ring = _verbatim()
     strip_path = _flag()
 
     # Its replicas
     depends_on = _repeatable()
-    drain_timeout = _single()
-    replicas = _single()
-    stop_timeout = _single()
-    update_order = _single()
+    drain_timeout = _verbatim()
+    replicas = _verbatim()
+    stop_timeout = _verbatim()
+    update_order = _verbatim()
 
     # Its data
     disposable = _repeatable()
     persist = _repeatable()
-    renamed_from = _single()
+    renamed_from = _verbatim()
     shared_volume = _repeatable()
     volume = _repeatable()

@@ -51,6 +51,7 @@ from loadbalancer.cli.output.messages import print_warning
 from loadbalancer.cli.output.steps import print_step_output
 from loadbalancer.cli.project.deployment import ProjectDeployment
 from loadbalancer.cli.project.file import ServiceTable
+from loadbalancer.config.raw_options import RawOptions
 
 
 @dataclass(repr=False)
@@ -475,7 +476,7 @@ class Execution:
         ]
         waiting = copy.deepcopy(table)
         for worker in dependent:
-            waiting.raw.process[worker.name]["replicas"] = 0
+            RawOptions(waiting.raw.process[worker.name]).replicas = 0
         return waiting if dependent and web.fleet not in self._observed.saved else None
 
     def _build_own_model(self, change: WebChange) -> Model:

@@ -384,6 +384,12 @@ def test_https_publishes_its_own_ports_unless_another_service_has_them() -> None
     assert refuse(taken).message.startswith("services.nginx.ports:")
 
 
+def test_https_listens_on_the_published_ports_if_their_keys_are_empty():
+    own = define_own(make_model({"tls-local": True, "port": None, "http-port": None}, web=make_web()))
+    assert own["ports"] == ["443:443", "80:80"]
+    assert (own["environment"]["LB_PORT"], own["environment"]["LB_HTTP_PORT"]) == ("443", "80")
+
+
 # The load balancer's container and the templates
 
 

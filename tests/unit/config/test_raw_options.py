@@ -32,3 +32,17 @@ def test_invalid_values_are_left_for_the_server_to_reject():
 def test_zero_differs_from_an_unset_option():
     options = RawOptions({"http-port": 0}, separator="-")
     assert (options.http_port, options.port) == (0, None)
+
+
+@pytest.mark.parametrize("value", [None, False, 0, {}])
+def test_empty_value_gives_a_repeatable_option_no_item(value):
+    assert RawOptions({"tls_cert": value}).tls_cert == []
+
+
+def test_edits_reach_the_table():
+    table = {"env_file": ".env"}
+    options = RawOptions(table)
+
+    options.env = ["A=1"]
+    del options.env_file, options.folder
+    assert table == {"env": ["A=1"]}

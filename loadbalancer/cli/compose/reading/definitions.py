@@ -134,9 +134,7 @@ def build_environment(plan: Plan, web: WebPlan) -> dict[str, str]:
         "admin_paths": "none",
     }
 
-    if web.settings.uses_https:
-        options |= {"port": 443, "http_port": 80}
-    elif "port" in web.settings.own:
+    if "port" in web.settings.own and not web.settings.uses_https:
         raise ProjectRefusedError(
             f"{EXTENSION}.port: applies only to HTTPS; publish the port in the Compose service",
             code=ErrorCode.CONFLICTING_OPTIONS,
@@ -147,7 +145,7 @@ def build_environment(plan: Plan, web: WebPlan) -> dict[str, str]:
 
     options |= web.settings.own
     if web.settings.uses_https:
-        options["http_port"] = _get_redirect_port(web)
+        options |= {"port": web.settings.https_port, "http_port": _get_redirect_port(web)}
 
     variables = {
         f"LB_{name.upper()}": _format_value(value) for name, value in options.items() if value is not None

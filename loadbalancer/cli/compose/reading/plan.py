@@ -320,7 +320,7 @@ def _plan_process(
         reason = _explain_stop_first(service, anonymous, is_single=is_single, is_worker=is_worker)
         order = "stop-first" if reason else "start-first"
 
-    options["update_order"] = order
+    raw.update_order = order
     return ProcessPlan(service_name, name, options, reason, anonymous)
 
 

@@ -43,8 +43,9 @@ def read_table(plan: Plan, web: WebPlan, directory: str) -> ServiceTable:
     processes |= {worker.name: worker.options for worker in web.workers}
     options = copy.deepcopy({**web.web.options, **({"process": processes} if processes else {})})
 
-    if hosts := RawOptions(options).host:
-        options["host"] = [*hosts, *(name for name in _list_internal_hosts(plan, web) if name not in hosts)]
+    raw = RawOptions(options)
+    if hosts := raw.host:
+        raw.host = [*hosts, *(name for name in _list_internal_hosts(plan, web) if name not in hosts)]
 
     table = ServiceTable(web.web.name, Path(directory, EXTENSION), options)
     try:
@@ -78,6 +79,6 @@ def _list_internal_hosts(plan: Plan, web: WebPlan) -> list[str]:
 
 def set_templates(table: ServiceTable, web: WebPlan, templates: Mapping[str, RawTemplate]) -> None:
     """Give the web process and each worker the template of its Compose service."""
-    table.options["container_template"] = templates[web.web.service]
+    table.raw.container_template = templates[web.web.service]
     for worker in web.workers:
-        table.raw.process[worker.name]["container_template"] = templates[worker.service]
+        RawOptions(table.raw.process[worker.name]).container_template = templates[worker.service]
