@@ -43,7 +43,7 @@ class RingHistory:
         """The numbers of the first replicas that have not reached the ring yet."""
 
     def start(self) -> None:
-        """Record every change from the present ring on."""
+        """Remember the current ring, and record each later change."""
         self._record()
         self._replica_set.publisher.on_change.append(self._record)
 

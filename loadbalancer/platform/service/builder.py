@@ -127,7 +127,7 @@ def build_service(
     job_history = JobHistory(jobs, archive, recorder)
     logs = ServiceLogs(archive, recorder, reader, job_history)
 
-    # Each of these parts is built on the object that calls it, which thus cannot get it as an argument.
+    # The job runner, the replica set and the backend call back into parts that were created after them.
     jobs.on_job.append(job_history.track)
     replica_set.gate = switch
     replica_set.observers += [recorder, rollouts]

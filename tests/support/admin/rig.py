@@ -44,7 +44,7 @@ def create_admin(
 ) -> Quart:
     """Make the application. `options` are those of the service."""
     sampler = recorder or TrafficSampler(service, metrics)
-    sampler.attach()
+    sampler.start()
 
     published = ServiceSettings(DEFAULT_SERVICE, Settings.model_construct(**options))
     controller: Any = SimpleNamespace(

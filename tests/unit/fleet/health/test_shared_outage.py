@@ -210,7 +210,9 @@ def test_status_explains_an_outage(outcome, replicas, fails_open):
     async def body():
         backend = FakeBackend()
         async with running_service(backend, replicas=replicas, start=START_TIMEOUT) as (service, _):
-            monitor = TrafficSampler(service, ServiceMetrics()).monitor
+            sampler = TrafficSampler(service, ServiceMetrics())
+            sampler.start()
+            monitor = sampler.monitor
             if fails_open:
                 enable_fail_open(service.fleet)
             fail_heartbeats(backend, outcome)
@@ -227,3 +229,16 @@ def test_status_explains_an_outage(outcome, replicas, fails_open):
             await wait_until(lambda: monitor.get_diagnosis().state is ServiceStatus.SERVING, within=40)
 
     run(body())
+
+
+@pytest.mark.wording
+@scenario
+async def test_recovered_replica_says_that_it_was_not_ready():
+    backend = FakeBackend()
+    async with running_fleet(backend, replicas=1) as (fleet, _):
+        fail_heartbeats(backend, HeartbeatNotReady(BAD_STATUS))
+        await wait_until(lambda: not upstream_names(fleet), within=5)
+        backend.engine.reports.clear()
+        await wait_until(lambda: upstream_names(fleet), within=5)
+
+        assert "was not ready" in fleet.replica_set.members()[0].reason

@@ -17,6 +17,7 @@ def test_abandoned_requests_are_reported(abandoned, served, is_overload):
         async with running_service(FakeBackend()) as (service, _):
             metrics = ServiceMetrics()
             sampler = TrafficSampler(service, metrics)
+            sampler.start()
             for status in [499] * abandoned + [200] * served:
                 metrics.record_request("Server-1", status, 3.0)
             await advance_time(1)
@@ -36,7 +37,9 @@ def test_abandoned_requests_are_reported(abandoned, served, is_overload):
 def test_replica_on_probation_is_named():
     async def body():
         async with running_service(FakeBackend()) as (service, _):
-            monitor = TrafficSampler(service, ServiceMetrics()).monitor
+            sampler = TrafficSampler(service, ServiceMetrics())
+            sampler.start()
+            monitor = sampler.monitor
             service.fleet.snapshot.upstreams[1].work.stall.set_timeout(1.0)
 
             diagnosis = monitor.get_diagnosis()
