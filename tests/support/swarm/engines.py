@@ -199,6 +199,14 @@ class OverlayNetwork:
         ):
             docker("rmi", "--force", *tags.split())
 
+        # The manager frees a removed network's subnet at once, although a container may still be stopping on
+        # it. The next test's network would get that subnet, and the node would refuse it.
+        eventually(
+            lambda: not docker("ps", "--quiet", "--filter", f"network={self.name}"),
+            "the manager's containers have left the network",
+            WAIT_TIMEOUT_SECONDS,
+        )
+
         def removed() -> bool:
             try:
                 docker("network", "rm", self.name)
