@@ -13,6 +13,7 @@ from itertools import count
 from typing import Any
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.loader.option_origins import SettingsError
 from tests.support.control import change_model as model
 from tests.support.control.change_keys import EDITABLE_KEYS, SOURCE_KEYS, WORKER, TableWriter
 from tests.support.control.change_model import WORKER_COUNT, File, Result, Table
@@ -153,6 +154,8 @@ class ChangeMachine:
             by: One of `RESTARTS`, which comes when the service has reached that stage.
         """
         command = command or ("up" if self.writer.is_project else "apply")
+        if command != "up" and not self._can_merge():
+            command = "force"
         force = command in ("up", "force")
         self._print_change(command, name, stage, fails, by)
 
@@ -183,6 +186,17 @@ class ChangeMachine:
         await self._expect(model.fail(before, self.file, force=force, staying=staying))
         for other, versions in (await self._read_histories()).items():
             assert other in staying or versions == history[other], f"the history of {other} has changed"
+
+    def _can_merge(self) -> bool:
+        """Return whether the observer can load the result of an unforced change. After a rollback, that may
+        be a table that no file could hold, such as one with `spa` but without `static`.
+        """
+        try:
+            for name, table in model.succeed(self.project, self.file, force=False).tables.items():
+                self.writer.load(name, table)
+        except SettingsError:
+            return False
+        return True
 
     async def roll_back(self, name: str, scope: str = "project", *, restore_access: bool = False) -> None:
         """Send `rollback`, which fails only if the last change has succeeded without a new version."""

@@ -75,7 +75,18 @@ class Project:
 
     @property
     def tables(self) -> dict[str, Table]:
-        return {name: service.table for name, service in self.services.items()}
+        return {name: self._drop_moved_hosts(service) for name, service in self.services.items()}
+
+    def _drop_moved_hosts(self, service: Service) -> Table:
+        """After a rollback, two versions may name one route. The service whose file names it gets it."""
+        moved = set()
+        for other in self.services.values():
+            if other is not service and other.table.get("path") == service.table.get("path"):
+                moved |= set(other.table["host"]) & set(other.applied["host"])
+
+        if not moved:
+            return service.table
+        return {**service.table, "host": [host for host in service.table["host"] if host not in moved]}
 
 
 def start(file: File) -> Project:
@@ -127,7 +138,9 @@ def succeed(project: Project, file: File, *, force: bool) -> Project:
 
     if replaced:
         return Project(services, Result.NEW_VERSIONS, replaced)
-    if any(list_edits(project.tables[name], new.table) - PASSIVE_KEYS for name, new in services.items()):
+    if any(
+        list_edits(project.services[name].table, new.table) - PASSIVE_KEYS for name, new in services.items()
+    ):
         return Project(services, Result.OPERATION_ONLY)
 
     # A command that finds nothing to do is no change, so `rollback` still undoes the one before it.
@@ -176,7 +189,7 @@ def _keep_stricter_access(present: Table, earlier: Table) -> Table:
         admitted, admitted_earlier = _collect_entries(present, keys), _collect_entries(earlier, keys)
         if admitted and not (admitted_earlier and admitted_earlier <= admitted):
             kept += keys
-    if "forward_auth" in present:
+    if present.get("forward_auth") not in (None, earlier.get("forward_auth")):
         kept.append("forward_auth")
     table = _copy_keys(_restore(present, earlier), present, kept)
 
@@ -192,7 +205,7 @@ def _keep_stricter_access(present: Table, earlier: Table) -> Table:
         ("skip_auth_preflight", ("basic_auth", "basic_auth_file", "forward_auth")),
         ("forward_auth_ignores_path", ("forward_auth",)),
     ):
-        is_returning = [control in earlier and table.get(control) == earlier[control] for control in controls]
+        is_returning = [control in earlier and control not in kept for control in controls]
         sources = [present] * any(control in present for control in controls) + [earlier] * any(is_returning)
         if sources:
             table.pop(key, None)

@@ -203,10 +203,11 @@ class Observer:
                 describe_code(container.version.spec, process), describe_code(spec, process)
             )
 
+        # A count is a scaling setting, so it outlasts a rollback to a version that has only a Procfile.
         has_workers = "process" in table or "procfile" in table
         expected_counts = {
             WEB: options.replicas if spec.has_web else 0,
-            "worker": (table.get(WORKER_COUNT, 1) if "process" in table else 1) if has_workers else 0,
+            "worker": table.get(WORKER_COUNT, 1) if has_workers else 0,
         }
 
         # The autoscaler follows the load only slowly, and its last count stays when it is turned off.
