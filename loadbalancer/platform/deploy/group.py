@@ -114,7 +114,8 @@ class GroupFollower:
         for replica in self._replica_set.all_replicas:
             # A replica without an old instance, as after a reboot, has the new version from the start. A
             # rollback would first let it come up, and then run the old version on the data that it leaves.
-            started = [replica.version, *(instance.version for instance in replica.instances if instance.id)]
+            # An instance that the backend is still creating counts too, because it may start at any moment.
+            started = [replica.version, *(instance.version for instance in replica.instances)]
             for version in started:
                 if version.number == run.new.number and has_own_data(version.spec, config):
                     return True

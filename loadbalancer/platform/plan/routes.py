@@ -92,8 +92,9 @@ def assign_routes(claims: Mapping[str, RouteClaim]) -> dict[str, list[RouteKey]]
         for route in released:
             name = holders[route]
             # A removed service has no new version that the route could harm, so it also covers for a service
-            # whose change has failed.
-            others = configured if claims[name].is_leaving else expected
+            # whose change has failed. So does one that is about to return to a version with this route.
+            covers_failure = claims[name].is_leaving or route in claims[name].awaited
+            others = configured if covers_failure else expected
             if any(other != name and overlap(route, wanted) for wanted, other in others):
                 owners[route] = name
 
