@@ -70,6 +70,7 @@ class _DeliveryState(Enum):
 class _Recipient:
     state: _DeliveryState = _DeliveryState.PENDING
     failures: int = 0
+    unexpected_failures: int = 0
     retry_at: float = 0.0
     """The earliest time of the next attempt."""
 
@@ -137,14 +138,15 @@ class MemberListTracker:
         """
         if (recipient := self._find_recipient(update)) is not None:
             recipient.failures = 0
+            recipient.unexpected_failures = 0
             recipient.retry_at = 0.0
             recipient.state = (
                 _DeliveryState.ACKNOWLEDGED if update.version == self._version else _DeliveryState.PENDING
             )
 
-    def record_failure(self, update: MemberListUpdate, now: float) -> int:
+    def record_failure(self, update: MemberListUpdate, now: float, *, is_expected: bool = False) -> int:
         """Record that a member list could not be delivered, and schedule a retry. Return the number of
-        consecutive failures for that recipient.
+        that recipient's unexpected failures since its last success, or 0 if this one `is_expected`.
         """
         if (recipient := self._find_recipient(update)) is None:
             return 0
@@ -153,7 +155,11 @@ class MemberListTracker:
             recipient.failures + 1, INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS, self._rng
         )
         recipient.state = _DeliveryState.PENDING
-        return recipient.failures
+
+        if is_expected:
+            return 0
+        recipient.unexpected_failures += 1
+        return recipient.unexpected_failures
 
     def _find_recipient(self, update: MemberListUpdate) -> _Recipient | None:
         """Return the delivery state of the instance that `update` is for, or None if that instance has left
