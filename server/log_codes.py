@@ -17,5 +17,6 @@ class LogCode(StrEnum):
     MEMBER_FILE_UNUSABLE = "member_file_unusable"
     OUTBOX_DEFERRED = "outbox_deferred"
     OUTCOME_NOT_STORED = "outcome_not_stored"
+    RATINGS_FILE_IGNORED = "ratings_file_ignored"
     PEER_INVALID_RESPONSE = "peer_invalid_response"
     PEER_REJECTED_MESSAGES = "peer_rejected_messages"

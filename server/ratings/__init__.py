@@ -6,6 +6,7 @@ The modules, in reading order:
 - `app`: the HTTP API.
 - `catalog`: the titles of the films, and the search.
 - `csv_import`: loads initial ratings and titles from files.
+- `imported`: warns when a replica discards the ratings of its file.
 - `movielens`: the MovieLens formats that have no header row.
 - `csv_table`: a lenient CSV reader.
 """

@@ -16,6 +16,7 @@ from quart import Quart, Response, request
 
 from server.ratings.catalog import FilmCatalog
 from server.ratings.csv_import import read_ratings, read_titles, to_half_stars
+from server.ratings.imported import ImportedRatings
 from server.ratings.value import DELETE, SET, Ratings
 from server.rejection import RequestRejectedError
 from server.replicated.node import ReplicatedNode
@@ -34,8 +35,7 @@ DEFAULT_LISTED_FILMS, MAX_LISTED_FILMS = 20, 500
 def create_app(server_id: str) -> Quart:
     """Create the app from environment variables, or raise `ServiceConfigError` if one is invalid."""
     settings = load_settings()
-    value = Ratings()
-    value.load_file(read_ratings(settings.ratings_file))  # Loaded before health checks start.
+    value = ImportedRatings(read_ratings(settings.ratings_file))  # Loaded before health checks start.
     catalog = FilmCatalog(read_titles(settings.movies_file), value.count_by_movie())
 
     service = ReplicatedService(server_id, settings, lambda: value, "ratings")

@@ -110,7 +110,7 @@ class ReplicatedService:
 
         if count:
             log.warning(
-                "warning: %s stops with %s that it found at no remaining replica. The data is only in "
+                "warning: %s is stopping with the last known copy of %s. The data is only in "
                 "memory: to keep it, leave a replica running that has caught up.",
                 self.server_id,
                 "1 update" if count == 1 else f"{count:,} updates",
