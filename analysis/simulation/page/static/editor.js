@@ -13,7 +13,6 @@ export class Editor {
       showFoldWidgets: false,
       fontSize: 13,
     });
-    this.ace.renderer.setScrollMargin(6, 6);
     this.marker = null;
 
     // Browsers make a scroll bar a stop of the Tab key, which would lie between the editor and the next control.
