@@ -25,7 +25,7 @@ from loadbalancer.api.replicas import UsageReport
 from loadbalancer.api.status import BufferingSummary, StatusReport, TrafficStats
 from loadbalancer.artifacts.disk import LOW_SPACE_BYTES, read_free_space
 from loadbalancer.config.service_spec import WEB
-from loadbalancer.config.services import ServiceSettings
+from loadbalancer.config.services import ServiceSettings, get_home_path
 from loadbalancer.fleet.core import Fleet
 from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.platform.certificates.status import CertificateState, describe_missing_host
@@ -73,7 +73,6 @@ from loadbalancer.platform.status.urls import (
     find_worst_certificate,
     format_routes,
     get_effective_status,
-    get_home_path,
     list_urls,
 )
 from loadbalancer.platform.status.verdict import summarize_status

@@ -10,11 +10,11 @@ import structlog
 from yarl import URL
 
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.config.services import get_home_path
 from loadbalancer.fleet.core import Fleet
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.changes import ChangeStage
-from loadbalancer.platform.status.urls import get_home_path
 from loadbalancer.proxy.services.registry import ServiceRegistry
 
 POLL_SECONDS = 1.0

@@ -4,8 +4,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from urllib.parse import urlsplit
 
-from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.config.services import ServiceSettings, format_route, is_sample_or_variant
+from loadbalancer.config.services import ServiceSettings, format_route
 from loadbalancer.net.hostnames import covers_host
 from loadbalancer.platform.certificates import status
 from loadbalancer.platform.certificates.status import CertificateState
@@ -30,21 +29,6 @@ def get_effective_status(state: ServiceStatus, certificate: CertificateState | N
 def format_routes(service: ServiceSettings) -> list[str]:
     """Return each route of a service as `HOST/PATH`, with `*` for any host."""
     return [format_route(route) for route in service.routes]
-
-
-def get_home_path(spec: ServiceSpec) -> str:
-    """Return the path of a service's home page below its route, or an empty string if that is the root."""
-    if not is_sample_or_variant(spec):
-        return ""
-
-    # The argument in `python -m server likes` selects a sample, and so does `SERVICE`.
-    arguments = spec.command.split()[3:]
-    sample = arguments[0] if arguments else dict(spec.env).get("SERVICE")
-    if sample in ("bookings", "likes", "ratings"):
-        return "/page"
-
-    # Without such a name, `python -m server` may be the user's own program.
-    return "" if spec.command else "/home"
 
 
 def list_urls(

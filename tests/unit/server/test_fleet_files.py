@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.config.services import get_home_path
 from loadbalancer.config.settings import Settings
-from loadbalancer.platform.status.urls import get_home_path
 from server.bookings.settings import BookingSettings
 from server.replicated.settings import ReplicationSettings
 

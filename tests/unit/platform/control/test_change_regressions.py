@@ -1,13 +1,18 @@
 """Corner cases of changes and rollbacks that the random sequences of `test_change_model` rarely reach."""
 
+from unittest import mock
+
 import pytest
 
+from loadbalancer.fleet.rules.page_check import PageResponse
 from loadbalancer.platform.control.group_members import observe_member
+from loadbalancer.platform.deploy import page_checker
+from loadbalancer.platform.plan.routes import RouteClaim, assign_routes
 from tests.support.control.change_keys import WORKER
 from tests.support.control.change_machine import make_table, run_machine
 from tests.support.control.change_model import WORKER_COUNT
 from tests.support.control.change_stages import Stage
-from tests.support.control.rig import ControlPlaneRig, scenario
+from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.fleet.fakes import wait_until
 
 
@@ -205,3 +210,54 @@ async def test_rollback_of_one_service_aborts_its_whole_change(world: ControlPla
         await world.restart("kill")
         await world.settle()
         machine.observer.check(before)
+
+
+@pytest.mark.parametrize("how", ["stop", "kill"])
+@scenario
+async def test_listed_page_fails_a_change_that_a_start_begins(world, how):
+    async with run_machine(world, "image", ["web"], is_project=False) as machine:
+        machine.edit("web", ["compress"])
+        machine.build("web", Stage.PAGE_CHECK)
+        await machine.change(how, "web", Stage.PAGE_CHECK, fails=True)
+
+        assert world.running_images() == {"web": ["web:1"]}
+
+
+@scenario
+async def test_program_whose_root_always_fails_gets_new_options_at_a_start(world):
+    await world.start(service_table("web"))
+    await world.settle()
+
+    with mock.patch.object(page_checker, "request_page", return_value=PageResponse(500)):
+        await world.restart("stop", service_table("web", image="web:2", compress=True))
+        await world.settle()
+    assert world.running_images() == {"web": ["web:2"]}
+
+
+@scenario
+async def test_retry_at_a_start_changes_together_with_the_new_edits(world):
+    async with run_machine(world, "image", ["api", "web"], is_project=False) as machine:
+        machine.build("web")
+        await machine.change("apply", "web", Stage.START, fails=True)
+
+        machine.build("api")
+        await machine.change("kill", "web", Stage.START, fails=True)
+        assert world.running_images() == {"api": ["api:1"], "web": ["web:1"]}
+
+
+@scenario
+async def test_database_whose_container_is_being_created_is_not_downgraded(world):
+    async with run_machine(world, "image", ["db", "web"], is_project=True) as machine:
+        world.lb.backends["db"].start_time = 2
+        machine.build("db")
+        machine.build("web")
+        await machine.change("up", "web", Stage.START, fails=True)
+
+        assert world.running_images() == {"db": ["db:2"], "web": ["web:1"]}
+
+
+@pytest.mark.parametrize(("configured", "is_kept"), [([("www", "")], True), ([], False)])
+def test_returning_service_keeps_a_route_whose_move_has_failed(configured, is_kept):
+    routes = [("www", "")]
+    claims = {"api": RouteClaim(held=routes, awaited=routes), "web": RouteClaim(configured=configured)}
+    assert assign_routes(claims) == {"api": routes * is_kept, "web": []}

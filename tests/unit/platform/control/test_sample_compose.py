@@ -1,5 +1,7 @@
 """What a start makes of `up --build` and `down --volumes` of the sample's Compose file, in virtual time."""
 
+from unittest import mock
+
 import pytest
 
 from loadbalancer.api.defaults import get_state_folder
@@ -7,8 +9,10 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.app.sample_compose import BUILT_IMAGE_VARIABLE, VOLUME_ID_FILE
 from loadbalancer.app.start_result import judge_start
 from loadbalancer.config.image_record import ImageRecord
+from loadbalancer.fleet.rules.page_check import PageResponse
+from loadbalancer.platform.deploy import page_checker
 from tests.support.control.rig import ServiceBackend, scenario, service_table
-from tests.support.fleet.fakes import MISSING_IMAGE, FakeBackend, make_service
+from tests.support.fleet.fakes import MISSING_IMAGE, FakeBackend, advance_time, make_service, wait_until
 
 SAMPLE = "loadbalancer-server:latest"
 
@@ -202,3 +206,27 @@ async def test_an_unreadable_volume_resets_nothing(rig):
     (get_state_folder() / VOLUME_ID_FILE).mkdir()
     await restart(rig)
     assert len(list_builds(rig)) == 2
+
+
+@pytest.mark.parametrize(("status", "serving"), [(500, "first"), (404, "second")])
+@scenario
+async def test_a_build_may_remove_the_home_page_but_not_break_it(rig, builds, status, serving):
+    async def respond(instance, request, *_):
+        is_edited = instance.version.number == 2 and request.path == "/home"
+        return PageResponse(status if is_edited else 200)
+
+    await rig.start("replicas = 1")
+    builds[SAMPLE] = "second"
+    with mock.patch.object(page_checker, "request_page", respond):
+        await restart(rig, "kill")
+    assert list_builds(rig) == [serving]
+
+
+@scenario
+async def test_a_fix_does_not_wait_for_a_version_that_has_never_served(rig):
+    rig.engines["default"].never_ready = lambda container: container.version.spec.port != 80
+    await rig.start('image = "shop:1"')
+    await advance_time(40)
+
+    await rig.restart("kill", 'image = "shop:1"\nreplica-port = 80')
+    await wait_until(lambda: judge_start(rig.lb.active.services.values()) == "", within=20)
