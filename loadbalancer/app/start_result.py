@@ -1,7 +1,7 @@
 """Tells the container's health check whether the start has succeeded, for `docker compose up --wait`.
 
-The file does not exist while the result is open. It then holds the reason of a failure, or is empty after a
-success. A failure can still turn into a success, which is final.
+The file appears once the start has succeeded or failed. It holds the reason for a failure, and is empty after
+a success. A failure can still turn into a success, which is final.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ log = structlog.get_logger(__name__)
 
 
 def judge_start(services: Iterable[Service]) -> str | None:
-    """Return why the start has failed, "" if it has succeeded, or None if that is still open."""
+    """Return why the start has failed, "" if it has succeeded, or None while it is in progress."""
     # A project's own `up` reports on its services.
     configured = [service for service in services if not service.effective_config.project]
 

@@ -18,7 +18,7 @@ from loadbalancer.routing.upstream import Upstream
 from loadbalancer.routing.work import MAX_STALL_KEYS, Stall
 
 UNANSWERED_RATIO = 5
-"""A suspect has left more than this many times as many requests unanswered as all other replicas together."""
+"""A suspect's unanswered requests must exceed the total of the other replicas by this factor."""
 
 MAX_SAMPLES = 16
 """The number of samples over which replicas are compared. Older ones must be dropped, or an outage of all
@@ -29,7 +29,7 @@ PROOFS_BEFORE_RESTART = 2
 """A replica is restarted once it has been proven stuck this many times, with an ejection in between."""
 
 TIMEOUT_TRIAL_FACTOR = 3
-"""A probation timeout lasts for at least this multiple of itself, so that moved requests can finish."""
+"""This many probation timeouts must pass before the timeout doubles, so that moved requests can finish."""
 
 
 class StallHistory:
@@ -87,7 +87,7 @@ def is_proven_stuck(stall: Stall, eject_after: int) -> bool:
 
 
 def should_restart(stall: Stall, proofs: int, eject_after: int) -> bool:
-    """Return whether to restart a replica that `is_proven_stuck` has had ejected `proofs` times."""
+    """Return whether to restart a replica that has been proven stuck `proofs` times."""
     return proofs >= PROOFS_BEFORE_RESTART and stall.rescued_stateless >= eject_after
 
 

@@ -25,7 +25,8 @@ def advise_on_written_data(
     """Return the line that keeps the data at `entries`, and the line that gives it up.
 
     Args:
-        persist: The present value of that key, which the line extends. So is `disposable`.
+        persist: The present value of that key, which the first line extends.
+        disposable: The present value of that key, which the second line extends.
     """
     listed = entries[:MAX_LISTED_PATHS]
     kept = [text for text in persist if not is_covered(PersistentPath.parse(text).path, parse_paths(listed))]

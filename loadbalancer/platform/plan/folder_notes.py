@@ -66,12 +66,12 @@ def check_earlier_folder(
 def check_earlier_code(name: str, data: FolderData) -> Iterator[PlanNote]:
     """Yield a warning if the target of a rollback may use paths that have left `persist`."""
     if data.formerly_persistent:
-        message = (
+        problem = Problem(
             f"the earlier version may use {list_paths(data.formerly_persistent)}, which is no longer in "
-            "persist; it finds only what is left there, and later versions lack what it writes there; if no "
-            "version needs it, add it to disposable"
+            "persist, so it and later versions do not see each other's writes",
+            "if no version needs that path, add it to disposable",
         )
-        yield PlanNote(service=name, code="leaves_files", message=message)
+        yield make_note(name, "leaves_files", problem)
 
 
 def check_new_folder(
