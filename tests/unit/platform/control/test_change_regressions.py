@@ -246,6 +246,18 @@ async def test_retry_at_a_start_changes_together_with_the_new_edits(world):
 
 
 @scenario
+async def test_failed_apply_of_another_file_blocks_no_edit_at_a_start(world):
+    world.engines["web"].never_ready = lambda container: container.version.image == "web:2"
+    await world.start(service_table("api") + service_table("web"))
+    await world.apply(service_table("api") + service_table("web", image="web:2"))
+    await world.settle()
+
+    await world.restart("kill", service_table("api", image="api:2") + service_table("web"))
+    await world.settle()
+    assert world.running_images() == {"api": ["api:2"], "web": ["web:1"]}
+
+
+@scenario
 async def test_database_whose_container_is_being_created_is_not_downgraded(world):
     async with run_machine(world, "image", ["db", "web"], is_project=True) as machine:
         world.lb.backends["db"].start_time = 2
