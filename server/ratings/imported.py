@@ -26,9 +26,9 @@ class ImportedRatings(Ratings):
         sample, self._sample = self._sample, ()
         super().load(dumped)
 
-        # Users may have deleted some of the file's ratings, but hardly most of them.
-        missing = sum(self.get(user, movie) is None for user, movie, _ in sample)
-        if missing > len(sample) / 2:
+        # Users may have changed some of the file's ratings, but hardly most of them.
+        differing = sum(self.get(user, movie) != halves for user, movie, halves in sample)
+        if differing > len(sample) / 2:
             log.warning(
                 "warning: RATINGS_FILE has no effect, because this replica has copied the ratings of a "
                 "running one. To load the file, stop all replicas, and then start them again.",

@@ -10,7 +10,12 @@ ROWS = [("ann", "1", 8), ("ann", "2", 4), ("bob", "1", 6)]
 
 @pytest.mark.parametrize(
     ("own", "peer", "warns"),
-    [(ROWS, [], True), (ROWS, [("eve", "1", 2)], True), (ROWS, ROWS[1:], False), ([], ROWS, False)],
+    [
+        (ROWS, [], True),
+        (ROWS, [("ann", "1", 2), ("ann", "2", 2)], True),
+        (ROWS, ROWS[1:], False),
+        ([], ROWS, False),
+    ],
     ids=["no file", "another file", "a deleted rating", "no own file"],
 )
 def test_joining_replica_warns_once_about_a_discarded_file(caplog, own, peer, warns):
