@@ -92,7 +92,7 @@ def assign_routes(claims: Mapping[str, RouteClaim]) -> dict[str, list[RouteKey]]
         for route in released:
             name = holders[route]
             # A removed service has no new version that the route could harm, so it also covers for a service
-            # whose change has failed. So does one that is about to return to a version with this route.
+            # whose change has failed. A service that will roll back to this route keeps it too.
             covers_failure = claims[name].is_leaving or route in claims[name].awaited
             others = configured if covers_failure else expected
             if any(other != name and overlap(route, wanted) for wanted, other in others):

@@ -208,17 +208,19 @@ async def test_an_unreadable_volume_resets_nothing(rig):
     assert len(list_builds(rig)) == 2
 
 
+@pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize(("status", "serving"), [(500, "first"), (404, "second")])
 @scenario
-async def test_a_build_may_remove_the_home_page_but_not_break_it(rig, builds, status, serving):
+async def test_a_build_may_remove_the_home_page_but_not_break_it(rig, builds, how, status, serving):
     async def respond(instance, request, *_):
         is_edited = instance.version.number == 2 and request.path == "/home"
         return PageResponse(status if is_edited else 200)
 
     await rig.start("replicas = 1")
+    await rig.settle()
     builds[SAMPLE] = "second"
     with mock.patch.object(page_checker, "request_page", respond):
-        await restart(rig, "kill")
+        await restart(rig, how)
     assert list_builds(rig) == [serving]
 
 
