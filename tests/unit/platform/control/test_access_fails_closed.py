@@ -96,7 +96,7 @@ def is_private(world: ControlPlaneRig, path: bytes) -> bool:
 async def test_old_members_path_stays_private_until_deployed(
     world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any], image: str
 ) -> None:
-    monkeypatch.setattr(MemberListClient, "send", AsyncMock())
+    monkeypatch.setattr(MemberListClient, "send", AsyncMock(return_value=None))
     await world.start(service_table("shop", members_path="/cluster/members"))
     await world.apply(service_table("shop", image=image, **options))
     await world.settle()
