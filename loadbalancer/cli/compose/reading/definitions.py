@@ -196,7 +196,7 @@ def list_https_ports(web: WebPlan) -> list[str]:
     return [
         f"{https}:{https}",
         *([f"{https}:{https}/udp"] if web.settings.uses_http3 else []),
-        *([f"{http}:{_get_redirect_port(web)}"] if str(http) != "0" else []),
+        *([f"{http}:{_get_redirect_port(web)}"] if http != "0" else []),
     ]
 
 
@@ -213,7 +213,7 @@ def check_https_ports(plan: Plan, web: WebPlan) -> None:
 
 def compute_stop_grace(web: WebPlan) -> int:
     """Return the seconds that the load balancer may need to drain and stop its replicas."""
-    timeouts = [one.raw.stop_timeout for one in web.processes]
+    timeouts = [process.raw.stop_timeout for process in web.processes]
     drain_timeout = web.web.raw.drain_timeout
     timeouts.append(10 if drain_timeout is None else drain_timeout)
 
