@@ -36,7 +36,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := overview
 .PHONY: overview help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups fuzz-history fuzz-changes
 .PHONY: test-unlocked test-newest test-lowest
-.PHONY: chaos soak compiled compile copy-compiled test-compiled wheels release bench analysis docs pictures check hooks format lock clean
+.PHONY: chaos soak compiled compile copy-compiled test-compiled wheels release bench analysis docs pictures check check-js hooks format lock clean
 
 overview: TARGETS = run|load|test|docs
 help: TARGETS = [a-z-]+
@@ -172,6 +172,9 @@ check: $(VENV)/.installed-dev ## check format, lint, types, imports, unused code
 	$(UV) pip check --python $(BIN)/python
 	BIN="$(BIN)" sh tools/check-wheel.sh
 
+check-js: build/javascript/.installed ## check the format, style and types of the JavaScript (needs Node.js; to format: ARGS=--write)
+	sh tools/javascript/check.sh $(ARGS)
+
 hooks: $(VENV)/.installed-dev ## install Git hooks that run make check on commit and the unit tests on push
 	$(BIN)/pre-commit install
 
@@ -218,4 +221,11 @@ $(DOCS_VENV)/.installed: requirements/docs.lock $(VENV)/.created | $(UV)
 	@rm -rf $(DOCS_VENV)
 	@$(UV) venv --quiet --no-project --python $(BIN)/python $(DOCS_VENV)
 	@$(UV) pip install --quiet --python $(DOCS_VENV) --no-deps --require-hashes -r requirements/docs.lock
+	@touch $@
+
+# The packages are installed below build/, where no other tool looks for sources.
+build/javascript/.installed: $(addprefix tools/javascript/,package.json package-lock.json eslint.config.js)
+	@mkdir -p $(@D)
+	@cp $^ $(@D)
+	@cd $(@D) && npm ci --ignore-scripts --no-audit --no-fund --loglevel error
 	@touch $@
