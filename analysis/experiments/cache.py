@@ -33,12 +33,17 @@ CACHE_ENTRIES = 20
 MAX_THINK_SECONDS = 0.15
 """The longest time that a client waits between two reads."""
 
+FIRST_WEIGHT = 4
+"""The weight of the first node under weighted round robin. The others have the weight 1."""
+
 HASHED, UNBOUNDED = "hash on path", "hash on path, without bounds"
 
 POLICIES = {
     HASHED: ("--hash-on", "path"),
     UNBOUNDED: ("--hash-on", "path", "--load-factor", "0"),
     "round robin": ("--policy", "round-robin"),
+    "random": ("--policy", "random"),
+    "weighted round robin": ("--policy", "weighted-round-robin", "--weights", f"Server-1={FIRST_WEIGHT}"),
 }
 
 
@@ -157,7 +162,7 @@ def plot(result: dict[str, Any]) -> dict[str, Figure]:
     axes.set_ylim(0, 1)
     axes.set_xlabel("nodes")
     axes.set_ylabel("hit ratio")
-    figure.legend(handles=[*handles, marks], fontsize=8, loc="outside lower center", ncols=5)
+    figure.legend(handles=[*handles, marks], fontsize=8, loc="outside lower center", ncols=3)
     return {"cache": figure}
 
 
@@ -175,7 +180,8 @@ def format_result(result: dict[str, Any]) -> str:
 
     explanation = (
         "With hashing on the path, each node caches only its share of the bookings, so the caches add up. With round "
-        "robin, every node caches the same bookings, and each has to warm up. Bounded loads send a read to another node "
+        "robin or a random choice, every node caches the same bookings, and each has to warm up. The weighted case gives "
+        f"one node {FIRST_WEIGHT} times the reads of each other node, but no larger cache. Bounded loads send a read to another node "
         f"only if its own has {MIN_CLIENT_KEY_BOUND} in flight. The prediction assumes LRU caches, "
         "equally likely reads and equal shares. It ignores that a node stops using an entry that it has not revalidated for "
         "0.8 s, which can happen on a busy machine."
