@@ -1,27 +1,32 @@
-"""A replica that is sick while the JSON file in its argument exists. The path /bad always gives 500.
+"""A replica that is sick while the JSON file in its first argument exists.
+
+The page /page/NUMBER?SECONDS takes that long, even if its client leaves. The path /bad always gives 500. The
+second argument is the number of requests, including heartbeats, that are handled at once, or 0 for no limit.
 
 The file's keys are:
 
-- `replica`: the number of the only replica that is affected.
+- `replicas`: the numbers of the replicas that are affected. The default is all.
 - `heartbeat`, `status`: the status of heartbeats, and of pages.
-- `delay`: the seconds that a page takes. The work goes on if the client leaves.
-- `blocks_start`: a new process exits, as if its database were down.
-- `is_overload`: pages and heartbeats wait for one of four workers. Unlike the others, this fault also affects
-  a process that starts later.
+- `stuck_every`: pages whose number is a multiple of this get no response.
+- `slowdown`: the factor by which pages take longer.
+- `pause_every`: the seconds from one pause of 1 s to the next. The replicas take turns from `started_at` on.
+- `blocks_start`: a new process exits, as if its database were down. No other key affects a new process.
 """
 
 import asyncio
 import json
 import os
 import sys
+import time
 from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 
 FAULT_FILE = Path(sys.argv[1])
+WORKERS = int(sys.argv[2])
 NUMBER = int(os.environ["SERVER_ID"].rpartition("-")[2])
 IS_REPLACEMENT = FAULT_FILE.exists()
 
-workers = asyncio.Semaphore(4)
+workers = asyncio.Semaphore(WORKERS) if WORKERS else nullcontext()
 
 
 def read_fault():
@@ -29,24 +34,32 @@ def read_fault():
         fault = json.loads(FAULT_FILE.read_text())
     except FileNotFoundError:
         return {}
-    return fault if fault.get("replica", NUMBER) == NUMBER else {}
+    return fault if NUMBER in fault.get("replicas", [NUMBER]) else {}
 
 
-async def handle(path):
-    fault = read_fault()
-    if IS_REPLACEMENT and not fault.get("is_overload"):
-        fault = {}
+async def handle(target):
+    fault = {} if IS_REPLACEMENT else read_fault()
+    async with workers:
+        status = await work(target, fault)
 
-    async with workers if fault.get("is_overload") else nullcontext():
-        if path == b"/heartbeat":
-            return fault.get("heartbeat", 200)
-        if path == b"/bad":
-            return 500
-        if "status" in fault:
-            return fault["status"]
+    if period := fault.get("pause_every"):
+        seconds_into_period = (time.time() - fault["started_at"] + NUMBER * period / 3) % period
+        await asyncio.sleep(max(0, 1 - seconds_into_period))
+    return status
 
-        await asyncio.sleep(fault.get("delay", 0.02))
-        return 200
+
+async def work(target, fault):
+    if target == b"/bad":
+        return 500
+    if not target.startswith(b"/page/"):
+        return fault.get("heartbeat", 200)
+    if "status" in fault:
+        return fault["status"]
+
+    page, _, seconds = target.removeprefix(b"/page/").partition(b"?")
+    is_stuck = "stuck_every" in fault and int(page) % fault["stuck_every"] == 0
+    await asyncio.sleep(900 if is_stuck else float(seconds) * fault.get("slowdown", 1))
+    return 200
 
 
 async def serve(reader, writer):

@@ -1,7 +1,7 @@
-"""Counts the requests that this load balancer, HAProxy and nginx lose to sick replicas.
+"""Measures the failed requests and the latency of this load balancer, HAProxy and nginx with sick replicas.
 
 - `scenarios`: the faults and the traffic.
 - `contenders`: configures and starts the load balancers.
-- `measurement`: runs one scenario.
-- `report`: the table and the chart.
+- `measurement`: runs scenarios.
+- `report`: the tables and the chart.
 """

@@ -1,6 +1,6 @@
-"""Counts the requests that this load balancer, HAProxy and nginx lose to sick replicas.
+"""Measures the failed requests and the latency of this load balancer, HAProxy and nginx with sick replicas.
 
-All scenarios together take about six minutes. The load goes to servers that the command starts on loopback.
+All scenarios together take about 15 minutes. The load goes to servers that the command starts on loopback.
 """
 
 import argparse
@@ -11,8 +11,9 @@ from pathlib import Path
 
 from analysis.bench.comparison import ComparisonError, find_missing_programs
 from analysis.bench.sick_replicas import report
-from analysis.bench.sick_replicas.measurement import measure
-from analysis.bench.sick_replicas.scenarios import SCENARIOS
+from analysis.bench.sick_replicas.contenders import CONTENDERS, POLICY_CONTENDERS
+from analysis.bench.sick_replicas.measurement import Outcomes, measure
+from analysis.bench.sick_replicas.scenarios import SCENARIOS, plan_batches
 from loadbalancer.net.fd_limit import raise_fd_limit
 
 
@@ -27,20 +28,36 @@ def main() -> None:
     # The replicas have their own sessions, so only an orderly exit stops them.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
-    print(report.TABLE_HEAD, flush=True)
-    results, loads = {}, []
-    for name in options.only:
+    batches = plan_batches(options.only, options.together)
+    results: dict[str, Outcomes] = {}
+    loads = []
+    for batch in batches:
         try:
-            results[name] = measure(SCENARIOS[name], range(1, options.seeds + 1))
+            results |= _measure_batch(batch, options.seeds, options.policies)
         except ComparisonError as error:
-            sys.exit(str(error))
+            # The other scenarios are still worth running.
+            print(f"{', '.join(batch)}: {error}", file=sys.stderr)
         loads.append(os.getloadavg()[0])
-        print(report.format_row(name, results[name]), flush=True)
 
-    method = report.describe_method(loads)
-    print(f"\n{method}")
-    if options.report:
+    method = report.describe_method(loads, options.seeds, together=max(map(len, batches)))
+    print(f"\n{report.format_tables(results)}\n\n{method}")
+    if options.report and results:
         report.write_report(options.report, results, method)
+
+    if unmeasured := [name for name in options.only if name not in results]:
+        sys.exit(f"the results are incomplete; run these scenarios again: {' '.join(unmeasured)}")
+
+
+def _measure_batch(names: list[str], seeds: int, policies: list[str]) -> dict[str, Outcomes]:
+    scenarios = [SCENARIOS[name] for name in names]
+    contenders = list(CONTENDERS)
+    if all(scenario.measures_latency for scenario in scenarios):
+        contenders += [contender for contender, policy in POLICY_CONTENDERS.items() if policy in policies]
+
+    results = dict(zip(names, measure(scenarios, range(1, seeds + 1), contenders), strict=True))
+    for name, outcomes in results.items():
+        print(report.format_row(name, outcomes), file=sys.stderr)
+    return results
 
 
 def _parse_arguments() -> argparse.Namespace:
@@ -56,7 +73,22 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--seeds", type=int, choices=range(1, 6), default=3, help="number of traffic seeds (default: 3)"
     )
-    parser.add_argument("--report", type=Path, metavar="FOLDER", help="folder for the table and the chart")
+    parser.add_argument(
+        "--policies",
+        nargs="+",
+        choices=list(POLICY_CONTENDERS.values()),
+        default=[],
+        metavar="POLICY",
+        help="further policies of this load balancer to compare in the scenarios that measure latency",
+    )
+    parser.add_argument(
+        "--together",
+        type=int,
+        choices=range(1, 7),
+        default=3,
+        help="number of mostly idle scenarios that run side by side (default: 3)",
+    )
+    parser.add_argument("--report", type=Path, metavar="FOLDER", help="folder for the tables and the chart")
 
     options = parser.parse_args()
     if options.report and not options.report.is_dir():

@@ -11,14 +11,21 @@ import subprocess
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
+from typing import get_args
 
 from analysis.bench.compared_proxies import HAPROXY_NAME, NGINX_NAME
 from analysis.bench.comparison import ComparisonError
 from analysis.bench.sick_replicas.scenarios import Scenario
 from analysis.harness.load_balancer import LoadBalancer, eventually, free_port, replica_command, request
+from loadbalancer.config.settings import Settings
 
 DEFAULTS_NAME, OPTIONS_NAME = "this, defaults", "this, options"
 CONTENDERS = (DEFAULTS_NAME, OPTIONS_NAME, HAPROXY_NAME, NGINX_NAME)
+
+POLICY_CONTENDERS = {
+    f"this, {policy}": policy for policy in get_args(Settings.model_fields["policy"].annotation)
+}
+"""Further contenders, which differ from our defaults only in the policy."""
 
 OPTIONS = ("--fail-open", "--retry-on", "500,502,503,504")
 
@@ -72,8 +79,8 @@ http {{
 
 def start_contender(name: str, scenario: Scenario, fault_file: Path, stack: ExitStack) -> int:
     """Start a load balancer and its replicas, and return its port on 127.0.0.1. `stack` stops them."""
-    command = f"{replica_command('sick')} {shlex.quote(str(fault_file))}"
-    if name in (DEFAULTS_NAME, OPTIONS_NAME):
+    command = f"{replica_command('sick')} {shlex.quote(str(fault_file))} {scenario.workers}"
+    if name not in (HAPROXY_NAME, NGINX_NAME):
         return stack.enter_context(_build_ours(name, scenario, command)).port
 
     folder = fault_file.parent
@@ -102,6 +109,10 @@ def _build_ours(name: str, scenario: Scenario, command: str) -> LoadBalancer:
         options += ["--hash-on", "path"]
     if name == OPTIONS_NAME:
         options += [*OPTIONS, "--max-concurrency", str(scenario.max_concurrency)]
+        if scenario.hedge_after:
+            options += ["--hedge-after", str(scenario.hedge_after)]
+    if name in POLICY_CONTENDERS:
+        options += ["--policy", POLICY_CONTENDERS[name]]
 
     # The harness would otherwise allow heartbeats more time than the default does.
     return LoadBalancer(*options, replicas=scenario.replicas, env={"LB_HEARTBEAT_TIMEOUT": ""})

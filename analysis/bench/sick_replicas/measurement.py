@@ -1,4 +1,4 @@
-"""Runs one scenario. All load balancers run at the same time, so that other activity affects them alike."""
+"""Runs scenarios. All load balancers run at the same time, so that other activity affects them alike."""
 
 import asyncio
 import json
@@ -7,12 +7,15 @@ import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
+from dataclasses import dataclass
+from itertools import product
 from pathlib import Path
 
 from analysis.bench.comparison import ComparisonError
 from analysis.bench.sick_replicas.contenders import CONTENDERS, start_contender
 from analysis.bench.sick_replicas.scenarios import Scenario
 from analysis.load.generator import LoadProfile, LoadTarget, run_load
+from analysis.load.record import percentile
 
 PAGES = 1000
 """The number of different paths that clients request."""
@@ -23,40 +26,64 @@ SETTLE_SECONDS = 2
 MAX_STALL_SHARE = 0.25
 """A stall of the clients for more than this fraction of their timeout could itself make requests fail."""
 
-Failures = dict[str, list[int]]
-"""For each load balancer, the number of failed requests with each seed."""
+
+@dataclass(frozen=True)
+class Outcome:
+    """The requests of one run that got no 200 in time, and the latency of the others in milliseconds."""
+
+    failed: int
+    p50: float
+    p99: float
 
 
-def measure(scenario: Scenario, seeds: Sequence[int], names: Sequence[str] = CONTENDERS) -> Failures:
-    """Give every load balancer the traffic of each seed, and count the requests that get no 200 in time.
+Outcomes = dict[str, list[Outcome]]
+"""For each load balancer, the outcome with each seed."""
+
+
+@dataclass(frozen=True)
+class _Site:
+    """A running load balancer with its replicas."""
+
+    scenario: Scenario
+    seed: int
+    fault_file: Path
+    port: int
+
+
+def measure(
+    scenarios: Sequence[Scenario], seeds: Sequence[int], names: Sequence[str] = CONTENDERS
+) -> list[Outcomes]:
+    """Give every load balancer the traffic of each scenario and seed at once, and return the outcomes.
 
     Raises:
         ComparisonError: A server did not start, or the machine is too busy for a valid result.
     """
     with ExitStack() as stack:
         sites = []
-        for seed in seeds:
-            for name in names:
-                fault_file = Path(stack.enter_context(tempfile.TemporaryDirectory()), "fault.json")
-                sites.append((name, seed, fault_file, start_contender(name, scenario, fault_file, stack)))
+        for scenario, name, seed in product(scenarios, names, seeds):
+            fault_file = Path(stack.enter_context(tempfile.TemporaryDirectory()), "fault.json")
+            sites.append(
+                _Site(scenario, seed, fault_file, start_contender(name, scenario, fault_file, stack))
+            )
 
-        async def run_all() -> list[int]:
-            await asyncio.sleep(SETTLE_SECONDS)
-            runs = asyncio.gather(*(_run(scenario, seed, file, port) for _, seed, file, port in sites))
-            stall = await _measure_longest_stall(runs)
-            if stall > MAX_STALL_SHARE * scenario.client_timeout:
-                raise ComparisonError(f"the clients stalled for {stall:.1f} s; try again on a calmer machine")
-            return await runs
+        outcomes = iter(asyncio.run(_run_all(sites)))
 
-        counts = asyncio.run(run_all())
-
-    failures: Failures = {name: [] for name in names}
-    for (name, *_), count in zip(sites, counts, strict=True):
-        failures[name].append(count)
-    return failures
+    return [{name: [next(outcomes) for _ in seeds] for name in names} for _ in scenarios]
 
 
-async def _measure_longest_stall(runs: asyncio.Future[list[int]]) -> float:
+async def _run_all(sites: Sequence[_Site]) -> list[Outcome]:
+    # The starts are spread over a second. The requests of one seed would otherwise compete for the CPU.
+    runs = asyncio.gather(
+        *(_run(site, SETTLE_SECONDS + index / len(sites)) for index, site in enumerate(sites))
+    )
+
+    stall = await _measure_longest_stall(runs)
+    if stall > MAX_STALL_SHARE * min(site.scenario.client_timeout for site in sites):
+        raise ComparisonError(f"the clients stalled for {stall:.1f} s; try again on a calmer machine")
+    return await runs
+
+
+async def _measure_longest_stall(runs: asyncio.Future[list[Outcome]]) -> float:
     """Return the longest time in seconds between two turns of this task, until the runs have ended."""
     longest = 0.0
     while not runs.done():
@@ -66,24 +93,32 @@ async def _measure_longest_stall(runs: asyncio.Future[list[int]]) -> float:
     return longest
 
 
-async def _run(scenario: Scenario, seed: int, fault_file: Path, port: int) -> int:
+async def _run(site: _Site, delay: float) -> Outcome:
+    scenario, seed, fault_file = site.scenario, site.seed, site.fault_file
+    await asyncio.sleep(delay)
+
     # The file appears at once, so that no replica reads half of it.
     draft = fault_file.with_suffix(".draft")
-    draft.write_text(json.dumps(scenario.fault))
+    draft.write_text(json.dumps({**scenario.fault, "started_at": time.time()}))
     draft.rename(fault_file)
     if scenario.fault_seconds is not None:
         asyncio.get_running_loop().call_later(scenario.fault_seconds, fault_file.unlink)
 
     rng = random.Random(seed)
     requests = [_build_request(scenario, rng) for _ in range(scenario.requests)]
-    target = LoadTarget("127.0.0.1", port, tls=False, path="/bad")
+    target = LoadTarget("127.0.0.1", site.port, tls=False, path="/bad")
 
     loads = [run_load(target, _build_profile(scenario, scenario.rate, seed), requests.__getitem__)]
     if scenario.bad_rate:
         loads.append(run_load(target, _build_profile(scenario, scenario.bad_rate, rng.getrandbits(32))))
 
     record, *_ = await asyncio.gather(*loads)
-    return sum(status != 200 for status in record.status)
+    responses = zip(record.status, record.seconds, strict=True)
+    latencies = sorted(1000 * seconds for status, seconds in responses if status == 200)
+    if not latencies:
+        timeout = 1000 * scenario.client_timeout
+        return Outcome(scenario.requests, p50=timeout, p99=timeout)
+    return Outcome(scenario.requests - len(latencies), percentile(latencies, 50), percentile(latencies, 99))
 
 
 def _build_profile(scenario: Scenario, rate: int, seed: int) -> LoadProfile:
@@ -92,7 +127,9 @@ def _build_profile(scenario: Scenario, rate: int, seed: int) -> LoadProfile:
 
 
 def _build_request(scenario: Scenario, rng: random.Random) -> bytes:
-    head = f"/page/{rng.randrange(PAGES)} HTTP/1.1\r\nHost: localhost\r\n"
+    # The request names its cost, so that every load balancer gets the same work.
+    seconds = scenario.page_seconds(rng) if callable(scenario.page_seconds) else scenario.page_seconds
+    head = f"/page/{rng.randrange(PAGES)}?{seconds:.4f} HTTP/1.1\r\nHost: localhost\r\n"
     if rng.random() < scenario.post_share:
         return f"POST {head}Content-Length: 0\r\n\r\n".encode()
     return f"GET {head}\r\n".encode()

@@ -1,4 +1,4 @@
-"""Presents the failed requests as a Markdown table and a chart."""
+"""Presents the failed requests and the latency as Markdown tables and a chart."""
 
 import math
 import os
@@ -7,36 +7,82 @@ import subprocess
 import textwrap
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from statistics import median
 
 from analysis import plots
 from analysis.bench.sick_replicas.contenders import CONTENDERS
-from analysis.bench.sick_replicas.measurement import Failures
+from analysis.bench.sick_replicas.measurement import Outcome, Outcomes
 from analysis.bench.sick_replicas.scenarios import SCENARIOS
 from analysis.context import describe_commit, describe_machine
 
 CHART_COLUMNS = 3
 PAGE_WIDTH = 140
 
-TABLE_HEAD = f"| Scenario | Requests | {' | '.join(CONTENDERS)} |\n|---|--:|{'--:|' * len(CONTENDERS)}"
+FAILURES_HEADING = """## Failed requests
+
+Each cell has the median of the traffic seeds, and their range if they differ."""
+
+LATENCY_HEADING = """## Latency
+
+Each cell has p50 / p99 of the successful requests in milliseconds. Both are medians of the traffic seeds."""
 
 
-def format_row(name: str, failures: Failures) -> str:
+def format_tables(results: Mapping[str, Outcomes]) -> str:
+    """Format one table for the failed requests and one for the latency, unless it would be empty."""
+    sections = []
+    for heading, is_latency in ((FAILURES_HEADING, False), (LATENCY_HEADING, True)):
+        names = [name for name in results if SCENARIOS[name].measures_latency == is_latency]
+        if not names:
+            continue
+
+        contenders = results[names[0]]
+        head = f"| Scenario | Requests | {' | '.join(contenders)} |\n|---|--:|{'--:|' * len(contenders)}"
+        rows = [format_row(name, results[name]) for name in names]
+        sections.append("\n".join([heading, "", head, *rows]))
+    return "\n\n".join(sections)
+
+
+def format_row(name: str, outcomes: Outcomes) -> str:
     scenario = SCENARIOS[name]
-    cells = [", ".join(map(str, failures.get(contender, ()))) for contender in CONTENDERS]
-    return f"| {scenario.title} (`{name}`) | {scenario.requests} | {' | '.join(cells)} |"
+    cells = map(_format_latency if scenario.measures_latency else _format_failures, outcomes.values())
+    return f"| {scenario.title} (`{name}`) | {scenario.requests:,} | {' | '.join(cells)} |"
 
 
-def describe_method(loads: Sequence[float]) -> str:
-    """Describe the conditions of the run. `loads` has the machine's load average after each scenario."""
+def _format_failures(runs: Sequence[Outcome]) -> str:
+    counts = [run.failed for run in runs]
+    if min(counts) == max(counts):
+        return f"{counts[0]:,}"
+    return f"{median(counts):,g} ({min(counts):,} to {max(counts):,})"
+
+
+def _format_latency(runs: Sequence[Outcome]) -> str:
+    cell = f"{median(run.p50 for run in runs):,.0f} / {median(run.p99 for run in runs):,.0f}"
+
+    # A load balancer that loses its slowest requests would otherwise look fast.
+    if any(run.failed for run in runs):
+        cell += f", {_format_failures(runs)} failed"
+    return cell
+
+
+def describe_method(loads: Sequence[float], seeds: int = 3, together: int = 1) -> str:
+    """Describe the conditions of the run.
+
+    Args:
+        loads: The machine's load average after each batch of scenarios.
+        seeds: The number of traffic seeds.
+        together: The size of the largest batch.
+    """
     machine = describe_machine()
     paragraph = (
-        "Each cell has the failed requests with each traffic seed. The comparison ran at commit "
+        f"The comparison ran with {seeds} traffic seed{'s' if seeds > 1 else ''} at commit "
         f"{describe_commit() or '(not recorded)'} on {machine['cores']} cores ({machine['processor']}, "
         f"{machine['system']}, Python {machine['python']}), with the {machine['build']} build, "
         f"HAProxy {_read_version('haproxy')} and nginx {_read_version('nginx')}. All load balancers, "
         f"replicas and clients of a scenario ran at the same time, at the nice value {os.nice(0)}. The load "
         f"average, which includes other work on the machine, was {min(loads):.1f} to {max(loads):.1f}."
     )
+    if together > 1:
+        paragraph += f" Up to {together} mostly idle scenarios ran side by side."
     return textwrap.fill(paragraph, PAGE_WIDTH)
 
 
@@ -45,25 +91,30 @@ def _read_version(program: str) -> str:
     return str(re.findall(r"\d+(?:\.\d+)+", output)[0])
 
 
-def write_report(folder: Path, results: Mapping[str, Failures], method: str) -> None:
+def write_report(folder: Path, results: Mapping[str, Outcomes], method: str) -> None:
     """Write `sick-replicas.md` and `sick-replicas.svg`."""
-    rows = [format_row(name, failures) for name, failures in results.items()]
-    lines = ["# Requests lost to sick replicas", "", method, "", TABLE_HEAD, *rows, ""]
-    (folder / "sick-replicas.md").write_text("\n".join(lines))
+    (folder / "sick-replicas.md").write_text(f"# Sick replicas\n\n{method}\n\n{format_tables(results)}\n")
 
-    title = "Failed requests: median and range of the traffic seeds (fewer is better)"
+    title = "Failed requests and latency: median and range of the traffic seeds (less is better)"
     figure, panels = plots.create_panels(
         math.ceil(len(results) / CHART_COLUMNS), CHART_COLUMNS, title, height=1.7
     )
     for unused in panels[len(results) :]:
         unused.set_visible(False)
 
-    for axes, (name, failures) in zip(panels, results.items(), strict=False):
+    for axes, (name, outcomes) in zip(panels, results.items(), strict=False):
         scenario = SCENARIOS[name]
-        plots.draw_medians(axes, list(failures), list(failures.values()), form="{:g}")
-        axes.set_title(f"{scenario.title}\n{scenario.requests} requests", fontsize=9)
+        labels = [label for label in outcomes if label in CONTENDERS]
+        if scenario.measures_latency:
+            values, unit = [[run.p99 for run in outcomes[label]] for label in labels], "p99 in ms"
+        else:
+            values = [[run.failed for run in outcomes[label]] for label in labels]
+            unit = f"failed, of {scenario.requests:,} requests"
+
+        plots.draw_medians(axes, labels, values, form="{:,.0f}")
+        axes.set_title(f"{scenario.title}\n{unit}", fontsize=9)
 
         # A minimum width keeps a difference of one request from filling the panel.
-        axes.set_xlim(0, 1.25 * max(20, *map(max, failures.values())))
+        axes.set_xlim(0, 1.25 * max(20, *map(max, values)))
 
     figure.savefig(folder / "sick-replicas.svg", metadata={"Date": None}, facecolor="white")

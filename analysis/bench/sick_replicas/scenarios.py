@@ -1,7 +1,8 @@
 """The faults that the comparison injects, and the traffic that meets them."""
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from random import Random
 
 
 @dataclass(frozen=True)
@@ -18,10 +19,15 @@ class Scenario:
         bad_rate: Further requests per second to a path that always fails. They are not counted.
         response_timeout: The seconds for which every load balancer waits for a replica.
         max_concurrency: The requests per replica that the tuned load balancers allow, or 0 for no limit.
+        page_seconds: The time that a page takes, or a function that draws it.
+        workers: The requests that a replica handles at once, or 0 for no limit.
+        hedge_after: The value of `--hedge-after` among our options, or 0 for no hedges.
+        measures_latency: Whether the result is the latency rather than the failed requests.
+        is_mostly_idle: Whether the scenario needs so little CPU that it can run beside others.
     """
 
     title: str
-    fault: Mapping[str, float]
+    fault: Mapping[str, object]
     seconds: int = 20
     rate: int = 10
     replicas: int = 3
@@ -32,19 +38,60 @@ class Scenario:
     hashes_path: bool = False
     response_timeout: int = 60
     max_concurrency: int = 0
+    page_seconds: float | Callable[[Random], float] = 0.02
+    workers: int = 0
+    hedge_after: float = 0
+    measures_latency: bool = False
+    is_mostly_idle: bool = False
 
     @property
     def requests(self) -> int:
         return self.seconds * self.rate
 
 
-_STUCK = {"replica": 2, "delay": 600}
+def _draw_about_50_ms(rng: Random) -> float:
+    return rng.uniform(0.03, 0.07)
+
+
+def _draw_long_tailed(rng: Random) -> float:
+    """Return a time with a mean of 0.1 s and a 99th percentile of 0.62 s."""
+    return min(2, rng.lognormvariate(-2.8, 1))
+
+
+_STUCK = Scenario(
+    "One replica is stuck",
+    {"replicas": [2], "stuck_every": 1},
+    seconds=40,
+    hedge_after=0.5,
+    is_mostly_idle=True,
+)
+
+_SLOW = Scenario(
+    "One replica is ten times slower",
+    {"replicas": [2], "slowdown": 10},
+    seconds=60,
+    rate=20,
+    page_seconds=_draw_about_50_ms,
+    hedge_after=0.15,
+    measures_latency=True,
+)
 
 SCENARIOS = {
-    "stuck": Scenario("One replica is stuck", _STUCK, seconds=40),
-    "stuck-by-path": Scenario("Stuck, hashed by path", _STUCK, seconds=40, hashes_path=True),
-    "stuck-timeout": Scenario("Stuck, with a timeout of 1 s", _STUCK, response_timeout=1),
-    "one-500": Scenario("One replica gives 500", {"replica": 2, "status": 500}, rate=30, post_share=0.1),
+    "stuck": _STUCK,
+    "stuck-long": replace(_STUCK, title="Stuck, for five minutes", seconds=300),
+    "stuck-some": replace(
+        _STUCK, title="Stuck on a fifth of the pages", fault={"replicas": [2], "stuck_every": 5}
+    ),
+    "stuck-two": replace(
+        _STUCK, title="Two replicas are stuck", fault={"replicas": [2, 3], "stuck_every": 1}
+    ),
+    "stuck-by-path": replace(_STUCK, title="Stuck, hashed by path", hashes_path=True),
+    "stuck-timeout": replace(_STUCK, title="Stuck, with a timeout of 1 s", seconds=20, response_timeout=1),
+    "one-500": Scenario("One replica gives 500", {"replicas": [2], "status": 500}, rate=30, post_share=0.1),
+    "two-500-busy": Scenario(
+        "Two give 500 under load", {"replicas": [2, 3], "status": 500}, rate=60, page_seconds=1
+    ),
+    "one-429": Scenario("One replica gives 429", {"replicas": [2], "status": 429}, rate=20, page_seconds=0.3),
     "outage-500": Scenario(
         "Both heartbeats give 500", {"heartbeat": 500, "blocks_start": True}, replicas=2, fault_seconds=15
     ),
@@ -55,10 +102,24 @@ SCENARIOS = {
     "bad-path": Scenario("Another client causes 500s", {}, bad_rate=20),
     # Three replicas with four workers each finish 15 requests per second.
     "overload": Scenario(
-        "Twice the capacity",
-        {"delay": 0.8, "is_overload": True},
-        rate=30,
-        client_timeout=5,
-        max_concurrency=8,
+        "Twice the capacity", {}, rate=30, page_seconds=0.8, workers=4, client_timeout=5, max_concurrency=8
+    ),
+    "slow-one": _SLOW,
+    "pauses": replace(_SLOW, title="Each pauses for 1 s in 10", fault={"pause_every": 10}),
+    "serial-70": replace(
+        _SLOW,
+        title="Single-threaded, 70 % busy",
+        fault={},
+        rate=21,
+        page_seconds=_draw_long_tailed,
+        workers=1,
+        client_timeout=10,
     ),
 }
+
+
+def plan_batches(names: Sequence[str], size: int) -> list[list[str]]:
+    """Group the scenarios that are mostly idle into batches of up to `size`. Every other one runs alone."""
+    idle = [name for name in names if SCENARIOS[name].is_mostly_idle]
+    batches = [idle[first : first + size] for first in range(0, len(idle), size)]
+    return batches + [[name] for name in names if name not in idle]

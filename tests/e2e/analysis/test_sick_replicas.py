@@ -8,24 +8,47 @@ import pytest
 from analysis.bench.compared_proxies import HAPROXY_NAME, NGINX_NAME
 from analysis.bench.sick_replicas import report
 from analysis.bench.sick_replicas.contenders import DEFAULTS_NAME, OPTIONS_NAME
-from analysis.bench.sick_replicas.measurement import measure
-from analysis.bench.sick_replicas.scenarios import SCENARIOS
+from analysis.bench.sick_replicas.measurement import Outcome, measure
+from analysis.bench.sick_replicas.scenarios import SCENARIOS, plan_batches
 from tests.support.harness import WAIT_TIMEOUT
 
 
 @pytest.mark.parametrize("peer", [NGINX_NAME, pytest.param(HAPROXY_NAME, marks=pytest.mark.long)])
-def test_tuned_peer_retries_the_500s_that_our_defaults_pass_on(tmp_path, peer):
+def test_tuned_peer_retries_the_500s_that_our_defaults_pass_on(peer):
     if shutil.which(peer.lower()) is None:
         pytest.skip(f"{peer} is not installed")
 
     scenario = replace(SCENARIOS["one-500"], seconds=2, post_share=0, client_timeout=WAIT_TIMEOUT)
-    failures = measure(scenario, [1], [DEFAULTS_NAME, OPTIONS_NAME, peer])
-    assert failures[peer] == [0]
-    assert failures[DEFAULTS_NAME][0] > 0
+    (outcomes,) = measure([scenario], [1], [DEFAULTS_NAME, OPTIONS_NAME, peer])
+    assert outcomes[peer][0].failed == 0
+    assert outcomes[DEFAULTS_NAME][0].failed > 0
 
-    report.write_report(tmp_path, {"one-500": failures}, "The method.")
-    assert (
-        f"| {failures[DEFAULTS_NAME][0]} | {failures[OPTIONS_NAME][0]} |"
-        in (tmp_path / "sick-replicas.md").read_text()
-    )
-    assert scenario.title in (tmp_path / "sick-replicas.svg").read_text()
+
+def test_scenarios_that_run_side_by_side_keep_their_own_faults():
+    scenarios = [
+        replace(SCENARIOS[name], seconds=1, client_timeout=WAIT_TIMEOUT) for name in ("slow-one", "one-429")
+    ]
+    contender = "this, round-robin"
+    slow, limited = (outcomes[contender][0] for outcomes in measure(scenarios, [1], [contender]))
+
+    assert slow.failed == 0
+    assert slow.p99 >= 300
+    assert limited.failed in (6, 7)
+
+
+def test_only_mostly_idle_scenarios_share_a_batch():
+    batches = plan_batches(["stuck", "pauses", "stuck-long", "wedged", "stuck-some"], 2)
+    assert batches == [["stuck", "stuck-long"], ["stuck-some"], ["pauses"], ["wedged"]]
+
+
+def test_report_has_the_medians_and_hides_no_failure(tmp_path):
+    outcomes = {
+        DEFAULTS_NAME: [Outcome(9, 50, 900), Outcome(1, 52, 700), Outcome(2, 90, 600)],
+        OPTIONS_NAME: [Outcome(0, 50, 70)] * 3,
+    }
+    report.write_report(tmp_path, {"stuck": outcomes, "pauses": outcomes}, "The method.")
+
+    page = (tmp_path / "sick-replicas.md").read_text()
+    assert "(`stuck`) | 400 | 2 (1 to 9) | 0 |" in page
+    assert "(`pauses`) | 1,200 | 52 / 700, 2 (1 to 9) failed | 50 / 70 |" in page
+    assert SCENARIOS["pauses"].title in (tmp_path / "sick-replicas.svg").read_text()
