@@ -17,8 +17,8 @@ MAX_TRAILERS: Final = 100
 """The maximum number of trailers in one message. Common servers send one or two."""
 
 _TEXT: Final = rb"[\t\x20-\x7e\x80-\xff]"
-_QUOTED: Final = rb'"(?:(?!["\\])%b|\\%b)*+"' % (_TEXT, _TEXT)
-_EXTENSIONS: Final = rb"(?:;%b(?:=(?:%b|%b)?)?)*+" % (TOKEN.pattern, TOKEN.pattern, _QUOTED)
+_QUOTED: Final = rb'"(?>(?!["\\])%b|\\%b)*+"' % (_TEXT, _TEXT)
+_EXTENSIONS: Final = rb"(?>;%b(?:=(?:%b|%b)?)?)*+" % (TOKEN.pattern, TOKEN.pattern, _QUOTED)
 
 
 class ChunkGrammar:

@@ -16,7 +16,7 @@ _CACHE_HEADERS = HeaderPatterns(
     # Caches that understand one of the others give it precedence over Cache-Control (RFC 9213).
     (b"cache-control", b"*-cache-control", b"surrogate-control", b"edge-control", b"x-accel-expires")
 )
-_DIRECTIVE = re.compile(rb'(?:[^,"]|"[^"]*+")++')
+_DIRECTIVE = re.compile(rb'(?>[^,"]|"[^"]*+")++')
 _REPLACED_DIRECTIVES = (b"", b"public", b"private", b"s-maxage")
 """The `Cache-Control` directives that are replaced by a plain `private`. They include `private` itself,
 because `private="FIELD"` still lets shared caches store the rest of the response.

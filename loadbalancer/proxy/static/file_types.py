@@ -92,7 +92,7 @@ _find_uuid: Final = re.compile(rb"[0-9a-f]{8}(?:[-_][0-9a-f]{4}){3}[-_][0-9a-f]{
 _find_short_hash: Final = re.compile(rb"[^-.][-.](?=[^.]*[A-Z])([\w-]{8})(?:\.[a-z][a-z0-9]*)+\Z").search
 _find_pieces: Final = re.compile(rb"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|\d+").findall
 """Splits a name as a reader would, into words, abbreviations and numbers. A hash falls into many pieces."""
-_is_words: Final = re.compile(rb"(?:[A-Z]?[a-z]{2,}+|[-_])*+(?:[A-Z]++)?\d*+").fullmatch
+_is_words: Final = re.compile(rb"(?>[A-Z]?[a-z]{2,}+|[-_])*+(?:[A-Z]++)?\d*+").fullmatch
 
 
 def get_media_type(name: bytes, *, has_own_charset: bool = False) -> bytes:
