@@ -25,7 +25,7 @@ def write_atomically(file: Path, data: bytes) -> None:
     make_folder(file.parent)
     temp_file = file.with_name(f".{file.name}.new")
     temp_file.unlink(missing_ok=True)  # A killed process may have left one behind.
-    descriptor = os.open(temp_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
+    descriptor = os.open(temp_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     try:
         with os.fdopen(descriptor, "wb") as stream:
             stream.write(data)
@@ -56,7 +56,7 @@ def write_with_reserve(file: Path, data: bytes) -> None:
         reserve.unlink(missing_ok=True)
         write_atomically(file, data)
     with suppress(OSError):  # The replaced file has just freed about as much as the reserve needs.
-        descriptor = os.open(reserve, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
+        descriptor = os.open(reserve, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         try:
             # Random bytes take up space even if the file system compresses.
             os.write(

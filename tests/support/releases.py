@@ -80,7 +80,8 @@ def sample_releases(commits: Sequence[str], *values: object) -> list[object]:
 def extract_release(commit: str, folder: Path, paths: tuple[str, ...] = ("loadbalancer", "server")) -> Path:
     """Write files of a release into a folder, and return the folder."""
     with _open_archive(commit, paths) as archive:
-        archive.extractall(folder, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python has it since 3.11.4.
+        archive.extractall(folder)
 
     for package in PACKAGES:
         if package in paths:

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import resource
 import select
 import socket
 import subprocess
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.net import fd_limit
 from loadbalancer.net.listeners import MAX_UNSENT_BYTES, open_port
 from loadbalancer.proxy.static.open_files import MappedFile
 from loadbalancer.proxy.transport.acceptor import enable_tcp_keepalive
@@ -62,3 +64,15 @@ def test_exit_is_an_event_without_os_pidfd_open(monkeypatch: pytest.MonkeyPatch)
         os.close(pidfd)
     with pytest.raises(OSError, match="22"):  # EINVAL
         libc.open_pidfd(-1)
+
+
+def test_child_gets_the_original_limit_without_resource_prlimit(monkeypatch):
+    monkeypatch.delattr(resource, "prlimit", raising=False)
+    monkeypatch.setattr(fd_limit, "_original_limits", (100, 200))
+
+    command = ["sh", "-c", "read line; ulimit -Sn; ulimit -Hn"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        fd_limit.restore_fd_limit(process.pid)
+        output, _ = process.communicate(b"\n")
+
+    assert output.split() == [b"100", b"200"]

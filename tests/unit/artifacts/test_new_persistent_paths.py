@@ -17,7 +17,8 @@ async def test_next_version_sees_the_same_tree(tmp_path: Path, seed: int) -> Non
     folders = VersionFolders(tmp_path)
     running = await folders.serve({})
     with tarfile.open(fileobj=io.BytesIO(pack_tree(tree, "data"))) as archive:
-        archive.extractall(folders.root / running, numeric_owner=True, filter="fully_trusted")
+        archive.extraction_filter = lambda member, _: member  # The argument `filter` needs Python 3.11.4.
+        archive.extractall(folders.root / running, numeric_owner=True)
 
     await folders.persist(["data/"], running)
     folder = await folders.start(await folders.upload())
