@@ -11,6 +11,7 @@ The modules, in reading order:
 - `switch`: keeps the options in effect in step with the version that serves.
 - `down_servers`: the external servers that a change of their list does not wait for. No I/O.
 - `page_checker`: compares the pages of a new version with those of the old one.
+- `old_version`: starts the old version for that comparison, after a restart.
 - `page_request`: requests one of the `check-paths` from a replica.
 - `version_stats`: request outcomes for the old and the new version.
 - `group`: a service's part in a change that it shares with other services.
