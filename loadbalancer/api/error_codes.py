@@ -61,6 +61,7 @@ class ErrorCode(StrEnum):
     INVALID_BACKUP = "invalid_backup"
     ROUTE_IN_USE = "route_in_use"
     VOLUME_IN_USE = "volume_in_use"
+    VOLUME_OUTDATED = "volume_outdated"
     CONFIRMATION_REQUIRED = "confirmation_required"
     FOLDER_NOT_FOUND = "folder_not_found"
     FORBIDDEN = "forbidden"

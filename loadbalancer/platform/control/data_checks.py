@@ -19,6 +19,7 @@ from loadbalancer.platform.plan import folder_notes, renaming, volume_notes
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.plan.service_data import ServiceData
 from loadbalancer.platform.service.core import Service
+from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.upgrade import SavedFleet
 from loadbalancer.util.time_slicing import yield_if_needed
 
@@ -131,6 +132,29 @@ async def _compare(
 
     rules = make_data_rules(persist, entry.raw.disposable, service.spec)
     return await service.get_manager().compare_data(service.spec.files, folder, rules)
+
+
+async def check_rollback_mounts(service: Service, planned: DesiredFleet) -> None:
+    """Refuse the rollback that `planned` starts if it would mount an outdated copy over live data.
+
+    Raises:
+        ConflictError: It would.
+        BackendError: The engine cannot tell.
+    """
+    # Nothing may block the abort of a deployment, whose old version has never stopped using its mounts.
+    record = planned.running
+    if record is None or not record.is_rolling_forward or service.desired.in_progress is not None:
+        return
+
+    running, earlier = planned.find_version(record.old), planned.get_version(record.new)
+    seeder = service.backend.volume_seeder()
+    if seeder is None or running is None or running.spec.volumes == earlier.spec.volumes:
+        return
+
+    mounted = [*running.spec.volumes, *await seeder.list_seeded_volumes(running)]
+    volume_notes.reject_outdated_mounts(
+        service.name, mounted, earlier, await seeder.list_seeded_volumes(earlier)
+    )
 
 
 async def check_switch(service: Service, current: ServiceVersion, target: ServiceVersion) -> list[PlanNote]:

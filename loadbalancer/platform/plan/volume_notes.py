@@ -1,18 +1,20 @@
 """Finds the steps of a plan that would detach, hide or share a volume. No I/O."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from pathlib import PurePosixPath
 from posixpath import normpath
 
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import PlanNote, make_data_note, make_detachment_note
 from loadbalancer.api.problems import Problem
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.values.data_paths import (
     FormerName,
 )
 from loadbalancer.config.values.mounts import (
     Mount,
+    list_added_mounts,
     list_data_mounts,
     list_detached_mounts,
     list_hiding_mounts,
@@ -53,7 +55,8 @@ def check_detached_volumes(
 
         is_edited = mount not in detached or mount.data_key in known
         if mount in mounted:
-            yield make_detachment_note(name, Problem(summary, _advise_on_mount(mount)), is_edited=is_edited)
+            problem = Problem(summary, _advise_on_mount(mount, _find_wider_mount(mount, running, planned)))
+            yield make_detachment_note(name, problem, is_edited=is_edited)
         else:
             yield make_data_note(name, "detaches_data", summary, is_edited=is_edited)
 
@@ -71,9 +74,44 @@ def check_seeded_volumes(name: str, data: ServiceData, planned: ServiceSpec) -> 
             yield make_detachment_note(name, problem, is_edited=mount.source in data.seeded_empty)
 
 
-def _advise_on_mount(mount: Mount) -> str:
+def _find_wider_mount(mount: Mount, running: ServiceSpec, planned: ServiceSpec) -> Mount | None:
+    """Return the mount that `planned` adds around the place of `mount`, if there is one."""
+    added = list_added_mounts(running.all_volumes, planned.all_volumes)
+    parents = PurePosixPath(mount.target).parents
+    return next((outer for outer in added if PurePosixPath(outer.target) in parents), None)
+
+
+def _advise_on_mount(mount: Mount, wider: Mount | None = None) -> str:
+    # If the inner volume were mounted again, it would hide what has been written to the wider one.
+    if wider is not None:
+        return f"{wider.describe()} takes over {mount.target}; if it lacks any of that data, copy it there"
+
     value = f"{mount.source}:{mount.target}" if mount.source else mount.target
     return f'to use that data, deploy with "{value}" in volume'
+
+
+def reject_outdated_mounts(
+    name: str, running: Sequence[str], earlier: ServiceVersion, seeded: Sequence[str]
+) -> None:
+    """Raise `ConflictError` if a rollback would mount a volume over the wider one that has replaced it.
+
+    Args:
+        running: All volumes that the running version mounts.
+        seeded: Those that `earlier` mounts although its spec lacks them. Each has started with a copy of the
+            mounts inside it.
+    """
+    restored = list_data_mounts([*earlier.spec.volumes, *seeded])
+    for inner, outer in list_hiding_mounts(list_data_mounts(running), restored):
+        if inner.source and inner.is_writable and outer in list_data_mounts(seeded):
+            problem = Problem(
+                f"cannot roll {name or 'the service'} back to version {earlier.number}: it mounts "
+                f"{inner.describe()} at {inner.target}, which would hide what has been written there since "
+                f"{outer.describe()} took its place",
+                f'to keep the present data, deploy the earlier code with "{outer.source}:{outer.target}" '
+                "in volume",
+                f'to return to the earlier data too, deploy it with "{inner.source}:{inner.target}" instead',
+            )
+            raise ConflictError(problem, code=ErrorCode.VOLUME_OUTDATED)
 
 
 def check_hidden_volumes(running: ServiceSpec, earlier: ServiceSpec) -> Iterator[PlanNote]:
