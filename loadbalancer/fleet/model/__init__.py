@@ -21,6 +21,7 @@ The modules, in reading order:
 - `update_order`: whether a replica's new instance may run next to its old one.
 - `process_plan`: which process types run, and which workers to add and remove.
 - `output_tail`: reads the last output of a running instance.
+- `heartbeat_log`: a replica's latest heartbeat results, for the dashboard.
 - `replica_load`: the load that a replica reports.
 - `shared_secret`: the secret shared by the replicas and the load balancer.
 - `container_data`: the files that a container has written outside its named volumes.
