@@ -7,7 +7,6 @@ are made for old systems, and lack functions that the running kernel has.
 import ctypes
 import errno
 import os
-import resource
 import sys
 from contextlib import suppress
 
@@ -47,14 +46,6 @@ def open_pidfd(pid: int) -> int:
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(pid)
     return call_libc("syscall", *map(ctypes.c_long, (_SYS_PIDFD_OPEN, pid, 0)))
-
-
-def set_process_limit(pid: int, kind: int, limits: tuple[int, int]) -> None:
-    """Set the soft and the hard limit of a resource for another process (prlimit(2)). May raise `OSError`."""
-    if hasattr(resource, "prlimit"):
-        resource.prlimit(pid, kind, limits)
-    else:
-        call_libc("prlimit64", pid, kind, (ctypes.c_uint64 * 2)(*limits), None)
 
 
 def read_without_waiting(descriptor: int, size: int) -> bytes:
