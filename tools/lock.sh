@@ -17,8 +17,19 @@ echo hatchling | lock build --no-annotate -
 lock runtime --fork-strategy fewest pyproject.toml --extra http3
 lock server --fork-strategy fewest pyproject.toml --extra bookings --extra cluster \
   --constraint requirements/runtime.lock
+
+# No release of these two has wheels for both the oldest and the newest Python.
+printf "%s; python_version >= '3.15'\n" 'contourpy>=1.4' 'numpy>=2.6' |
 lock dev --fork-strategy fewest pyproject.toml --extra http3 --extra bookings --extra cluster --extra test --extra analysis \
-  --constraint requirements/runtime.lock --constraint requirements/server.lock --constraint requirements/build.lock
+  --constraint requirements/runtime.lock --constraint requirements/server.lock --constraint requirements/build.lock --constraint -
 
 printf '%s\n' hatchling 'mypy[mypyc]' | lock compile --no-annotate --constraint requirements/dev.lock -
 printf '%s\n' furo myst-parser sphinx | lock docs --fork-strategy fewest --no-annotate -
+
+# `make test` must need no compiler. This fails if a locked version has no wheel for one of these systems.
+for version in 3.11 3.15; do
+  for platform in x86_64-manylinux_2_36 aarch64-apple-darwin; do
+    MACOSX_DEPLOYMENT_TARGET=14.0 "$UV" pip install --quiet --dry-run --no-deps --only-binary :all: --target build/wheel-check \
+      --python-version "$version" --python-platform "$platform" -r requirements/dev.lock
+  done
+done
