@@ -7,6 +7,7 @@ import pprint
 import random
 import resource
 import signal
+import sys
 import time
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Generator, Iterator, Mapping
@@ -52,6 +53,11 @@ resource.setrlimit(resource.RLIMIT_NOFILE, (max(_soft_limit, min(_hard_limit, 81
 
 # Debian installs nginx in /usr/sbin, which only root has in its PATH.
 os.environ["PATH"] += f"{os.pathsep}/usr/sbin"
+
+# The servers of the tests are local, and urllib would ask a configured proxy even for those.
+_direct_hosts = os.environ.get("no_proxy") or os.environ.get("NO_PROXY")
+if _direct_hosts != "*":
+    os.environ["no_proxy"] = ",".join(filter(None, [_direct_hosts, "127.0.0.1", "localhost"]))
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # Shells start background jobs with SIGINT ignored, and the tests' child processes would inherit that.
@@ -112,6 +118,11 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         finally:
             # Closing the file would not release the lock while a forked process has it open.
             fcntl.flock(running, fcntl.LOCK_UN)
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if sys.platform != "linux" and (marker := item.get_closest_marker("linux")):
+        item.add_marker(pytest.mark.skip(reason=f"only Linux has {marker.args[0]}"))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -233,6 +244,9 @@ def pytest_testnodedown(node: Any) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    if not os.path.exists("/proc/self"):  # The times of other processes are unknown.
+        return
+
     if _worker_cpu_seconds:
         seconds = time.process_time() + sum(_worker_cpu_seconds)
     else:

@@ -41,3 +41,6 @@ UNNAMED_IMAGE_REPOSITORY = "loadbalancer-built"
 
 COMPOSE_PROJECT_PREFIX = "compose."
 """On a server, this keeps the routes to a Compose project apart from an lb.toml project of the same name."""
+
+RELAYED_PORTS_VARIABLE = "LOADBALANCER_RELAYED_PORTS"
+"""The environment variable in which `up` lists the ports for `net.relay`, separated by spaces."""

@@ -1,5 +1,6 @@
 """The errors with which a command fails."""
 
+import os
 from collections.abc import Sequence
 
 import click
@@ -96,3 +97,9 @@ def raise_together(errors: Sequence[CommandError]) -> None:
     is_preexisting = all(isinstance(error, PreexistingOutageError) for error in outages)
     error_type = PreexistingOutageError if is_preexisting else OutageError
     raise error_type(message, [name for error in outages for name in error.services])
+
+
+def require_unix(feature: str) -> None:
+    """Raise `CommandError` on Windows, for a feature that needs a load balancer on this machine."""
+    if not hasattr(os, "fork"):
+        raise CommandError(f"{feature} is not supported on Windows; use WSL or Docker")

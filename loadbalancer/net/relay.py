@@ -16,9 +16,6 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 from loadbalancer.net.listeners import duplicate_listener
 from loadbalancer.util.tasks import BackgroundTasks, run_with_helpers
 
-PORTS_VARIABLE = "LOADBALANCER_RELAYED_PORTS"
-"""The environment variable in which `up` lists the ports, separated by spaces."""
-
 RELAY_BYTES = 256 * 1024
 CONNECT_TIMEOUT_SECONDS = 5.0
 

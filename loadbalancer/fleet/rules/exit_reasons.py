@@ -24,7 +24,10 @@ MAX_QUOTED_LINES, MAX_QUOTED_CHARS = 5, 300
 SIGNAL_EXIT_OFFSET = 128
 """A container that is killed by a signal exits with this offset plus the signal number."""
 
-SIGKILL_EXIT_CODE = SIGNAL_EXIT_OFFSET + signal.SIGKILL
+_SIGKILL = 9
+"""The client commands import this module on Windows too, which does not define the signal."""
+
+SIGKILL_EXIT_CODE = SIGNAL_EXIT_OFFSET + _SIGKILL
 """The exit code of a container that got SIGKILL, including from the OOM killer."""
 
 UNHEALTHY_REASON = Reason("its health check reports it as unhealthy", ReasonCode.UNHEALTHY)
@@ -85,7 +88,7 @@ def describe_kill(signum: int) -> Reason:
     """Return the exit reason for a program that was killed by the signal `signum`."""
     return Reason(
         f"killed by {_signal_name(signum)}",
-        ReasonCode.KILLED if signum == signal.SIGKILL else ReasonCode.SIGNALED,
+        ReasonCode.KILLED if signum == _SIGKILL else ReasonCode.SIGNALED,
         exit_status=SIGNAL_EXIT_OFFSET + signum,
     )
 

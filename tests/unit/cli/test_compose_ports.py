@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
+from loadbalancer.api.defaults import RELAYED_PORTS_VARIABLE
 from loadbalancer.cli.compose.reading import definitions, tables
 from loadbalancer.cli.compose.reading.model import ProjectRefusedError, Service
 from loadbalancer.cli.compose.reading.plan import ImageDefaults, Plan, build_plan
-from loadbalancer.net.relay import PORTS_VARIABLE
 
 
 def publish(*targets: int) -> list[dict[str, Any]]:
@@ -60,7 +60,7 @@ def test_a_huge_range_is_refused() -> None:
 
 def test_https_keeps_port_80_for_the_project_and_publishes_the_other_ports() -> None:
     own = build_own(make_plan({"ports": publish(80, 443, 22)}, tls_local=True))
-    assert own["environment"][PORTS_VARIABLE] == "80 22"
+    assert own["environment"][RELAYED_PORTS_VARIABLE] == "80 22"
     assert own["ports"] == ["443:443", f"80:{own['environment']['LB_HTTP_PORT']}", *publish(22)]
 
 

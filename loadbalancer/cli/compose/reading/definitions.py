@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import Any
 
+from loadbalancer.api.defaults import RELAYED_PORTS_VARIABLE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.state.copy import STATE_COPY_VARIABLE
 from loadbalancer.cli.client.containers import (
@@ -24,7 +25,6 @@ from loadbalancer.cli.compose.reading.plan import Plan, WebPlan
 from loadbalancer.cli.compose.reading.settings import EXTENSION
 from loadbalancer.config.container_template import COMPOSE_VARIABLE
 from loadbalancer.net.hostnames import is_loopback
-from loadbalancer.net.relay import PORTS_VARIABLE
 
 DIGEST_LABEL = "loadbalancer.compose.digest"
 """The label with a hash of the load balancer's definition. Its container stays while this is unchanged."""
@@ -152,7 +152,7 @@ def build_environment(plan: Plan, web: WebPlan) -> dict[str, str]:
     }
     variables |= {COMPOSE_VARIABLE: "1", STATE_COPY_VARIABLE: "1"}
     if relayed := list_relayed_ports(web):
-        variables[PORTS_VARIABLE] = " ".join(map(str, relayed))
+        variables[RELAYED_PORTS_VARIABLE] = " ".join(map(str, relayed))
     return variables
 
 
