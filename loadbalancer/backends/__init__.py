@@ -8,5 +8,6 @@ The shared modules, in reading order:
 - `interrupted_jobs`: reports the jobs that a killed load balancer left behind.
 - `fleet_parts`: what `loadbalancer destroy` removes.
 - `replica_env`: the environment variables that identify a replica.
+- `output_logger`: copies the output of a replica to the load balancer's log.
 - `procfs`: reads process and socket information from /proc.
 """

@@ -1,0 +1,82 @@
+"""Copies the output of a replica to the load balancer's log, at a limited rate."""
+
+import asyncio
+from collections.abc import Sequence
+
+import structlog
+
+from loadbalancer.api.log_codes import LogCode
+
+LOG_BURST_LINES, LOG_LINES_PER_SECOND = 1000, 300
+"""The rate limit for logging each replica's output: burst size and sustained rate."""
+
+DROP_REPORT_DELAY_SECONDS = 1.0
+"""Delay between dropping a line of replica output and logging a warning about it, so that one warning covers
+many lines.
+"""
+
+log = structlog.get_logger(__name__)
+
+
+class LineRateLimiter:
+    """A token bucket that limits the number of output lines per second.
+
+    Args:
+        burst: The bucket size, in lines.
+        rate: The sustained rate, in lines per second.
+    """
+
+    def __init__(self, burst: float, rate: float) -> None:
+        self._burst = self._tokens = burst
+        self._rate = rate
+        self._updated_at = 0.0
+
+    def acquire(self, requested: int, now: float) -> int:
+        """Take up to `requested` tokens, one for each line, and return how many were taken. `now` is the
+        current time in seconds.
+        """
+        self._tokens = min(self._burst, self._tokens + (now - self._updated_at) * self._rate)
+        self._updated_at = now
+        granted = min(requested, int(self._tokens))
+        self._tokens -= granted
+        return granted
+
+
+class OutputLogger:
+    """Logs the lines of one instance under its hostname, and reports how many it has dropped."""
+
+    def __init__(self, hostname: str) -> None:
+        self._hostname = hostname
+        self._limiter = LineRateLimiter(LOG_BURST_LINES, LOG_LINES_PER_SECOND)
+        self._dropped_lines = 0
+        """The number of lines that were dropped from the log and not yet reported."""
+
+    def write(self, lines: Sequence[str], heartbeats: Sequence[str] = (), dropped: int = 0) -> None:
+        """Log as many of `lines` as the rate limit allows.
+
+        Args:
+            heartbeats: The access log lines of heartbeats, which only the level `debug` shows.
+            dropped: The number of lines that the caller has already dropped.
+        """
+        for line in heartbeats:
+            log.debug("output", code=LogCode.REPLICA_OUTPUT, replica=self._hostname, line=line)
+
+        loop = asyncio.get_running_loop()
+        logged = self._limiter.acquire(len(lines), loop.time())
+        for line in lines[:logged]:
+            log.info("output", code=LogCode.REPLICA_OUTPUT, replica=self._hostname, line=line)
+
+        dropped += len(lines) - logged
+        if dropped and not self._dropped_lines:
+            loop.call_later(DROP_REPORT_DELAY_SECONDS, self._log_dropped_lines)
+        self._dropped_lines += dropped
+
+    def _log_dropped_lines(self) -> None:
+        log.warning(
+            "replica output dropped",
+            code=LogCode.REPLICA_OUTPUT_DROPPED,
+            replica=self._hostname,
+            lines=self._dropped_lines,
+            reason=f"the replica writes more than {LOG_LINES_PER_SECOND} lines per second",
+        )
+        self._dropped_lines = 0
