@@ -287,9 +287,8 @@ async def engine_call(
         async with asyncio.timeout(timeout):
             yield
     except TimeoutError:
-        raise EngineUnavailableError(
-            f"cannot {action}: the Docker Engine did not respond within {timeout} s"
-        ) from None
+        limit = "in time" if timeout is None else f"within {timeout:g} s"
+        raise EngineUnavailableError(f"cannot {action}: the Docker Engine did not respond {limit}") from None
     except DockerError as error:
         if error.status == UNREACHABLE_STATUS:
             raise EngineUnavailableError(

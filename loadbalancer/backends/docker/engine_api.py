@@ -10,7 +10,7 @@ Every call may raise `DockerError` and has no timeout, so make it inside `client
 import asyncio
 import base64
 import json
-from collections.abc import AsyncIterable, AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import PurePath
 from typing import cast
@@ -161,10 +161,21 @@ async def list_images(
     return await docker.images.list(all=all, filters=filters)
 
 
-def pull_image(
-    docker: Docker, name: str, credentials: Mapping[str, str] | None
-) -> AsyncIterator[PullProgress]:
-    return cast(AsyncIterator[PullProgress], docker.images.pull(name, auth=credentials, stream=True))
+async def pull_image(
+    docker: Docker, name: str, auth_headers: Mapping[str, str]
+) -> AsyncGenerator[PullProgress]:
+    """Pull an image, and yield the engine's messages, which may report a failure.
+
+    aiodocker would label the login for `acme/shop` with the registry `acme`, and the containerd image store
+    would then ignore it.
+    """
+    # Without a tag or a digest, the engine would pull all tags.
+    reference = name if ":" in name.rpartition("/")[2] else f"{name}:latest"
+
+    request = docker._query("images/create", "POST", params={"fromImage": reference}, headers=auth_headers)
+    async with request as response:
+        async for line in response.content:
+            yield json.loads(line)
 
 
 async def inspect_distribution(

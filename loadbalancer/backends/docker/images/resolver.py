@@ -5,6 +5,7 @@ pruning.
 import asyncio
 import re
 from collections.abc import AsyncIterator, Collection, Sequence
+from contextlib import aclosing
 from dataclasses import replace
 
 import structlog
@@ -22,7 +23,7 @@ from loadbalancer.backends.docker.engine_types import (
     ImageSummary,
     PullProgress,
 )
-from loadbalancer.backends.docker.images.registry_auth import load_credentials
+from loadbalancer.backends.docker.images.registry_auth import build_auth_headers
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.image_record import ImageOrigin, ImageRecord, compute_content_digest
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
@@ -197,7 +198,7 @@ def parse_repository(image: str) -> str:
     """Return an image name without its tag, its digest, and the implicit prefixes `docker.io/` and
     `library/`.
     """
-    name = image.partition("@")[0].removeprefix("docker.io/").removeprefix("library/")
+    name = re.sub(r"^(index\.)?docker\.io/", "", image.partition("@")[0]).removeprefix("library/")
     head, slash, last = name.rpartition("/")
     return f"{head}{slash}{last.partition(':')[0]}"
 
@@ -250,11 +251,14 @@ async def _pull(docker: Docker, name: str) -> None:
     loop = asyncio.get_running_loop()
     started_at = reported_at = loop.time()
     layers: dict[str, PullProgress] = {}
-    credentials = await load_credentials(name) if "/" in name else None  # Images without a slash are public.
+    headers = await build_auth_headers(name) if "/" in name else {}  # Images without a slash are public.
 
     try:
-        async with engine_call(f"pull the image '{name}'", timeout=None):
-            async for progress in _iter_progress(engine_api.pull_image(docker, name, credentials)):
+        async with (
+            engine_call(f"pull the image '{name}'", timeout=None),
+            aclosing(engine_api.pull_image(docker, name, headers)) as stream,
+        ):
+            async for progress in _iter_progress(name, stream):
                 if "id" in progress and (
                     "progressDetail" in progress or progress.get("status") in LAYER_DONE_STATUSES
                 ):
@@ -274,18 +278,20 @@ async def _pull(docker: Docker, name: str) -> None:
     )
 
 
-async def _iter_progress(stream: AsyncIterator[PullProgress]) -> AsyncIterator[PullProgress]:
-    """Yield the progress messages of an image pull. Raise `TimeoutError` if none arrives for
-    `PULL_IDLE_TIMEOUT_SECONDS`, or `BackendError` if one reports an error.
-    """
+async def _iter_progress(name: str, stream: AsyncIterator[PullProgress]) -> AsyncIterator[PullProgress]:
+    """Yield the progress messages of an image pull. Raise `BackendError` if it stalls or fails."""
     while True:
-        async with asyncio.timeout(PULL_IDLE_TIMEOUT_SECONDS):
-            try:
+        try:
+            async with asyncio.timeout(PULL_IDLE_TIMEOUT_SECONDS):
                 progress = await anext(stream)
-            except StopAsyncIteration:
-                return
+        except StopAsyncIteration:
+            return
+        except TimeoutError:
+            progress = {"error": f"the download has made no progress for {PULL_IDLE_TIMEOUT_SECONDS:g} s"}
+
         if "error" in progress:
-            raise BackendError(str(progress["error"]), code=ErrorCode.IMAGE_PULL_FAILED)
+            message = f"cannot pull the image '{name}': {progress['error']}"
+            raise BackendError(message, code=ErrorCode.IMAGE_PULL_FAILED)
         yield progress
 
 

@@ -3,20 +3,23 @@
 import asyncio
 import base64
 import json
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
-from aiohttp import web
+from aiohttp import test_utils, web
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.client import connect
-from loadbalancer.backends.docker.images import registry_auth
+from loadbalancer.backends.docker.images import registry_auth, resolver
 from loadbalancer.backends.docker.images.registry_auth import load_credentials
 from loadbalancer.backends.docker.images.resolver import resolve_image
 from loadbalancer.backends.swarm.client import create_service, update_service
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.task_watcher import TaskWatcher
 from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.errors import BackendError
 from tests.support.harness import WAIT_TIMEOUT
 
 ANNE = base64.b64encode(b"anne:secret:1").decode()
@@ -105,3 +108,64 @@ async def test_sends_credentials_for_pulls_and_swarm_services(
     await runner.cleanup()
     anne = ("anne", "secret:1")
     assert seen == [("create", *anne), ("create", *anne), ("update", *anne), ("update", None, None)]
+
+
+@asynccontextmanager
+async def mock_engine(monkeypatch, answer_pull):
+    async def describe(_):
+        return web.json_response({"Id": "sha256:1", "RootFS": {}, "ApiVersion": "1.41"})
+
+    app = web.Application()
+    app.router.add_post("/v1.41/images/create", answer_pull)
+    app.router.add_get("/{path:.*}", describe)
+    async with test_utils.TestServer(app) as server:
+        monkeypatch.setenv("DOCKER_HOST", f"tcp://127.0.0.1:{server.port}")
+        async with connect() as docker:
+            yield docker
+
+
+@pytest.mark.parametrize(
+    ("image", "suffix", "registry"),
+    [
+        ("anne/shop:1", "", registry_auth.DOCKER_HUB_URL),
+        ("anne/shop", ":latest", registry_auth.DOCKER_HUB_URL),
+        ("registry.example:5000/shop", ":latest", "registry.example:5000"),
+        (f"registry.example:5000/shop@sha256:{1:064}", "", "registry.example:5000"),
+    ],
+)
+async def test_pull_names_one_image_and_the_registry_of_its_login(
+    config, monkeypatch, image, suffix, registry
+):
+    config.write_text(json.dumps({"auths": {registry: {"auth": ANNE}}}))
+    pulls = []
+
+    async def answer(request):
+        login = json.loads(base64.urlsafe_b64decode(request.headers["X-Registry-Auth"]))
+        pulls.append((request.query["fromImage"], login["serveraddress"]))
+        return web.json_response({"status": "done"})
+
+    async with mock_engine(monkeypatch, answer) as docker:
+        await resolve_image(docker, ServiceSpec(image=image, pull="always"))
+    assert pulls == [(image + suffix, registry)]
+
+
+async def test_helper_for_docker_hub_is_found_under_its_url(config):
+    hub = registry_auth.DOCKER_HUB_URL
+    config.with_name("docker-credential-vault").write_text(HELPER.replace("vault.example:5000", hub))
+    config.write_text(json.dumps({"credHelpers": {hub: "vault"}}))
+
+    assert await load_credentials("anne/shop") == {"identitytoken": "t0", "serveraddress": hub}
+
+
+async def test_stalled_pull_names_its_limit(config, monkeypatch):
+    monkeypatch.setattr(resolver, "PULL_IDLE_TIMEOUT_SECONDS", 0.125)
+
+    async def stall(_):
+        await asyncio.Event().wait()
+
+    async with mock_engine(monkeypatch, stall) as docker:
+        with pytest.raises(BackendError) as raised:
+            await resolve_image(docker, ServiceSpec(image="anne/shop", pull="always"))
+
+    assert raised.value.code is ErrorCode.IMAGE_PULL_FAILED
+    assert "0.125" in str(raised.value)

@@ -7,6 +7,7 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.backends.docker import engine_api
 from loadbalancer.backends.swarm.image_and_secret_refs import resolve_digest, resolve_image_reference
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 
@@ -28,14 +29,15 @@ async def test_checks_the_registry_for_a_tag_that_came_from_it(
     async def inspect(_: str) -> dict[str, Any]:
         return image
 
-    async def pull_image(_: str, **__: object) -> AsyncIterator[dict[str, str]]:
+    async def pull_image(*_: object) -> AsyncIterator[dict[str, str]]:
         if is_registry_up:
             image["RepoDigests"] = ["shop@sha256:new"]
         yield {"status": "done"} if is_registry_up else {"error": "connection refused"}
 
-    docker: Any = SimpleNamespace(images=SimpleNamespace(inspect=inspect, pull=pull_image))
+    docker: Any = SimpleNamespace(images=SimpleNamespace(inspect=inspect))
     spec = ServiceSpec.model_validate({"image": "shop:latest", "pull": pull})
-    assert (await resolve_digest(docker, spec)).id == expected
+    with mock.patch.object(engine_api, "pull_image", pull_image):
+        assert (await resolve_digest(docker, spec)).id == expected
 
 
 @pytest.mark.parametrize("name", ["shop", "acme/shop"])
