@@ -38,6 +38,9 @@ _SERVER_FRAMEWORKS = {
 server starts depends on the project's settings, so the commands are only suggested.
 """
 
+_RUNS_PROGRAM = re.compile(r"(\w+=\S+ +)*(node|nodemon|tsx|bun) ")
+_RUNS_DEVELOPMENT_SERVER = re.compile(r"(\w+=\S+ +)*(npx )?[\w-]+ dev( |$)")
+
 _PORT_STEP = "make sure that the program listens on process.env.PORT, at the address 127.0.0.1"
 
 
@@ -115,16 +118,19 @@ def _guess_program(directory: Path) -> Guess:
         command = "npm run start:prod" if "start:prod" in scripts else "node dist/main"
         return Guess("a NestJS project", {"command": command}, [_PORT_STEP], build)
 
-    if start or (directory / "server.js").is_file():
+    found = "without a start script"
+    if _RUNS_DEVELOPMENT_SERVER.match(start):
+        found = "whose start script seems to run a server for development"
+    elif start or (directory / "server.js").is_file():
         return Guess("a package.json", {"command": "npm start"}, [_PORT_STEP], build)
 
+    step = COMMAND_STEP
     if frameworks := _list_dependencies(package) & _SERVER_FRAMEWORKS.keys():
         name = next(name for name in _SERVER_FRAMEWORKS if name in frameworks)
-        step = f"{COMMAND_STEP}; `init` cannot tell how to start what {name} builds"
+        step += f"; `init` cannot tell how to start what {name} builds"
         if example := _SERVER_FRAMEWORKS[name]:
             step += f', but this is usual: `command = "{example}"`'
-        return Guess(f"a server that {name} builds, without a start script", {}, [step], build)
-    return Guess("a package.json without a start script", {}, [COMMAND_STEP], build)
+    return Guess(f"a package.json {found}", {}, [step], build)
 
 
 def list_node_steps(directory: Path) -> list[str]:
@@ -224,7 +230,7 @@ def _guess_generated_site(directory: Path, package: dict[str, Any], build: list[
         generator = command.split()[0]
         # A start script that runs another program, as in `node server.js`, is the site's own server.
         start = str(scripts.get("start", generator))
-        has_server = generator not in start and re.match(r"(\w+=\S+ +)*(node|nodemon|tsx|bun) ", start)
+        has_server = generator not in start and _RUNS_PROGRAM.match(start)
         if command not in build_script or has_server or (is_spa and generator not in start):
             continue
 
@@ -233,11 +239,25 @@ def _guess_generated_site(directory: Path, package: dict[str, Any], build: list[
             if match := re.search(r"""(?:\boutput["']?\s*:|setOutputDirectory\()\s*["']([\w./-]+)""", config):
                 output = match[1]
 
+        if server := _find_possible_server(directory, scripts, generator):
+            keys = f'`static = "{output}"`' + (" and `spa = true`" if is_spa else "")
+            step = f"if {server} is your server, {COMMAND_STEP}; if it is not, set {keys}"
+            return Guess(f"{generator} and {server}", {}, [step], build)
+
         guess = Guess(f"a site that {generator} builds", {"static": output}, build=build)
         if is_spa:
             guess.options["spa"] = True
         return guess
     return None
+
+
+def _find_possible_server(directory: Path, scripts: dict[str, Any], generator: str) -> str:
+    """Return what suggests that a generated site has a server of its own, or ""."""
+    if files := list_files(directory, ("server.*[jt]s", "server/*.*[jt]s")):
+        return files[0].relative_to(directory).as_posix()
+
+    script = str(scripts.get("dev", ""))
+    return "the script `dev`" if generator not in script and _RUNS_PROGRAM.match(script) else ""
 
 
 def _choose_pnpm_version(directory: Path, package: dict[str, Any]) -> str:

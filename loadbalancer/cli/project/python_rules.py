@@ -52,12 +52,9 @@ def guess_streamlit(directory: Path) -> Guess | None:
             continue
 
         options = "--server.address 127.0.0.1 --server.port $PORT --server.headless true"
-        options += " --server.scriptHealthCheckEnabled true"
         guess = _describe_server(directory, "Streamlit", f"streamlit run {file.name} {options}")
         guess.options["heartbeat-path"] = "/_stcore/health"
-
-        # Every other page works even if the script cannot run.
-        guess.options["check-paths"] = ["/_stcore/script-health-check"]
+        guess.notes.append("Streamlit responds even if the script fails, so open the site after each `up`.")
         return guess
     return None
 

@@ -330,10 +330,44 @@ def test_build_with_a_server_is_neither_published_nor_started_by_a_guess() -> No
     assert_mentions(guess.steps[0], "command", "@tanstack/react-start")
 
 
-def test_streamlit_is_checked_by_running_its_script() -> None:
+def test_streamlit_script_need_not_end() -> None:
     options = guess_for({"app.py": "import streamlit", "requirements.txt": ""}).options
-    assert "scriptHealthCheckEnabled" in options["command"]
-    assert options["check-paths"] == ["/_stcore/script-health-check"]
+
+    assert "check-paths" not in options
+
+
+@pytest.mark.parametrize(
+    ("files", "keys"),
+    [
+        (package({"build": "vite build"}) | {"server.js": ""}, ["command", "static", "server.js"]),
+        (package({"build": "vite build", "dev": "tsx api.ts"}), ["command", "static"]),
+        (
+            package({"build": "astro build", "start": "astro dev"}, dependencies={"@astrojs/node": "9"}),
+            ["command"],
+        ),
+    ],
+)
+def test_mixed_evidence_leaves_the_key_to_the_user(files, keys):
+    guess = guess_for(files)
+
+    assert guess.options.keys().isdisjoint(["command", "static"])
+    assert all(key in guess.steps[0] for key in keys)
+
+
+def test_static_site_may_have_a_development_server():
+    assert guess_for(package({"build": "astro build", "start": "astro dev"})).options["static"] == "dist"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "path"),
+    [
+        ('root, os.getenv("DATABASE_FILE", "data.db")', "data.db"),
+        ('os.environ.get("DATA", "var"), "data.db"', "var/data.db"),
+        ('"DATA", "data.db"', "DATA/data.db"),
+    ],
+)
+def test_name_of_a_variable_is_no_part_of_a_path(arguments, path):
+    assert guess_for(FLASK | {"db.py": f"connect(os.path.join({arguments}))"}).options["persist"] == [path]
 
 
 def test_unused_dockerfile_names_the_other_backend() -> None:
