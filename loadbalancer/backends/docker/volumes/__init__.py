@@ -10,7 +10,9 @@ The modules, in reading order:
 - `named`: creates, finds and removes named volumes.
 - `directories`: copies whole directories of containers into a volume.
 - `seeding`: starts a new named volume with the replicas' files.
+- `seeding_labels`: the labels that record such a copy.
 - `late_files`: saves the other files that a new mount hides, when their replica stops.
 - `salvage`: completes an interrupted copy whose replicas are gone.
+- `legacy_seeding`: recovers a copy that release 1.4.0 has left unfinished.
 - `data_container`: runs the program that copies volumes for a backup.
 """

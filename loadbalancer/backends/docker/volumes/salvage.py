@@ -1,19 +1,15 @@
 """Completes an interrupted copy into a new volume after its replicas have died, and may have been removed.
 
-Release 1.4.0 removed all of them. It had first copied the directory of each one to a volume
-`VOLUME-HOSTNAME-TOKEN`, so those first copies may be all that is left. Nothing that is found here is deleted.
+Nothing that is found here is deleted.
 """
 
-import re
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AsyncExitStack
 
 import structlog
 from aiodocker import Docker
 
-from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.backends.docker.images.resolver import get_image_id
 from loadbalancer.backends.docker.volumes.directories import (
     Directory,
     copy_directory,
@@ -22,35 +18,9 @@ from loadbalancer.backends.docker.volumes.directories import (
     open_volume,
 )
 from loadbalancer.backends.docker.volumes.named import create_volume, remove_volume, volume_exists
-from loadbalancer.errors import BackendError
 from loadbalancer.util.clock_and_random import new_token
 
 log = structlog.get_logger(__name__)
-
-
-def group_first_copies(volumes: Collection[str], copies: Sequence[str]) -> dict[str, dict[str, str]]:
-    """Return the first copies of each volume, by the hostname of their replica."""
-    groups: dict[str, dict[str, str]] = {volume: {} for volume in volumes}
-    for copy in copies:
-        # The name of one volume may start with that of another, as `shop-data-old` does.
-        for volume in sorted(volumes, key=len, reverse=True):
-            if match := re.fullmatch(rf"{re.escape(volume)}-(.*\D.*)-\w+", copy):
-                groups[volume][match[1]] = copy
-                break
-    return groups
-
-
-async def find_image(docker: Docker, candidates: Sequence[str], marker: str) -> str:
-    """Return one of the images that the engine has. It reaches a volume only through a container."""
-    for candidate in candidates:
-        if image := await get_image_id(docker, candidate):
-            return image
-
-    raise BackendError(
-        "cannot complete an interrupted copy into a volume, because no image of the service is left; copy "
-        f"the files from the volumes that `docker volume inspect {marker}` names, and remove that volume",
-        code=ErrorCode.IMAGE_NOT_FOUND,
-    )
 
 
 async def salvage_volume(
@@ -64,7 +34,7 @@ async def salvage_volume(
     """Fill a volume again with everything that is left of its files. May raise `BackendError`.
 
     Args:
-        copies: The first copies, by hostname.
+        copies: The first copies of `legacy_seeding`, by hostname.
         replicas: The directories of the containers that still exist, which are newer than their copies.
         image: Any image that the engine has.
     """

@@ -12,7 +12,7 @@ from loadbalancer.backends.docker.backup_driver import DockerBackupDriver, Engin
 from loadbalancer.backends.docker.client import connect
 from loadbalancer.backends.docker.volumes.anonymous import AnonymousVolumes
 from loadbalancer.backends.docker.volumes.compose_names import ComposeVolumeResolver
-from loadbalancer.backends.docker.volumes.salvage import group_first_copies
+from loadbalancer.backends.docker.volumes.legacy_seeding import group_first_copies
 from loadbalancer.backends.docker.volumes.seeding import DockerVolumeSeeder
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes

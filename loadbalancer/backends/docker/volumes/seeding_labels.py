@@ -1,0 +1,26 @@
+"""The labels of seeded volumes and of their markers, which are the only record of a copy."""
+
+LABEL_SEEDED_FLEET = "loadbalancer.seeded.fleet"
+"""The label of a volume that has started with the files of this fleet's replicas, and of a marker."""
+LABEL_SEEDED_TARGET = "loadbalancer.seeded.target"
+LABEL_SEEDED_TIME = "loadbalancer.seeded.time"
+LABEL_SEEDED_EMPTY = "loadbalancer.seeded.empty"
+"""The label of such a volume if the replicas had no files for it."""
+
+LABEL_MARKER = "loadbalancer.seeded.marker"
+"""The label of every volume that a copy creates. Its value is the name of that copy's marker."""
+
+LABEL_UNFINISHED = "loadbalancer.seeded.unfinished"
+"""The label of a marker. It lists the volumes that are being filled."""
+LABEL_TARGETS = "loadbalancer.seeded.targets"
+"""The label of a marker with a JSON object that maps those volumes to their mount points."""
+LABEL_CONTAINERS = "loadbalancer.seeded.containers"
+"""The label of a marker with a JSON object that says of each replica's container whether it was running."""
+LABEL_FIRST_COPIES = "loadbalancer.seeded.first-copies"
+"""The label of a marker that lists the first copies of `legacy_seeding`. Only release 1.4.0 makes them."""
+
+
+def build_labels(fleet: str, target: str, time: float, *, is_empty: bool = False) -> dict[str, str]:
+    """Return the labels of a volume that a fleet has seeded at the Unix time `time`."""
+    labels = {LABEL_SEEDED_FLEET: fleet, LABEL_SEEDED_TARGET: target, LABEL_SEEDED_TIME: str(time)}
+    return labels | {LABEL_SEEDED_EMPTY: "true"} if is_empty else labels
