@@ -19,7 +19,7 @@ traces can be long.
 """
 
 MAX_QUOTED_LINES, MAX_QUOTED_CHARS = 5, 300
-"""The maximum number of output lines that an exit reason quotes, and the maximum length of each line."""
+"""The number of last output lines that an exit reason quotes, and the maximum length of each line."""
 
 SIGNAL_EXIT_OFFSET = 128
 """A container that is killed by a signal exits with this offset plus the signal number."""
@@ -37,7 +37,7 @@ UNOBSERVED_EXIT_REASON = Reason("exited while no load balancer was running", Rea
 """The reason for replacing an instance that was found dead at startup."""
 
 EXPOSURE_RISK = "other machines can connect there directly, which bypasses all access controls"
-EXPOSURE_HINT = "bind the program to 127.0.0.1, as in `gunicorn --bind 127.0.0.1:$PORT app:app`"
+EXPOSURE_HINT = "make the program listen at the address 127.0.0.1, in its command or its code"
 """The warning for a process replica that listens on a non-loopback address."""
 
 NOT_STARTED_REASON = Reason("the service has not started", ReasonCode.NOT_STARTED)
@@ -53,6 +53,9 @@ _STACK_TRACE_PATTERN = re.compile(
 
 _ERROR_LINE_PATTERN = re.compile(r"(?:Caused by: )?[\w.]*(?:Error|Exception)(?: \[\w+\])?(?::|$)|panic: ")
 """Matches the line that states the error of a stack trace."""
+
+_LOG_RECORD_PATTERN = re.compile(r"\[?(?:\d+[-/:.\]]\d*[-/:. ]|DEBUG|INFO|WARN|ERROR|CRITICAL)")
+"""Matches a line that starts with a time, an address, a process ID or a level."""
 
 _LIBRARY_PATTERN = re.compile(
     r"/lib/python|-packages/|<frozen |node_modules/|\bnode:|/src/runtime/|/pkg/mod/"
@@ -170,19 +173,32 @@ def extract_log_tail(output: Iterable[str]) -> str:
     """Return the lines of an instance's last output that explain a failure, encoded by `join_output`.
 
     They are the last `MAX_QUOTED_LINES` lines, without stack frames, access logs and server boilerplate. If
-    some of them state an error, the result starts at the last such line, and has the frame that locates it.
+    some of them belong to an error, the result starts at the last error, and has the frame that locates it.
     """
     lines = [_shorten(line.rstrip()) for part in output for line in part.rstrip().split("\n")]
-    significant = list(_find_significant_lines(lines))[-MAX_QUOTED_LINES:]
-    errors = [index for index in significant if _states_error(lines, index)]
-    if not errors:
-        return join_output(lines[index].strip() for index in significant)
+    significant = list(_find_significant_lines(lines))
+    last = significant[-MAX_QUOTED_LINES:]
 
-    error = errors[-1]
+    error = next((index for index in reversed(significant) if _states_error(lines, index)), None)
+    if error is None or not (error in last or _may_extend_to(lines, error, last[0])):
+        return join_output(lines[index].strip() for index in last)
+
     later = [lines[index].strip() for index in significant if index > error]
     details = [line for line in later if line not in lines[error] and "INFO" not in line]
+    if len(details) > 2 * MAX_QUOTED_LINES:
+        details[MAX_QUOTED_LINES - 1 : -MAX_QUOTED_LINES] = ["…"]
+
     located = [_VERSION_FOLDER_PATTERN.sub("", line) for line in _locate_error(lines, error)]
     return join_output([*located, *details])
+
+
+def _may_extend_to(lines: Sequence[str], error: int, end: int) -> bool:
+    """Return whether the line `error` starts an exception whose message may continue up to the line `end`."""
+    has_trace = _list_python_frames(lines, error) or any(map(_STACK_TRACE_PATTERN.match, lines[end:]))
+
+    # A server logs its own shutdown as noise. Any other record shows that the program has gone on.
+    between = [line for line in lines[error + 1 : end + 1] if not _NOISE_PATTERN.search(line)]
+    return bool(has_trace) and not any(map(_LOG_RECORD_PATTERN.match, between))
 
 
 def starts_with_error(log_tail: str) -> bool:

@@ -363,8 +363,11 @@ class VersionPreparation:
         prefix = f"the {option} " if option.endswith("command") else f"the {option} command "
         if request.kind is JobKind.BUILD:  # An image, by contrast, is built on the client.
             prefix += "on the server "
-        suffix = " (--before-timeout)" if result.status is JobStatus.TIMED_OUT else ""
-        raise BackendError(result.reason.wrap(prefix, suffix), code=ErrorCode.PRE_DEPLOY_FAILED)
+
+        reason = result.reason.wrap(prefix)
+        if result.status is JobStatus.TIMED_OUT:
+            reason = reason.advise("if it needs longer, increase --before-timeout")
+        raise BackendError(reason, code=ErrorCode.PRE_DEPLOY_FAILED)
 
 
 def _inherit_from_base(new: ServiceVersion, base: ServiceVersion, desired: DesiredFleet) -> ServiceVersion:

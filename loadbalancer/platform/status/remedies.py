@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.problems import Problem, split_output
+from loadbalancer.fleet.rules.exit_reasons import starts_with_error
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 
 
@@ -114,9 +115,13 @@ def find_remedy(reason: Reason, output: str) -> str:
     if Problem(reason.summary).remedies:
         return ""
 
+    # If the handler of a heartbeat raises an exception, the status is only a symptom.
+    is_symptom = reason.code is ReasonCode.HEALTH_CHECK_BAD_STATUS and starts_with_error(output)
+    code = None if is_symptom else reason.code
+
     third_party_text = f"{reason.detail} {output}"
     for text, codes, pattern in _HINTS:
-        if reason.code in codes or (pattern and re.search(pattern, third_party_text, re.IGNORECASE)):
+        if code in codes or (pattern and re.search(pattern, third_party_text, re.IGNORECASE)):
             return text
     return ""
 

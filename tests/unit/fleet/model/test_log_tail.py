@@ -90,6 +90,31 @@ def test_log_tail_keeps_informative_lines(output: str, expected: str) -> None:
     assert split_output(extract_log_tail(output.split("\n"))) == expected.split("\n")
 
 
+@pytest.mark.parametrize("count", [6, 60])
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (["Traceback (most recent call last):", '  File "app.py", line 4'], GUNICORN.splitlines()[-4:]),
+        ([], ["    at load (/srv/app.js:4:1)"]),
+    ],
+    ids=["python", "node"],
+)
+def test_long_exception_keeps_its_name_its_start_and_its_place(before, after, count):
+    message = [f"setting_{number}" for number in range(count)]
+
+    quoted = split_output(extract_log_tail([*before, "ValidationError: missing", *message, *after]))
+
+    assert {"ValidationError: missing", message[0], message[-1]} <= set(quoted)
+    assert any("app." in line for line in quoted)
+    assert len(quoted) <= 12
+
+
+def test_exception_that_the_program_has_survived_is_left_out():
+    records = [f"2026-01-02 03:04:0{second} job done" for second in range(5)]
+
+    assert split_output(extract_log_tail([DJANGO, *records])) == records
+
+
 def test_log_tail_keeps_last_line_of_traceback() -> None:
     ended = subprocess.run(
         [sys.executable, "-c", "import json; json.loads('')"], capture_output=True, text=True
