@@ -20,6 +20,11 @@ FRESH_START_ADVICE = "start once with serve --fresh, or with LB_FRESH=1"
 _KEY_LABELS = {"answer-header": "response-header", "container-template": "image or Compose settings"}
 
 
+def cite_page(path: str) -> str:
+    """Say where a page of the manual is. An installation lacks it, and the user's project has other docs."""
+    return f"{path} in the load balancer's Git repository"
+
+
 def format_keys(keys: Iterable[str]) -> str:
     """List keys by the names that users know. The admin API keeps its own, because clients depend on them."""
     return ", ".join(_KEY_LABELS.get(key, key) for key in keys)

@@ -20,6 +20,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
 
+from loadbalancer.api.advice import cite_page
 from loadbalancer.backends.swarm.placement import SwarmNode
 from loadbalancer.config.values.mounts import list_data_mounts
 from loadbalancer.fleet.model.instance import ReplicaIdentity
@@ -34,7 +35,7 @@ USER_LABEL_PREFIX = "loadbalancer.volume.user."
 MAX_SLUG_LENGTH = 35
 """A config's name has at most 64 characters."""
 
-MANUAL_SECTION = "docs/reference/swarm.md#volumes"
+MANUAL_SECTION = cite_page("docs/reference/swarm.md#volumes")
 
 NETWORK_FILE_SYSTEMS = frozenset({"nfs", "nfs4", "cifs", "smb3", "ceph", "glusterfs"})
 

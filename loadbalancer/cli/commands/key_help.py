@@ -8,6 +8,7 @@ from typing import Literal, get_args, get_origin
 import click
 from pydantic.fields import FieldInfo
 
+from loadbalancer.api.advice import cite_page
 from loadbalancer.cli.project.code import BuildTable, FolderTable
 from loadbalancer.config.options.cron import CronOptions
 from loadbalancer.config.options.global_options import GlobalOptions
@@ -153,4 +154,4 @@ def _list_facts(key: Key) -> Iterator[tuple[str, str]]:
         yield "Variable", to_env_name(key.name) + (" (one value per line)" if takes_several else "")
 
     if key.guide:
-        yield "Guide", f"docs/{key.guide}"
+        yield "Guide", cite_page(f"docs/{key.guide}")

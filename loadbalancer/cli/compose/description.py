@@ -6,6 +6,7 @@ from enum import Enum
 from pathlib import PurePath
 from typing import Any
 
+from loadbalancer.api.advice import cite_page
 from loadbalancer.cli.compose.reading import definitions
 from loadbalancer.cli.compose.reading import model as queries
 from loadbalancer.cli.compose.reading.model import Service
@@ -13,7 +14,7 @@ from loadbalancer.cli.compose.reading.plan import Plan, ProcessPlan, WebPlan
 from loadbalancer.cli.compose.reading.selection import suggest_up, suggest_workers
 from loadbalancer.cli.compose.reading.settings import EXTENSION
 
-_MANUAL_SECTION = "docs/reference/compose.md#what-changes"
+_MANUAL_SECTION = cite_page("docs/reference/compose.md#what-changes")
 
 _SOURCE_DIRECTORIES = ("app", "lib", "src")
 

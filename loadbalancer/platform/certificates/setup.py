@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import structlog
 
+from loadbalancer.api.advice import cite_page
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.net.hostnames import covers_host, normalize_hostname
@@ -98,7 +99,8 @@ async def run_renewal(settings: GlobalOptions, certificates: CertificateManager)
             "using the local CA",
             code=LogCode.LOCAL_CA_ENABLED,
             root=str(get_certificate_storage(settings).path / ROOT_CERT_FILE),
-            remedy="clients must trust this root certificate; see docs/guides/https.md#local-development",
+            remedy="clients must trust this root certificate; see "
+            + cite_page("docs/guides/https.md#local-development"),
         )
     async with run_supervised(certificates.run, "certificates"), watch_certificates(certificates.selector):
         yield

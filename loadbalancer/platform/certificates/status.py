@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Literal
 
+from loadbalancer.api.advice import cite_page
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.proxy.tls.certificate import DAY_SECONDS, ValidityPeriod
 from loadbalancer.util.clock_and_random import to_datetime
@@ -19,7 +20,9 @@ CertificateSource = Literal["acme", "local", "file"]
 
 RETRY_HINT = Message("`", Command("certificates", ["--retry"]), "` or SIGHUP")
 REPLACE_HINT = Message("install a valid certificate and key, then reload them with ", RETRY_HINT)
-ISSUANCE_HINT = Message("see docs/guides/https.md#troubleshooting; to retry now, use ", RETRY_HINT)
+ISSUANCE_HINT = Message(
+    "see ", cite_page("docs/guides/https.md#troubleshooting"), "; to retry now, use ", RETRY_HINT
+)
 
 
 class CertificateStatus(StrEnum):

@@ -86,6 +86,5 @@ def log_retained_state(
             code=LogCode.DESIRED_STATE_RETAINED,
             replicas=replica_set.size,
             version=version.number,
-            remedy=f"to discard it (docs/reference/serve.md#clean-up-a-fleet), {FRESH_START_ADVICE}, "
-            f"or run: {reset_command}",
+            remedy=f"to discard it, {FRESH_START_ADVICE}, or run: {reset_command}",
         )

@@ -8,6 +8,7 @@ from typing import TypeVar
 import aiohttp
 import structlog
 
+from loadbalancer.api.advice import cite_page
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.docker.state.leader_lock import LockHolder
 from loadbalancer.platform.certificates.replication import SUBJECT_PATTERN, StorageReplicator
@@ -106,7 +107,7 @@ class CertificateClient:
             code=LogCode.CERTIFICATES_NOT_SHARED,
             active=str(self._leader),
             reason=f"the leader shares no certificates: {reason}",
-            remedy="see docs/reference/https.md#several-load-balancers",
+            remedy="see " + cite_page("docs/reference/https.md#several-load-balancers"),
         )
 
     async def _connect(self) -> str:

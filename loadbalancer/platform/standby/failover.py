@@ -211,7 +211,7 @@ class FailoverManager:
                 if not allow_standby:
                     raise BackendError(
                         f"another load balancer runs the fleet '{self._fleet}' ({leader}): pass --standby "
-                        "to run as a standby (docs/guides/swarm-and-failover.md), or --fleet to use a "
+                        "to run as a standby, or --fleet to use a "
                         "separate fleet; if the other load balancer is permanently gone, "
                         f"{self._lock.reset_command}",
                         code=ErrorCode.FLEET_IN_USE,

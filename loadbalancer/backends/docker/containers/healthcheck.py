@@ -152,8 +152,7 @@ class HealthcheckEvaluator:
                     replica=health.hostname,
                     reason="the image's HEALTHCHECK has never passed, so only heartbeats are used",
                     output=health.output,
-                    remedy="fix or remove the HEALTHCHECK: "
-                    "docs/guides/troubleshooting.md#replicas-keep-restarting",
+                    remedy="fix or remove the HEALTHCHECK",
                 )
 
         # If any container is healthy or has no check, the fault lies with the failing ones. Otherwise the
