@@ -273,3 +273,15 @@ def test_returning_service_keeps_a_route_whose_move_has_failed(configured, is_ke
     routes = [("www", "")]
     claims = {"api": RouteClaim(held=routes, awaited=routes), "web": RouteClaim(configured=configured)}
     assert assign_routes(claims) == {"api": routes * is_kept, "web": []}
+
+
+@pytest.mark.parametrize(("body", "bake"), [({}, 30), ({"bake": 10}, 10), ({"bake": 0}, 0)])
+@scenario
+async def test_deploy_has_the_pace_of_its_service_unless_it_names_one(world, body, bake):
+    await world.start(service_table("web", bake=30, canary=50, batch=2))
+    await world.settle()
+
+    await world.call("POST", "/web/deploy", body)
+
+    record = world.lb.active.services["web"].desired.latest
+    assert (record.bake, record.canary, record.batch) == (bake, 50, 2)
