@@ -216,6 +216,23 @@ def test_volume_that_precedes_the_first_row_outlasts_a_rollback(notes: Notes) ->
     assert f"{notes.name}-data:/data" in removed.stderr.splitlines()[-1]
 
 
+def test_rollback_is_refused_after_a_widening_but_finds_a_replaced_volume(notes):
+    inner, wide, renamed = (f"{notes.name}-data{rest}" for rest in ("-in:/data/in", ":/data", "-new:/data"))
+    notes.build()
+    assert_succeeds(notes.up("replicas = 1", f'volume = "{inner}"'))
+    assert_succeeds(notes.up("replicas = 1", f'volume = "{wide}"', yes=True))
+    notes.add("1")
+
+    refused = notes.run("rollback", "--yes")
+    assert refused.error_code is ErrorCode.VOLUME_OUTDATED
+    assert wide in refused.stderr
+
+    assert_succeeds(notes.up("replicas = 1", f'volume = "{renamed}"'))
+    assert notes.add() == []
+    assert_succeeds(notes.run("rollback"))
+    assert notes.add() == ["1"]
+
+
 def test_volume_gets_what_the_program_saves_when_it_stops(notes: Notes) -> None:
     notes.build(stop_signal="SIGTERM")
     assert_succeeds(notes.up("replicas = 1"))

@@ -1,15 +1,21 @@
 """What a plan and a rollback say about the volumes that the next version no longer shows."""
 
 from collections.abc import Sequence
+from contextlib import nullcontext
 from unittest import mock
 
 import pytest
 
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.errors import ConflictError
 from loadbalancer.platform.control.data_checks import check_switch
 from loadbalancer.platform.deploy.detached_data import DetachedData, find_detached_data
-from loadbalancer.platform.plan.volume_notes import check_detached_volumes, check_hidden_volumes
+from loadbalancer.platform.plan.volume_notes import (
+    check_detached_volumes,
+    check_hidden_volumes,
+    reject_outdated_mounts,
+)
 
 
 def make_spec(*volumes: str) -> ServiceSpec:
@@ -41,6 +47,31 @@ def test_rollback_warns_about_a_mount_that_hides_a_part_of_a_volume(
     notes = check_hidden_volumes(make_spec(*running), make_spec("uploads:/data/uploads"))
 
     assert len(list(notes)) == warnings
+
+
+@pytest.mark.parametrize(
+    ("running", "named", "seeded", "is_refused"),
+    [
+        (["all:/data"], ["up:/data/up"], ["all:/data"], True),
+        (["all:/data"], [], ["up:/data/up", "all:/data"], True),
+        (["all:/data", "up:/data/up"], ["up:/data/up"], ["all:/data"], False),
+        (["all:/data"], ["/etc/key:/data/key:ro"], ["all:/data"], False),
+        (["all:/data"], ["all:/data", "up:/data/up"], [], False),
+        (["pg17:/data"], ["pg16:/data"], [], False),
+    ],
+)
+def test_only_an_outdated_copy_stops_a_rollback(running, named, seeded, is_refused):
+    with pytest.raises(ConflictError) if is_refused else nullcontext():
+        reject_outdated_mounts("web", running, ServiceVersion(spec=make_spec(*named)), seeded)
+
+
+@pytest.mark.parametrize(("planned", "is_advised"), [("all:/data", False), ("other:/data/up", True)])
+def test_widening_does_not_advise_to_mount_the_inner_volume_again(planned, is_advised):
+    running = make_spec("up:/data/up")
+
+    (note,) = check_detached_volumes("web", running, make_spec(planned), running)
+
+    assert ("up:/data/up" in note["message"]) == is_advised
 
 
 def make_backend(seeded: Sequence[str] = (), declared: Sequence[Sequence[str]] = ((), ())) -> mock.Mock:
