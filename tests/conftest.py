@@ -78,6 +78,14 @@ def held(tmp_path: Path) -> Path:
     return file
 
 
+@pytest.fixture
+def usual_umask() -> Iterator[None]:
+    """Let all users read new files, for a test that tells private files from others."""
+    previous = os.umask(0o022)
+    yield
+    os.umask(previous)
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--shuffle", type=int, metavar="SEED", help="shuffle the files, and the tests of each file"

@@ -69,6 +69,7 @@ def test_finds_the_commit_and_uncommitted_changes(tmp_path: Path) -> None:
     assert find_commit(write_files(tmp_path, {"a": "edited"})) == f"{commit}-dirty"
 
 
+@pytest.mark.usefixtures("usual_umask")
 async def test_private_files_stay_private(tmp_path: Path) -> None:
     source = write_files(tmp_path / "source", {"key": "same", "page": "same"})
     (source / "key").chmod(0o600)

@@ -119,6 +119,7 @@ def link_directory(folder: Path) -> None:
         lambda folder: os.link(folder / "lib/same", folder / "second name"),
     ],
 )
+@pytest.mark.usefixtures("usual_umask")
 async def test_file_that_a_program_has_changed_stays_in_its_folder(
     service: Service, change: Callable[[Path], None]
 ) -> None:

@@ -123,6 +123,7 @@ def test_corrupt_archive_creates_no_folder(tmp_path: Path, pack: bytes) -> None:
     assert FolderStore(tmp_path / "root").list_names() == [name]
 
 
+@pytest.mark.usefixtures("usual_umask")
 async def test_copy_preserves_names_links_and_modes(tmp_path: Path) -> None:
     names = ("привет/мир.py", "日本語.txt", "e\u0301", "\u00e9", "a b\n\\c", "-rf", "مرحبا", "run")
     source = write_files(tmp_path / "source", {name: name for name in names})
