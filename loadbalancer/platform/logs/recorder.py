@@ -3,12 +3,16 @@
 Each instance has a budget of bytes. When that is used up, the recorder pauses and then continues with the
 newest lines, so a flood costs little CPU time, and the last lines before a crash are still kept. The backend
 marks the gap.
+
+The output of a sample's containers also goes to the load balancer's log, as that of every process does.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import suppress
 
+from loadbalancer.backends.output_logger import OutputLogger
+from loadbalancer.config.services import is_sample_or_variant
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.health.log_filter import HeartbeatLogFilter
 from loadbalancer.fleet.model.instance import Instance, OutputSource
@@ -34,6 +38,9 @@ MAX_CHUNK_BYTES = 32 * 1024
 
 BACKLOG_LINES = 10_000
 """How many lines are requested that a process wrote before the recorder started."""
+
+EVENT_PREFIX = '{"event": '
+"""The start of a sample's JSON events, which are only archived. `bookings` writes one for each request."""
 
 CLOSE_TIMEOUT_SECONDS = 0.2
 """How long `close` waits for the lines that a backend has already read."""
@@ -123,6 +130,7 @@ class LogRecorder:
                 position = await self._archive.read_position(origin.instance)
 
         classifier = _LineClassifier(instance)
+        logger = OutputLogger(origin.hostname) if _is_sample_container(instance) else None
         budget: float = BURST_BYTES
         updated_at = clock()
         async for lines in feed.read(position):
@@ -130,7 +138,7 @@ class LogRecorder:
             updated_at = clock()
 
             for chunk in _group(origin, classifier.classify(lines)):
-                self._archive.append(chunk)
+                self._write(chunk, logger)
                 budget -= chunk.size
 
             # A replica that has used up its budget is not read for a while, and its backlog is then skipped.
@@ -141,7 +149,18 @@ class LogRecorder:
                     budget = MAX_EXIT_BYTES
 
         for chunk in _group(origin, classifier.finish()):
-            self._archive.append(chunk)
+            self._write(chunk, logger)
+
+    def _write(self, chunk: Chunk, logger: OutputLogger | None) -> None:
+        if logger is not None and chunk.kind is OutputKind.REGULAR:
+            logger.write([line.text for line in chunk.lines if not line.text.startswith(EVENT_PREFIX)])
+        self._archive.append(chunk)
+
+
+def _is_sample_container(instance: Instance) -> bool:
+    """Return whether a replica runs a sample's image. The job runner logs the output of jobs itself."""
+    spec = instance.version.spec
+    return bool(spec.image) and is_sample_or_variant(spec) and not instance.identity.is_job
 
 
 class _LineClassifier:
