@@ -26,8 +26,9 @@ DATA_PATH_TESTS += $(wildcard $(patsubst %,tests/e2e/*/test_%.py,$(DATA_PATH_TOP
 FILES_FOR_TESTS := server analysis tests tools pyproject.toml
 # uv installs much faster than pip. If it is not on the PATH, it is installed into the virtual environment first.
 UV     := $(or $(shell command -v uv),$(BIN)/uv)
+INSTALL := $(UV) pip install --quiet --python $(BIN)/python
 # The lock files are complete, so no dependencies are resolved.
-SYNC   := $(UV) pip install --quiet --python $(BIN)/python --no-deps
+SYNC   := $(INSTALL) --no-deps
 # Trust the system's CA certificates, as pip does.
 export UV_SYSTEM_CERTS := true
 # Allow bytecode caching, so that replicas do not each recompile every module.
@@ -203,9 +204,10 @@ $(BIN)/uv: $(VENV)/.created
 	@[ -x $@ ] || $(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements/uv.lock
 	@touch $@
 
-$(VENV)/.installed: requirements/build.lock requirements/runtime.lock pyproject.toml $(VENV)/.created | $(UV)
+$(VENV)/.installed: requirements/build.lock requirements/runtime.lock server/requirements.txt pyproject.toml $(VENV)/.created | $(UV)
 	@$(SYNC) --require-hashes -r requirements/build.lock -r requirements/runtime.lock
 	@$(SYNC) --no-build-isolation --editable .
+	@$(INSTALL) --constraint requirements/server.lock -r server/requirements.txt
 	@touch $@
 
 # Each lock file extends the previous one without changing its versions.

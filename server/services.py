@@ -12,6 +12,8 @@ from quart import Quart
 
 DEFAULT_SERVICE = "home"
 
+_PACKAGES_OF_EXTRAS = ("aiosqlite", "asyncpg", "greenlet", "msgspec", "sqlalchemy")
+
 
 @dataclass(frozen=True)
 class SampleService:
@@ -50,9 +52,12 @@ def create_service_app(name: str, server_id: str) -> Quart:
     try:
         create = cast(Callable[[str], Quart], import_module(service.module).create_app)
     except ModuleNotFoundError as error:
-        if not service.extra:
+        package = (error.name or "").partition(".")[0]
+        if package == "server":  # The traceback shows which import is misspelled.
             raise
-        raise ServiceConfigError(
-            f"{error}: the service '{name}' needs the extra '{service.extra}' of loadbalancer"
-        ) from None
+
+        advice = "add its package to server/requirements.txt"
+        if service.extra and package in _PACKAGES_OF_EXTRAS:
+            advice = f"the service '{name}' needs the extra '{service.extra}' of loadbalancer"
+        raise ServiceConfigError(f"{error}: {advice}") from None
     return create(server_id)

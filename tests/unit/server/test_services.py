@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from server.greeting import ADJECTIVES, NOUNS, format_greeting, generate_display_name
-from server.services import SERVICES, ServiceConfigError, create_service_app
+from server.services import SERVICES, SampleService, ServiceConfigError, create_service_app
 
 
 def test_display_name_is_deterministic() -> None:
@@ -85,3 +85,13 @@ def test_missing_library_exits_with_one_line_error(service: str, library: str, p
     assert library in ended.stderr
     assert re.search(pattern, ended.stderr)
     assert ended.stderr.count("\n") == 1
+
+
+@pytest.mark.parametrize("extra", ["", "cluster"])
+def test_missing_package_of_an_edited_sample_names_the_requirements(tmp_path, monkeypatch, extra):
+    (tmp_path / "edited_sample.py").write_text("import absent_package\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setitem(SERVICES, "home", SampleService("edited_sample", extra))
+
+    with pytest.raises(ServiceConfigError, match=r"absent_package.*server/requirements\.txt"):
+        create_service_app("home", "a")
