@@ -1,11 +1,13 @@
 # Runs the load balancer, which starts its own replicas. Run `docker compose up`, then `curl http://localhost:5000/rep`.
 services:
   lb:
-    image: loadbalancer:latest
+    # The images are tagged with the project's name, so that each clone runs its own code. A build also moves `latest`.
+    image: loadbalancer:${LOADBALANCER_TAG:-${COMPOSE_PROJECT_NAME}}
     pull_policy: never # No registry has this image, so Compose builds it if it is missing.
     build:
       context: .
       dockerfile: Dockerfile.lb
+      tags: ["loadbalancer:latest"]
       args:
         BASE_IMAGE: ${BASE_IMAGE:-python:3.13-slim}
         # For production, set this to 1 in `.env`. The build then takes minutes, and a request half the CPU time.
@@ -27,13 +29,15 @@ services:
       LOADBALANCER_COMMAND_PREFIX: docker compose exec lb # for the commands that the log suggests
       # `up --build` deploys a new build of this image, and `down -v` resets a fleet that has run only a sample.
       LOADBALANCER_BUILT_IMAGE: loadbalancer-server:latest
+      # This image takes its place if another clone has built it last.
+      LOADBALANCER_PROJECT_IMAGE: loadbalancer-server:${LOADBALANCER_TAG:-${COMPOSE_PROJECT_NAME}}
       # The health check waits until the replicas serve, and fails if they cannot. So does `up --wait`.
       LOADBALANCER_START_FILE: /tmp/loadbalancer.start
     healthcheck:
       timeout: 10m
       start_period: 1s
     volumes:
-      - /var/run/docker.sock:/var/run/docker.sock
+      - ${LOADBALANCER_DOCKER_SOCKET:-/var/run/docker.sock}:/var/run/docker.sock # rootless Docker has another path
       - certificates:/var/lib/loadbalancer # ACME certificates, static files, logs, and image layers during an upload
     restart: unless-stopped
     # This must exceed --drain-timeout plus --stop-timeout, because the load balancer stops its replicas first.
@@ -55,13 +59,15 @@ services:
       - SETPCAP
       - KILL # lets an init process forward signals to that user
 
-  # Compose only builds this image; the load balancer starts the containers.
+  # Compose only builds this image; the load balancer starts the containers. Those of `--scale server=N` get no
+  # requests, so use /add or LB_REPLICAS instead.
   server:
-    image: loadbalancer-server:latest
+    image: loadbalancer-server:${LOADBALANCER_TAG:-${COMPOSE_PROJECT_NAME}}
     pull_policy: never
     build:
       context: .
       dockerfile: Dockerfile.server
+      tags: ["loadbalancer-server:latest"]
       args:
         BASE_IMAGE: ${BASE_IMAGE:-python:3.13-slim}
     deploy:
@@ -70,7 +76,7 @@ services:
   # The benchmark: `docker compose run --rm load --concurrency 10000`. It uses the project's network, because
   # Docker's forwarder for the published port may not survive so many connections.
   load:
-    image: loadbalancer:latest
+    image: loadbalancer:${LOADBALANCER_TAG:-${COMPOSE_PROJECT_NAME}}
     pull_policy: never
     profiles: [load]
     # There is no `depends_on`, because Compose would recreate a load balancer that was started with other variables.

@@ -22,6 +22,7 @@ def test_rolling_update_of_load_balancers_fails_no_request() -> None:
     (commands,) = re.findall(r"^(for old in .*?)```", manual, re.DOTALL | re.MULTILINE)
     ports = (15_870, 15_871)  # below those that tests and replicas draw
     options = {"LB_STANDBY": "true", "LB_PUBLISH": f"127.0.0.1:{ports[0]}-{ports[1]}", "LB_VOLUME": "data:/d"}
+    options["LOADBALANCER_TAG"] = "latest"
     project = ComposeProject(**options)
     project.port = ports[0]
 

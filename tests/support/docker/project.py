@@ -27,7 +27,8 @@ class ComposeProject:
         self.port = free_port()
         self._file = ("--env-file", str(checkout / "server" / service / "fleet.env")) if service else ()
         self._checkout = checkout
-        self._variables = variables
+        # All projects share the images that were built once, unless a test sets this variable to "".
+        self._variables = {"LOADBALANCER_TAG": "latest", **variables}
 
     def run(self, *args: str, **variables: str) -> str:
         """Run a command of Compose, with further variables, and return its output."""
@@ -59,6 +60,8 @@ class ComposeProject:
             docker("rm", "--force", *left)
         networks = docker("network", "ls", "--quiet", "--filter", f"name={self.name}").split()
         remove_fleet_state(self.fleet)
+        if not self._variables["LOADBALANCER_TAG"]:
+            docker("rmi", f"loadbalancer:{self.name}", f"loadbalancer-server:{self.name}")
         assert (left, remove_networks(*networks)) == ([], []), "down leaves nothing behind"
 
     def call(self, method: str, path: str, body: Any = None, **headers: str) -> HttpResponse:
