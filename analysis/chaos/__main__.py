@@ -55,6 +55,12 @@ PARALLEL_FAULTS = 3
 
 PAGE_WIDTH = 140
 
+RESULTS_START, RESULTS_END = "<!-- chaos results -->", "<!-- end of chaos results -->"
+"""Only the part of the page between these two lines is generated."""
+
+TABLE_HEAD = """| Fault | Requests | Failed | Not 200 | Recovery, processes | Recovery, containers |
+|---|---|---|---|---|---|"""
+
 Outcomes = dict[str, list[FaultResult]]
 """The results of one fault on each backend."""
 
@@ -157,95 +163,17 @@ def format_unfinished_row(fault: str) -> str:
     return f"| {fault} | — | **did not finish** | — | — | — |"
 
 
-REPORT_TEMPLATE = """# Fault tolerance
-
-This page counts the requests that fail when something goes wrong. [Health](health.md) has the rules behind the results.
-
-## Compared with HAProxy and nginx
-
-![The failed requests of this load balancer, HAProxy and nginx in nine scenarios](../../analysis/results/bench/sick-replicas.svg)
-
-- **This load balancer is ahead where only a restart helps**, because HAProxy and nginx restart nothing.
-- **It loses more requests to a stuck replica**, which passes its heartbeats and completes no request. HAProxy and nginx keep counting an
-  abandoned request as load, so they avoid that replica sooner. The exception is nginx with hashing, which has no load bound. Both also
-  retry a request after a response timeout.
-- **Its defaults lose more in three further scenarios**: one replica gives 500, all heartbeats give 503, and an overload. The options bring
-  it level with HAProxy there. nginx still loses the fewest requests to a replica that gives 500.
-
-| Load balancer | Configuration |
-|---|---|
-| this, defaults | only the hash key or the response timeout that a scenario names |
-| this, options | also `fail-open = true` and `retry-on = "500,502,503,504"` |
-| HAProxy | `leastconn` or bounded hashing, active checks, `observe layer7`, `retry-on all-retryable-errors`, and unchecked backup servers |
-| nginx | `least_conn` or hashing, `proxy_next_upstream` for the same statuses, `proxy_ignore_client_abort`, and backup servers where possible |
-
-Each load balancer has its own mock replicas, and gets the same requests at the same times, for about 20 or 40 s. A request has failed
-unless it gets 200 within 3 s. Where one replica gives 500, a tenth of the requests are POSTs, which nobody retries. Where only the heartbeats
-fail, they do so for 15 s, in which pages work but no replica can start. In the overload, clients wait 5 s, and all but the defaults allow
-eight requests for each replica.
-
-The [full results](../../analysis/results/bench/sick-replicas.md) name the commit, the hardware and the conditions, and
-[`contenders.py`](../../analysis/bench/sick_replicas/contenders.py) has the configurations. This command needs `haproxy` and `nginx`, and
-writes the results and the chart in about six minutes:
-
-```sh
-python -m analysis.bench.sick_replicas --report analysis/results/bench
-```
-
-## Chaos tests
-
-The chaos tests inject faults under load and count the failed requests.
-
-{method}
-
-Each run has its own load balancer with three replicas and the default options. It gets {rate:g} idempotent requests per second in an open
-loop. {parallel}
-
-- *Requests* is the sum over all runs on both backends.
-- *Failed* counts the unsuccessful requests that the load balancer should have served, for example by retrying them.
-- *Not 200* counts all unsuccessful requests, by status or client error. It includes unavoidable failures: no load balancer was running, or
-  no replica was available for longer than `--queue-timeout`.
-- *Recovery* is the median (and maximum) time until all replicas are back in rotation. It is measured from the fault. If the Docker
-  Engine was unreachable, it is measured from the moment at which the engine responds again.
-
-| Fault | Requests | Failed | Not 200 | Recovery, processes | Recovery, containers |
-|---|---|---|---|---|---|
-{rows}
-
-- **SIGSTOP:** requests are retried on another replica once missed heartbeats show that theirs is frozen. They get 504 only if
-  `--response-timeout` expires first.
-- **A replica that hangs by itself** looks [busy](health.md#busy-or-dead) rather than dead. The request that it is
-  handling therefore gets 504 after `--response-timeout`. In this row, *Recovery* ends when a temporary replacement starts serving.
-- **The deployment tests** use four replicas and a 3 s drain timeout. In these rows, *Recovery* is the duration of the deployment. *Failed*
-  also counts WebSockets closed early, replicas missing from the rotation, and leftover versions or containers. The responses with status
-  500 come from the canary of the faulty version.
-- **docker restart** uses `--on-exit keep` and the image `loadbalancer:latest`. *Recovery* is the time between the first and last failed
-  request. The minimal server shows how much of that is due to Docker.
-- **The tests of hot restarts and SIGTERM** use three clients that send POST requests and never retry. One client uses HTTP/1.1, one uses
-  HTTP/2, and one opens a new connection for each request. In these rows, *Recovery* is the duration of the slowest request. A run also
-  fails if a replica is replaced, a command reports a wrong exit status, or the load balancer leaks memory or file descriptors. After
-  SIGTERM, the clients keep sending until just before the worker exits.
-- **SIGKILL at a random moment** has no load. *Failed* counts the replicas that were lost or ran twice after any of the kills.
-
-### Run the tests
-
-```sh
-LOADBALANCER_COMPILE=1 docker compose build
-make chaos ARGS="--report docs/reference/fault-tolerance.md"
-```
-
-These commands write this page, without the rows *engine restarted*. `--only TEXT` runs the faults whose names contain that text, and
-`--backend process` needs no Docker. The page keeps its other rows only if they have the same commit, machine and number of runs.
-
-To add a row for a restart of the Docker Engine, pass a command that restarts it and waits until it responds:
-`--only "engine restarted" --restart-engine COMMAND --restarted ", containers gone"`. The containers are kept if the engine has
-`live-restore`.
-"""  # noqa: E501 - the lines of a Markdown page
+def _split_page(page: Path) -> tuple[str, str, str]:
+    """Return the text before the results, the results, and the text after them."""
+    text = page.read_text() if page.exists() else ""
+    before, _, rest = text.partition(RESULTS_START)
+    results, _, after = rest.partition(RESULTS_END)
+    return before, results, after or "\n"
 
 
 def merge_rows(page: Path, rows: list[str]) -> list[str]:
     """Merge new rows into those of an existing report, replacing rows for the same fault."""
-    section = page.read_text().rpartition("## Chaos tests")[2] if page.exists() else ""
+    _, section, _ = _split_page(page)
     earlier = [line for line in section.splitlines() if line.startswith("| ")]
     by_fault = {_get_fault_name(line): line for line in [*earlier, *rows]}
     return [line for name, line in by_fault.items() if name.lower() != "fault"]
@@ -274,24 +202,27 @@ def describe_method(runs: int = RUNS) -> str:
 
 
 def format_report(rows: list[str], method: str = "", parallel: int = PARALLEL_FAULTS) -> str:
-    """Format the report page.
+    """Format the generated part of the page.
 
     Args:
         method: The result of `describe_method`.
         parallel: The number of faults that ran at once.
     """
     sharing = f"Up to {parallel} faults share the cores, so a recovery takes longer than on an idle machine."
-    return REPORT_TEMPLATE.format(
-        method=method or describe_method(),
-        rate=REQUESTS_PER_SECOND,
-        parallel=sharing if parallel > 1 else "One fault runs at a time.",
-        rows="\n".join(rows),
+    setup = (
+        "Each run has its own load balancer with three replicas and the default options. It gets "
+        f"{REQUESTS_PER_SECOND:g} idempotent requests per second in an open loop. "
+        f"{sharing if parallel > 1 else 'One fault runs at a time.'}"
     )
+
+    table = "\n".join([TABLE_HEAD, *rows])
+    return "\n\n".join([method or describe_method(), textwrap.fill(setup, PAGE_WIDTH), table])
 
 
 def update_page(page: Path, rows: list[str], method: str, parallel: int = PARALLEL_FAULTS) -> None:
     """Write `rows` to the report. Its earlier rows stay only if they were measured with the same `method`."""
-    if page.exists() and method in page.read_text():
+    before, earlier, after = _split_page(page)
+    if method in earlier:
         rows = merge_rows(page, rows)
 
     # The faults finish in any order. Those that restart the engine are not in this list, and come last.
@@ -299,7 +230,8 @@ def update_page(page: Path, rows: list[str], method: str, parallel: int = PARALL
     positions = {name: position for position, name in enumerate(names)}
     rows = sorted(rows, key=lambda row: positions.get(_get_fault_name(row), len(names)))
 
-    page.write_text(format_report(rows, method, parallel))
+    results = format_report(rows, method, parallel)
+    page.write_text(f"{before}{RESULTS_START}\n\n{results}\n\n{RESULTS_END}{after}")
 
 
 def main() -> int:
@@ -313,7 +245,7 @@ def main() -> int:
     parser.add_argument("--only", default="", help="inject only the faults whose names contain this text")
     parser.add_argument("--restart-engine", default="", help="command that restarts the Docker Engine")
     parser.add_argument("--restarted", default="", help="suffix for the name of the 'engine restarted' fault")
-    parser.add_argument("--report", type=Path, help="page to write the report to")
+    parser.add_argument("--report", type=Path, help="page whose results to update")
     options = parser.parse_args()
     backends = BACKENDS if options.backend == "both" else (options.backend,)
     if options.parallel < 1 or options.repeat < 1:

@@ -5,7 +5,10 @@ from pathlib import Path
 
 import pytest
 
+from analysis import CHECKOUT
 from analysis.chaos.__main__ import (
+    RESULTS_END,
+    RESULTS_START,
     describe_method,
     format_row,
     format_unfinished_row,
@@ -77,3 +80,15 @@ def test_the_page_keeps_only_rows_of_the_same_commit_and_number_of_runs(tmp_path
     update_page(page, [kill], describe_method(3))
     assert merge_rows(page, []) == [kill]
     assert "ran 3 times" in " ".join(page.read_text().split())
+
+
+def test_new_results_leave_the_prose_of_the_manual_alone(tmp_path: Path) -> None:
+    page = tmp_path / "page.md"
+    text = (CHECKOUT / "docs/reference/fault-tolerance.md").read_text()
+    page.write_text(text)
+
+    row = format_row("none", {})
+    update_page(page, [row], "The method.")
+    assert merge_rows(page, []) == [row]
+    assert page.read_text().startswith(text[: text.index(RESULTS_START)])
+    assert page.read_text().endswith(text[text.index(RESULTS_END) :])
