@@ -16,6 +16,7 @@ from tests.support.releases import (
     WITH_DATA_BACKUPS,
     WITH_LIVE_BACKUPS,
     WITH_MIDDLEWARE,
+    WITH_PROBATION,
     WITH_PROCESS_TYPES,
     WITH_PROJECTS,
     WITH_WHOLE_CHANGES,
@@ -32,6 +33,7 @@ TUTORIAL_TESTS = {
         WITH_WHOLE_CHANGES: "tests/docker/test_django_tutorial.py",
         WITH_DATA_BACKUPS: "tests/docker/test_django_tutorial.py",
         WITH_LIVE_BACKUPS: "tests/docker/test_django_tutorial.py",
+        WITH_PROBATION: "tests/docker/test_django_tutorial.py",
     },
     "without Docker": {
         WITH_PROCESS_TYPES: "tests/extended/test_django_tutorial.py",
@@ -40,6 +42,7 @@ TUTORIAL_TESTS = {
         WITH_WHOLE_CHANGES: "tests/e2e/guides/test_django_tutorial.py",
         WITH_DATA_BACKUPS: "tests/e2e/guides/test_django_tutorial.py",
         WITH_LIVE_BACKUPS: "tests/e2e/guides/test_django_tutorial.py",
+        WITH_PROBATION: "tests/e2e/guides/test_django_tutorial.py",
     },
 }
 """For each variant of the Django tutorial, the test file of each release that has that variant."""

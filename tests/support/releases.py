@@ -46,7 +46,17 @@ WITH_DATA_BACKUPS = "55fbeba0"
 WITH_LIVE_BACKUPS = "c8a0b595"
 """1.5.0, the first release whose backups contain running databases."""
 
-WITH_HOT_RESTART = (WITH_PROJECTS, WITH_BACKUPS, WITH_WHOLE_CHANGES, WITH_DATA_BACKUPS, WITH_LIVE_BACKUPS)
+WITH_PROBATION = "5a082d78"
+"""1.6.0, the first release that restarts stuck replicas."""
+
+WITH_HOT_RESTART = (
+    WITH_PROJECTS,
+    WITH_BACKUPS,
+    WITH_WHOLE_CHANGES,
+    WITH_DATA_BACKUPS,
+    WITH_LIVE_BACKUPS,
+    WITH_PROBATION,
+)
 """The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
 
 WITH_IMPORT_ALIASES = (WITH_MIDDLEWARE, WITH_PROCESS_TYPES, *WITH_HOT_RESTART)
