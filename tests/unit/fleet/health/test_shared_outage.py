@@ -1,6 +1,7 @@
 """While all heartbeats fail, one replica is replaced, unless the others serve nobody for too long."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +17,7 @@ from tests.support.fleet.deployments import QUICK_DEPLOYMENT
 from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
+    make_service,
     run,
     running_fleet,
     running_service,
@@ -242,3 +244,32 @@ async def test_recovered_replica_says_that_it_was_not_ready():
         await wait_until(lambda: upstream_names(fleet), within=5)
 
         assert "was not ready" in fleet.replica_set.members()[0].reason
+
+
+@each_status
+@each_size
+def test_restart_of_the_load_balancer_costs_no_further_replica(outcome, replicas):
+    async def body():
+        backend = FakeBackend()
+        former, _ = make_service(backend, replicas=replicas, start=30)
+        await former.open()
+        await wait_until(lambda: len(upstream_names(former.fleet)) == replicas, within=5)
+
+        # The trial runs, but never passes a heartbeat either.
+        backend.engine.reports = Mock(get=Mock(return_value=outcome))
+        await advance_time(40)
+        spared = list_serving(former)
+        assert len(spared) == replicas - 1
+        await former.close(keep=True)
+
+        service, _ = make_service(FakeBackend(engine=backend.engine), replicas=replicas, start=30)
+        await service.open(spared)
+        await advance_time(40)
+        assert list_serving(service) == spared
+        await service.close()
+
+    def list_serving(service):
+        instances = (replica.serving_instance for replica in service.fleet.replica_set.replicas)
+        return {instance.address for instance in instances if instance is not None}
+
+    run(body())
