@@ -7,7 +7,7 @@ Replica N stands for the Nth URL, because `weights` names a server by its positi
 must stay with a server when its position changes, so they follow a ring number that the version stores.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import chain, count
 
 from loadbalancer.api.error_codes import ErrorCode
@@ -45,6 +45,34 @@ def moves_servers(first: ServiceSpec, second: ServiceSpec) -> bool:
     """Return whether a URL has different positions in two specs, and so passes to another replica."""
     positions = {url: position for position, url in enumerate(first.upstream)}
     return any(positions.get(url, position) != position for position, url in enumerate(second.upstream))
+
+
+def describe_moved_weights(
+    old: ServiceSpec, new: ServiceSpec, old_weights: Mapping[str, int], new_weights: Mapping[str, int]
+) -> str:
+    """Return a warning if a server gets another weight only because its position changes, and otherwise an
+    empty string. A user who has edited `weights` too is assumed to know.
+    """
+    if old_weights != new_weights:
+        return ""
+
+    by_position = {name.rpartition("-")[2]: weight for name, weight in new_weights.items()}
+
+    def get_weight(spec: ServiceSpec, url: str) -> int:
+        return by_position.get(str(spec.upstream.index(url) + 1), 1)
+
+    changes = [
+        f"{url} from {get_weight(old, url)} to {get_weight(new, url)}"
+        for url in new.upstream
+        if url in old.upstream and get_weight(old, url) != get_weight(new, url)
+    ]
+    if not changes:
+        return ""
+
+    return (
+        f"`weights` names positions in `upstream`, so this list changes the weight of {', '.join(changes)}; "
+        "edit `weights` if you did not intend that"
+    )
 
 
 def check_own_replicas(version: ServiceVersion | None, command: str) -> None:

@@ -20,10 +20,12 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.procfile import describe_postdeploy
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
+from loadbalancer.config.values.types import parse_weights
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backend import FullBackend, resolve_version
 from loadbalancer.fleet.model.container_data import RestartGuard
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
+from loadbalancer.fleet.model.external import describe_moved_weights
 from loadbalancer.platform.deploy.detached_data import DetachedData, find_detached_data
 from loadbalancer.platform.deploy.new_hosts import NewHostCheck
 from loadbalancer.platform.deploy.new_volumes import inherit_seeded_volumes, seed_volumes
@@ -185,6 +187,7 @@ class VersionPreparation:
             return new
 
         self._warn_about_skipped_commands(new, carried.rebuild_note)
+        self._warn_about_moved_weights(new, desired)
         await self._seed_volumes(new, config.options.disposable)
         await self._run_build_and_release(new, desired, config, before, timeout)
         await self._store_static_files(new)
@@ -270,6 +273,17 @@ class VersionPreparation:
             # What these commands have written is no data, because the folder has not served yet.
             if version.spec.files and version.spec.files not in built:
                 await self._backend.folders().mark_built(version.spec.files)
+
+    def _warn_about_moved_weights(self, new: ServiceVersion, desired: DesiredFleet) -> None:
+        def get_weights(version: int | None) -> dict[str, int]:
+            return parse_weights(desired.get_settings(version).options.get("weights", ""))
+
+        old = get_spec(desired.current_version)
+        if note := describe_moved_weights(
+            old, new.spec, get_weights(desired.current), get_weights(new.number)
+        ):
+            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
+            self._add_note(note)
 
     def _add_note(self, note: str) -> None:
         self.note = f"{self.note}; {note}" if self.note else note

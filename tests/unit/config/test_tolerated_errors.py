@@ -146,3 +146,13 @@ def test_weight_of_a_missing_external_server_is_a_warning(table, prefix):
     (warning,) = load(f'{text}weights = "{prefix}-3=5"').warnings
     assert f"{prefix}-3" in warning.message
     assert not warning.is_rejected
+
+
+@pytest.mark.parametrize(
+    ("name", "count"),
+    [("Shop-2", 1), ("shop2", 1), ("sohp-2", 1), ("server-2", 1), ("shop-9", 0), ("large-2", 0)],
+)
+def test_misspelled_name_in_weights_is_a_warning(name, count):
+    warnings = load(f'{SHOP}weights = "{name}=3"').warnings
+    assert len(warnings) == count
+    assert all("shop-2" in warning.message and not warning.is_rejected for warning in warnings)

@@ -186,3 +186,21 @@ async def test_rollback_is_advised_only_if_it_drops_the_server_that_is_down(worl
 
         (problem,) = (await world.call("GET", "/shop/status"))["problems"]
         assert ("rollback" in problem["remedy"]) is is_advised
+
+
+@scenario
+async def test_weight_that_passes_to_another_server_is_reported(world):
+    async def change(hosts, weights):
+        await apply(world, table(*hosts) + f'weights = "{weights}"')
+        return (await world.call("GET", "/shop/deploy")).get("note", "")
+
+    with simulate_network(world):
+        await world.start(table(A, B, C) + 'weights = "shop-1=3"')
+        await world.settle()
+
+        note = await change([B, C], "shop-1=3")
+        assert B in note
+        assert C not in note
+
+        assert await change([B, A, C], "shop-1=3") == ""
+        assert await change([A, B, C], "shop-2=3") == ""
