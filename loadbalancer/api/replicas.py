@@ -1,5 +1,7 @@
 """The responses about replicas, process types and autoscaling."""
 
+from typing import NotRequired
+
 from typing_extensions import TypedDict
 
 
@@ -33,6 +35,8 @@ class ReplicaState(TypedDict):
     load: str
     reason: str | None
     node: str | None
+    condition: NotRequired[str | None]
+    """`ejected`, `stuck`, `unhealthy` or `down`, shown in place of `state`. Servers up to 1.6.0 omit it."""
 
 
 class FleetState(TypedDict):

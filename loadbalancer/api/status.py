@@ -173,6 +173,9 @@ class ServiceSummary(TypedDict):
     """Where visitors reach the service. The host `*` stands for the server. Servers before 1.2.0 omit it."""
     is_moved: NotRequired[bool]
     """Whether `backup --move` keeps its replicas stopped. Servers before 1.5.0 omit it."""
+    retries: NotRequired[int]
+    """The number of retries in the last minute. Servers up to 1.6.0 omit it, and `hedges` too."""
+    hedges: NotRequired[int]
 
 
 class StatusReport(TypedDict):

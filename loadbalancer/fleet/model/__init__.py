@@ -22,6 +22,7 @@ The modules, in reading order:
 - `process_plan`: which process types run, and which workers to add and remove.
 - `output_tail`: reads the last output of a running instance.
 - `heartbeat_log`: a replica's latest heartbeat results, for the dashboard.
+- `replica_health`: how sick a replica is.
 - `replica_load`: the load that a replica reports.
 - `shared_secret`: the secret shared by the replicas and the load balancer.
 - `container_data`: the files that a container has written outside its named volumes.

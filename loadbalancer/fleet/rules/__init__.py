@@ -8,6 +8,7 @@ The modules, in reading order:
 - `shared_outage`: limits how long replicas are kept while all heartbeats fail.
 - `outlier_detection`: finds replicas that fail more often than the others.
 - `stuck_detection`: finds replicas that pass heartbeats but complete no request.
+- `unanswered_requests`: the evidence that a replica leaves some of its requests unanswered.
 - `failure_rates`: a statistical comparison of two failure rates.
 - `autoscale_policy`: computes the replica count from the load.
 - `reason_codes`: failure reasons with stable codes.

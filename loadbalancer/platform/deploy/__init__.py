@@ -13,6 +13,7 @@ The modules, in reading order:
 - `page_checker`: compares the pages of a new version with those of the old one.
 - `old_version`: starts the old version for that comparison, after a restart.
 - `page_request`: requests one of the `check-paths` from a replica.
+- `stuck_canaries`: finds new replicas that leave requests unanswered.
 - `version_stats`: request outcomes for the old and the new version.
 - `group`: a service's part in a change that it shares with other services.
 - `group_decision`: what a service must do because of the other services in its change.

@@ -102,4 +102,6 @@ def serialize_service(service: ServiceSummary) -> status.ServiceSummary:
         "deploying": service.deploying,
         "urls": list(service.urls),
         "is_moved": service.is_moved,
+        "retries": service.retries,
+        "hedges": service.hedges,
     }

@@ -43,7 +43,7 @@ from loadbalancer.platform.routes.services import has_service_prefix
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.deployment import Deployment
 from loadbalancer.platform.status.cron_problems import list_cron_problems
-from loadbalancer.platform.status.diagnosis import Diagnosis
+from loadbalancer.platform.status.diagnosis import Diagnosis, ServiceStatus
 from loadbalancer.platform.status.problems import (
     ServiceConfigProblem,
     describe_config_warning,
@@ -69,6 +69,7 @@ from loadbalancer.platform.status.summary import (
     get_severity,
     summarize_middleware,
 )
+from loadbalancer.platform.status.unanswered_warning import find_unanswered_warning
 from loadbalancer.platform.status.urls import (
     find_worst_certificate,
     format_routes,
@@ -286,6 +287,11 @@ def _find_service_warnings(service: Service, row: ServiceSummary) -> Iterator[St
 
     yield from list_cron_problems(name, service.name, row.cron)
 
+    # In any other state, the diagnosis has a better explanation.
+    members = service.fleet.replica_set.members()
+    if row.state is ServiceStatus.SERVING and (unanswered := find_unanswered_warning(name, members)):
+        yield unanswered
+
     for replica in service.fleet.replica_set.all_replicas:
         for instance in replica.instances:
             # An instance that has never served belongs to a failed start, which is reported as such.
@@ -346,6 +352,7 @@ def _summarize_service(
 
     state = get_effective_status(diagnosis.state, certificate)
     deployment = desired.preparing or desired.running
+    attempts = sampler.monitor.retries.get_counts()
     return ServiceSummary(
         service=service.name,
         addresses=format_routes(service),
@@ -358,6 +365,8 @@ def _summarize_service(
         up=fleet.replica_set.count_by_state()["up"],
         version=fleet.version.number if fleet.version else 0,
         traffic=sampler.rates.get_traffic(),
+        retries=attempts.retries,
+        hedges=attempts.hedges,
         certificate=certificate,
         has_web=served_by is not ServedBy.NOTHING,
         served_by=served_by,

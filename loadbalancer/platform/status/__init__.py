@@ -8,6 +8,8 @@ The modules, in reading order:
 - `summary`: the summary of a service, and the type of a problem.
 - `problems`: lists the problems of all services, with suggested fixes.
 - `cron_problems`: describes the problems of cron jobs. No I/O.
+- `unanswered_warning`: warns if all replicas leave requests unanswered.
+- `retries`: counts the recent retries and hedges.
 - `urls`: the URLs of a service, and its certificates.
 - `verdict`: puts the overall status into one line.
 - `ready_announcement`: ends the log of a start with the addresses to open.

@@ -144,6 +144,7 @@ class DiagnosisInputs:
         is_shared_outage: Whether all replicas fail their heartbeats, so that only one is replaced.
         fail_open: Whether the option `fail-open` is set.
         may_fail_open: Whether a replica is not ready, but could serve requests under that option.
+        status_retries: The retries due to `retry-on` in the last minute, or 0 if they have stopped.
     """
 
     service: str = ""
@@ -172,6 +173,7 @@ class DiagnosisInputs:
     is_shared_outage: bool = False
     fail_open: bool = False
     may_fail_open: bool = False
+    status_retries: int = 0
 
     def suggest(self, goal: str, name: str, *arguments: str) -> Remedy:
         """Return the remedy that runs a command on this service."""
@@ -278,7 +280,8 @@ def _diagnose_web(inputs: DiagnosisInputs) -> Diagnosis:
     if inputs.suspects:
         return _diagnose_replica(ServiceStatus.IMPAIRED, "", inputs.suspects[0], inputs)
 
-    return request_diagnosis or _diagnose_abandoned(inputs) or Diagnosis(ServiceStatus.SERVING)
+    diagnosis = request_diagnosis or _diagnose_abandoned(inputs) or _diagnose_retries(inputs)
+    return diagnosis or Diagnosis(ServiceStatus.SERVING)
 
 
 def _diagnose_no_replicas(inputs: DiagnosisInputs) -> Diagnosis:
@@ -403,6 +406,20 @@ def _diagnose_abandoned(inputs: DiagnosisInputs) -> Diagnosis | None:
         "the replicas may be overloaded, or waiting for a dependency"
     )
     return Diagnosis(ServiceStatus.IMPAIRED, message, _suggest_for_overload(inputs))
+
+
+def _diagnose_retries(inputs: DiagnosisInputs) -> Diagnosis | None:
+    """Return a diagnosis if `retry-on` hides so many errors that they would otherwise be reported."""
+    retried, requests = inputs.status_retries, inputs.traffic.requests
+    if retried < max(MIN_ERROR_COUNT, MIN_ERROR_RATE * requests):
+        return None
+
+    message = (
+        f"{retried} of {requests} requests got an error from a replica in the last minute, "
+        "and --retry-on sent them to another one"
+    )
+    hint = "read the logs of the servers" if inputs.is_external else inputs.suggest("to see why", "logs")
+    return Diagnosis(ServiceStatus.IMPAIRED, message, hint)
 
 
 def _suggest_for_overload(inputs: DiagnosisInputs) -> str:

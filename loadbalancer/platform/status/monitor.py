@@ -9,9 +9,11 @@ import structlog
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
+from loadbalancer.fleet.model.replica_health import ReplicaCondition, find_condition
 from loadbalancer.fleet.model.replica_load import ReportedLoad
-from loadbalancer.fleet.reconcile.planner import ALL_FAILING_REASON, LAST_REPLICA_REASON
+from loadbalancer.fleet.reconcile.planner import ALL_FAILING_REASON
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from loadbalancer.fleet.rules.unanswered_requests import UnansweredHistory
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.rollback import find_default_target
 from loadbalancer.platform.status.diagnosis import (
@@ -22,6 +24,7 @@ from loadbalancer.platform.status.diagnosis import (
     ServiceStatus,
     diagnose,
 )
+from loadbalancer.platform.status.retries import RetryWindow
 from loadbalancer.telemetry.counters import Counters, FailedRequest
 from loadbalancer.telemetry.rates import LATENCY_WINDOW_SAMPLES, SAMPLES_PER_MINUTE, RateTracker
 from loadbalancer.util.clock_and_random import wall_time
@@ -65,6 +68,7 @@ class StatusMonitor:
         self._fleet = service.fleet
         self._rates = rates
         self._counters = counters
+        self.retries = RetryWindow(counters.retries)
         self._clock = asyncio.get_running_loop().time
 
         self._crashes: dict[str, list[float]] = {}
@@ -211,6 +215,7 @@ class StatusMonitor:
             ],
             traffic=self._rates.get_traffic(),
             recent_traffic=self._rates.get_traffic(LATENCY_WINDOW_SAMPLES),
+            status_retries=self._count_status_retries(),
             last_failure=self._find_last_failure(),
             can_roll_back=self._may_rollback_help(members),
             worker_problems=[
@@ -285,6 +290,11 @@ class StatusMonitor:
             if self._clock() - crashed_at < CRASH_WINDOW_SECONDS
         ]
 
+    def _count_status_retries(self) -> int:
+        has_traffic = self._rates.get_traffic(LATENCY_WINDOW_SAMPLES).requests > 0
+        has_stopped = has_traffic and not self.retries.get_counts(LATENCY_WINDOW_SAMPLES).after_status
+        return 0 if has_stopped else self.retries.get_counts().after_status
+
     def _find_last_failure(self) -> FailedRequest | None:
         failures = self._counters.recent_failures
         if not failures or failures[-1] is self._resolved_failure:
@@ -305,17 +315,24 @@ def _list_suspects(members: Iterable[Replica]) -> list[ReplicaProblem]:
     suspects = []
     for replica in members:
         instance = replica.serving_instance
-        if instance is None or instance.upstream is None:
+        if instance is None:
             continue
 
-        if instance.upstream.work.stall.timeout:
-            reason = Reason("it is on probation, because it completes no request", ReasonCode.STUCK)
-        elif instance.outage and instance.problem == LAST_REPLICA_REASON:
-            reason = Reason(LAST_REPLICA_REASON, ReasonCode.HEALTH_CHECK_BAD_STATUS)
+        condition = find_condition(replica)
+        if condition is ReplicaCondition.UNHEALTHY:
+            reason = Reason(instance.problem, Reason.from_source(instance.probe_history.reason).code)
+        elif condition is ReplicaCondition.STUCK:
+            reason = Reason(_describe_stuck(instance.unanswered), ReasonCode.STUCK)
         else:
             continue
         suspects.append(ReplicaProblem(replica.hostname, reason, is_out_of_rotation=False))
     return suspects
+
+
+def _describe_stuck(history: UnansweredHistory) -> str:
+    if not history.stands_out:
+        return "it is on probation, because it completes no request"
+    return f"it has left {history.own} unanswered, and the other replicas {history.others}"
 
 
 def _is_shared_outage(members: Sequence[Replica]) -> bool:

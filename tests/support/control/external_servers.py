@@ -23,6 +23,8 @@ class Network:
         self._world = world
         self.up = {A, B, C}
         self.unready: set[str] = set()
+        self.failure: HeartbeatOutcome = None
+        """If set, this is the outcome of every heartbeat."""
         self.names: dict[str, list[str]] = {}
 
     async def identify(self, host: str, port: int, spec: Any) -> ServerKind:
@@ -31,6 +33,8 @@ class Network:
     async def probe(self, host: str, port: int, spec: Any) -> HeartbeatOutcome:
         if not spec.upstream:
             return await self._world.probe(host, port, spec)
+        if self.failure is not None:
+            return self.failure
         if host in self.unready:
             return HeartbeatNotReady("heartbeat returned 503")
         return None if host in self.up else make_refused_miss(host, port)

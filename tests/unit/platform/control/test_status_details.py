@@ -11,9 +11,12 @@ from rich.console import Console
 from loadbalancer.backends.process.output_buffer import OutputBuffer
 from loadbalancer.cli.follow.status_render import render_status
 from loadbalancer.fleet import resource_usage
+from loadbalancer.fleet.health.probe import HeartbeatMiss
 from loadbalancer.fleet.model.backend import ResourceReading
 from loadbalancer.fleet.model.instance import Instance, InstanceInspector
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.status.monitor import NO_OUTPUT
+from tests.support.control.external_servers import A, B, simulate_network, table
 from tests.support.control.process_types import JOBS, SHOP, start
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.fleet.fakes import advance_time
@@ -171,3 +174,59 @@ async def test_rollback_ends_the_notice_of_a_failed_deployment(world: ControlPla
     await world.apply(service_table("shop", image="bad", env=["TRY=2"]))
     (second,) = await list_failures()
     assert second not in (None, first)
+
+
+async def read_screen(world):
+    """Return the report of `/lb/status`, and the first two words of each line that `status` shows."""
+    status, fleet = await world.call("GET", "/shop/status"), await world.call("GET", "/shop/replicas")
+    console = Console(width=200)
+    with console.capture() as screen:
+        console.print(
+            render_status({"status": status, "fleet": fleet, "deployment": None, "scaling": None}, {})
+        )
+    return status, [line.split()[:2] for line in screen.get().splitlines()]
+
+
+@scenario
+async def test_dead_external_server_is_shown_as_down(world):
+    with simulate_network(world) as network:
+        await world.start(table(A, B))
+        await world.settle()
+        network.up.remove(B)
+        await advance_time(15)
+
+        _, lines = await read_screen(world)
+        assert ["shop-1", "up"] in lines
+        assert ["shop-2", "down"] in lines
+
+
+@scenario
+async def test_servers_that_fail_open_keeps_are_a_problem(world):
+    miss = HeartbeatMiss(Reason("the heartbeat returned 500", ReasonCode.HEALTH_CHECK_BAD_STATUS))
+    with simulate_network(world) as network:
+        await world.start(table(A, B) + "fail-open = true")
+        await world.settle()
+        network.failure = miss
+        await advance_time(15)
+
+        status, lines = await read_screen(world)
+        assert status["services"][0]["state"] == "impaired"
+        assert ["shop-1", "unhealthy"] in lines
+
+        network.failure = None
+        await advance_time(5)
+        status, _ = await read_screen(world)
+        assert status["services"][0]["state"] == "serving"
+
+
+@scenario
+async def test_retries_and_hedges_are_shown(world):
+    await start(world, service_table("shop"))
+    sampler = world.controllers["shop"].sampler
+    sampler._metrics.counters.retries.update(hedge=7, refused=2)
+    await advance_time(0.37)
+    sampler.sample()
+
+    _, lines = await read_screen(world)
+    assert ["Retries:", "2"] in lines
+    assert ["Hedges:", "7"] in lines
