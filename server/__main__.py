@@ -14,6 +14,7 @@ import socket
 import sys
 
 try:
+    from server.faults import add_fault_injection
     from server.services import DEFAULT_SERVICE, SERVICES, ServiceConfigError, create_service_app
     from server.serving import serve_app
 except ModuleNotFoundError as error:
@@ -39,6 +40,9 @@ def main() -> int:
     except ServiceConfigError as error:
         print(f"server: {error}", file=sys.stderr)
         return 2
+
+    if names[0] == DEFAULT_SERVICE and (token := os.environ.get("FLEET_TOKEN")):
+        add_fault_injection(app, name, token)
 
     path = "" if names[0] == DEFAULT_SERVICE else "/page"
     serve_app(app, host, int(port), on_listening=lambda: _print_address(name, host, port, path))

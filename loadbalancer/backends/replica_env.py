@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.service_spec import ServiceVersion
+from loadbalancer.config.services import is_default_sample
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.model.shared_secret import TOKEN_ENV_VAR, FleetToken
@@ -22,7 +23,7 @@ def build_replica_env(
 
     Args:
         port: The port on which the replica must listen. A worker is not told about it.
-        token: The secret that replicas share, or None if the replicas do not communicate with each other.
+        token: The secret that replicas share, or None if they need none.
     """
     replica_env = {
         "PORT": str(port),
@@ -34,7 +35,9 @@ def build_replica_env(
     }
     if identity.is_worker:
         del replica_env["PORT"]
-    return replica_env if token is None else {**replica_env, TOKEN_ENV_VAR: token.value}
+    if token is not None and (token.is_for_peers or is_default_sample(version.spec)):
+        replica_env[TOKEN_ENV_VAR] = token.value
+    return replica_env
 
 
 def check_env_size(environ: Mapping[str, str]) -> None:

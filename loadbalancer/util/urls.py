@@ -7,6 +7,9 @@ DEFAULT_PORTS = {"http": 80, "https": 443}
 
 WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104
 
+LOOPBACK_FOR_WILDCARD = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104
+"""The address at which this machine reaches a port that listens on all addresses."""
+
 
 def format_url(scheme: str, host: str, port: int | None, path: str = "") -> str:
     """Return a URL. The scheme's default port is left out."""

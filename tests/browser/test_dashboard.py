@@ -16,6 +16,7 @@ from tests.support.browser.dashboard import (
     confirm_dialog,
     expect_connection,
     expect_success,
+    expect_totals_of_metrics,
     open_dashboard,
     replica_row,
     run_action,
@@ -196,10 +197,22 @@ async def test_keyboard_sorting_and_persistent_theme(page: Page, lb: LoadBalance
     await expect(heading).to_have_attribute("aria-sort", "descending")
     await expect(page.locator("#rows th")).to_have_text(["Server-3", "Server-2", "Server-1"])
     await page.locator("#theme").click()
-    await page.locator("#theme").click()
     assert await page.evaluate("document.documentElement.dataset.theme") == "dark"
     await page.reload()
     assert await page.evaluate("document.documentElement.dataset.theme") == "dark", "it is kept"
+    await page.locator("#theme").click()
+    assert await page.evaluate("document.documentElement.dataset.theme") is None
+
+
+async def test_own_application_has_policy_totals_and_heartbeats(page: Page, lb: LoadBalancer) -> None:
+    await open_dashboard(page, lb)
+    for _ in range(20):
+        lb.call("GET", "/home")
+
+    await expect(page.locator("#policy")).to_contain_text("consistent-hash")
+    await expect_totals_of_metrics(page, lb)
+    await expect(replica_row(page, "Server-1").locator("[data-result=p]").first).to_be_visible()
+    await expect(page.locator("#playground")).to_be_hidden()
 
 
 async def test_dashboard_is_accessible(page: Page, lb: LoadBalancer) -> None:

@@ -9,10 +9,11 @@ import { addFailures, resetFailures, showResponses, showHttpVersions } from "./f
 import { milliseconds, number, toSentence, setText, time } from "./format.js";
 import * as journal from "./journal.js";
 import { showReplicaOutput } from "./output.js";
+import { Playground } from "./playground.js";
 import { Processes } from "./processes.js";
 import { Ring } from "./ring.js";
 import { Scaling } from "./scaling.js";
-import { showServices } from "./services.js";
+import { refreshServices, showServices } from "./services.js";
 import { State } from "./state.js";
 import { follow } from "./stream.js";
 import { Table } from "./table.js";
@@ -28,6 +29,8 @@ const ring = new Ring((shares) => {
   state.shares = shares;
   show();
 });
+
+const playground = new Playground(state, () => ring.refresh(0));
 
 /** What the buttons in the header act on, by action. */
 const subjects = {};
@@ -70,6 +73,7 @@ function show() {
   frame ||= requestAnimationFrame(() => {
     frame = 0;
     table.show(state);
+    playground.show();
     document.body.classList.toggle("single", runId !== null && state.desired < 2);
     const [inFlight, rate, errors, p50, p99] = state.totals;
     const values = {
@@ -127,6 +131,8 @@ function addTraffic(traffic) {
   }
   state.totals = traffic.recent;
   state.traffic = traffic.replicas;
+  state.requestTotals = traffic.totals;
+  state.heartbeats = traffic.heartbeats;
   state.pauseLeft = traffic.pause_left;
   for (const [hostname, row] of Object.entries(traffic.replicas)) trafficHistory.sums[hostname] = (trafficHistory.sums[hostname] ?? 0) + row[1];
   if (traffic.count % trafficHistory.step === 0) {
@@ -185,6 +191,7 @@ function handleEvent(event, id) {
   journal.add(event, id);
   if (event.event === "deployment") {
     deployment.refresh(0);
+    ring.refresh(); // The policy may have changed.
     refreshRows(); // A version that changes only settings takes over the replicas without an event of theirs.
   } else if (event.event === "scaling") scaling.refresh();
   else if (event.event === "paused" || event.event === "resumed") {
@@ -192,7 +199,11 @@ function handleEvent(event, id) {
     state.pauseLeft = event.event === "paused" && !state.maintenance ? Math.max(state.pauseLeft, 1) : 0;
   } else if (event.replica !== undefined && event.process === undefined) {
     const { changesRing, needsRefetch } = state.apply(event);
-    if (changesRing) ring.refresh();
+    if (runId !== null) playground.addEvent(event); // Past events arrive before the fleet's state.
+    if (changesRing) {
+      ring.refresh();
+      refreshServices();
+    }
     if (needsRefetch) refreshRows();
   }
   show();
@@ -279,12 +290,12 @@ function updateThemeLabel() {
   const theme = document.documentElement.dataset.theme ?? "auto";
   themeButton.setAttribute("aria-label", `Theme: ${themes[theme]}`);
   themeButton.title = `Theme: ${themes[theme]}`;
-  return theme;
 }
 
 themeButton.addEventListener("click", () => {
-  const names = Object.keys(themes);
-  const next = names[(names.indexOf(updateThemeLabel()) + 1) % names.length];
+  // Each click changes the colours. On its way back to the system's theme, the page follows the system again.
+  const opposite = matchMedia("(prefers-color-scheme: dark)").matches ? "light" : "dark";
+  const next = document.documentElement.dataset.theme === opposite ? "auto" : opposite;
   if (next === "auto") delete document.documentElement.dataset.theme;
   else document.documentElement.dataset.theme = next;
   localStorage.setItem("theme", next);
@@ -301,7 +312,11 @@ const first = await session().catch(() => ({ required: false, valid: true }));
 if (!first.valid) await signIn();
 button("sign-out").hidden = !first.required;
 follow(handlers);
-showServices((current, lastMinute) => {
+await playground.refresh(); // The page would jump if the playground appeared after the other panels.
+showServices((current, lastMinute, hasProblems) => {
+  if (current.service === "default") playground.refresh();
+  // No event announces that a replica has become stuck or unhealthy, or that this has ended.
+  if (hasProblems || [...state.replicas.values()].some((row) => row.condition)) refreshRows();
   state.lastMinute = lastMinute ?? {};
   state.maintenance = current.front.some((entry) => entry.rule === "maintenance");
   // No event announces the build and release commands with which a deployment begins.

@@ -52,6 +52,8 @@ export class Ring {
   }
 
   show(ring) {
+    setText(find("policy"), `policy: ${ring.policy}${ring.ring === null ? "" : ` on ${ring.hash_on}`}`);
+
     // Another policy has no ring, and a ring without replicas has nothing to draw.
     const hasRing = ring.ring !== null && ring.replicas.length > 0;
     document.body.classList.toggle("has-ring", hasRing);

@@ -6,6 +6,10 @@ import { renderProblem, withCode } from "./problem.js";
 
 /** The interval between polls. */
 const POLL_INTERVAL_MS = 2000;
+const EARLY_POLL_MS = 300;
+
+const sleep = (delay) => new Promise((resolve) => setTimeout(resolve, delay));
+let wake = () => {};
 
 /** The columns of the overview. A column is left out if its function returns an empty string for every service. */
 const COLUMNS = {
@@ -28,14 +32,21 @@ const ruleName = (name) => (name === "answer-header" ? "response-header" : name)
 
 const find = (selector) => document.querySelector(selector);
 
-/** Start polling. After each poll, `onService` gets the displayed service and its replicas' traffic, unless the overview is shown. */
+/** Start polling. After each poll, `onService` gets the displayed service, if any, its replicas' traffic, and whether there are problems. */
 export async function showServices(onService) {
+  const woken = new Promise((resolve) => (wake = resolve));
   try {
     show(await call("GET", "/lb/status"), onService);
   } catch (error) {
     showSummary("bad", `${toSentence(error.message)} The data below is out of date.`, []);
   }
-  setTimeout(showServices, POLL_INTERVAL_MS, onService);
+  await Promise.race([sleep(POLL_INTERVAL_MS), woken.then(() => sleep(EARLY_POLL_MS))]);
+  showServices(onService);
+}
+
+/** Poll early, so that the summary does not contradict a replica's row. */
+export function refreshServices() {
+  wake();
 }
 
 function show(status, onService) {
@@ -52,7 +63,7 @@ function show(status, onService) {
   showRunningDeployments(overview ? services : []);
   if (overview) showTable(services);
   else if (current) showService(current, hasSeveral);
-  if (current && !overview) onService(current, status.replicas);
+  if (current && !overview) onService(current, status.replicas, status.problems.length > 0);
 }
 
 /**

@@ -21,6 +21,10 @@ export class State {
     this.totals = [0, 0, 0, null, null];
     /** The load of each replica, by hostname. */
     this.traffic = {};
+    /** @type {Record<string, number>} The requests that each replica has completed, by hostname. */
+    this.requestTotals = {};
+    /** @type {Record<string, string>} The latest heartbeat results of each replica, by hostname. */
+    this.heartbeats = {};
     /** The share of each replica, by hostname. */
     this.shares = {};
     /** The memory and CPU of each replica and worker, by hostname. */
@@ -55,6 +59,8 @@ export class State {
       const before = row.state;
       for (const key of ["number", "address", "id", "version"]) row[key] = event[key];
       row.state = name === "ejected" ? "down" : event.state;
+      if (ROTATION_EVENTS.has(name)) row.condition = name === "ejected" ? "ejected" : null;
+      if (name === "load" || name === "up" || name === "down") row.load = event.load ?? "normal";
       if (event.reason !== null) row.reason = event.reason;
       if (row.state !== before) row.since = event.time;
       this.replicas.set(hostname, row);

@@ -3,6 +3,7 @@
 import { Sparkline } from "./charts.js";
 import { RECENT_MS, chip, duration, element, milliseconds, number, onNode, percent, setText, time, usage } from "./format.js";
 import { formatReason } from "./problem.js";
+import { showBadge, showHeartbeats } from "./replica-health.js";
 
 const NO_TRAFFIC = [0, 0, 0, null, null];
 
@@ -14,8 +15,10 @@ const COLUMNS = [
   { key: "number", title: "No.", value: (row) => row.number },
   { key: "hostname", title: "Replica", value: (row) => row.hostname },
   { key: "state", title: "State", value: (row) => row.state },
+  { key: "heartbeats", title: "Heartbeats" },
   { key: "version", title: "Version", value: (row) => row.version, figure: true },
-  { key: "share", title: "Share", value: (row, state) => state.shares[row.hostname] ?? 0, figure: true },
+  { key: "share", title: "Keys", value: (row, state) => state.shares[row.hostname] ?? 0, figure: true },
+  { key: "total", title: "Total", value: (row, state) => state.requestTotals[row.hostname] ?? 0, figure: true },
   { key: "inFlight", title: "In flight", value: (row, state) => load(row, state)[0], figure: true },
   { key: "rate", title: "Requests/s", value: (row, state) => load(row, state)[1], figure: true },
   { key: "errors", title: "Errors/s", value: (row, state) => load(row, state)[2], figure: true },
@@ -36,6 +39,7 @@ function load(row, state) {
 /** Say why a replica is not serving. For one that is, only a recent failure is worth a line. */
 function describeTrouble(record, state, failure, now) {
   const restarts = record.restarts ? ` (replaced ${record.restarts}×)` : "";
+  if (state === "overloaded") return "It reports an overload, and gets only half of the requests for its keys.";
   if (state !== "up") return record.reason ? record.reason + restarts : "";
   const isRecent = failure && now - Date.parse(failure.time) < RECENT_MS;
   return isRecent ? `Failed at ${time(failure.time)}: ${failure.reason}${restarts}` : "";
@@ -130,9 +134,10 @@ export class Table {
   /** Update one batch of rows now, and the rest in the following frames. */
   renderBatch() {
     const now = Date.now();
+    const largestTotal = Math.max(1, ...[...this.rows.keys()].map((hostname) => this.state.requestTotals[hostname] ?? 0));
     for (const row of this.waiting.splice(0, ROWS_PER_FRAME)) {
       const record = this.state.replicas.get(row.hostname);
-      if (record) row.show(record, this.state, now);
+      if (record) row.show(record, this.state, now, largestTotal);
     }
     if (this.waiting.length) requestAnimationFrame(() => this.renderBatch());
   }
@@ -176,6 +181,7 @@ class Row {
     this.node = element("small", { class: "node" });
     this.cells.hostname.append(hostname, this.node);
     this.cells.state.append((this.badge = element("span", { class: "badge" })));
+    this.cells.heartbeats.append((this.heartbeats = element("span", { class: "beats" })));
     for (const [act, title] of [["output", "Logs"], ["restart", "Restart…"], ["remove", "Remove…"]]) {
       const label = title.endsWith("…") ? `${title.slice(0, -1)} ${hostname}…` : `${title} of ${hostname}`;
       this.cells.actions.append(element("button", { type: "button", "data-act": act, "aria-label": label, text: title }));
@@ -188,16 +194,19 @@ class Row {
   }
 
   /** Render the row's values. */
-  show(record, fleet, now) {
+  show(record, fleet, now, largestTotal) {
     const { cells, hostname } = this;
     const [inFlight, rate, errors, p50, p99] = load(record, fleet);
     if (this.number !== record.number) {
       this.number = record.number;
       cells.number.replaceChildren(chip(record.number));
     }
-    const state = record.load === "busy" ? "busy" : record.state;
-    if (this.badge.dataset.state !== state) this.badge.dataset.state = state;
-    setText(this.badge, state);
+    const state = showBadge(this.badge, record);
+    showHeartbeats(this.heartbeats, fleet.heartbeats[hostname]);
+    const total = fleet.requestTotals[hostname];
+    setText(cells.total, total >= 1e6 ? `${number(total / 1e6)} M` : number(total));
+    cells.total.title = `Requests since the load balancer started: ${number(total)}`;
+    cells.total.style.setProperty("--fill", `${Math.round((100 * (total ?? 0)) / largestTotal)}%`);
     setText(cells.version, String(record.version ?? "–"));
     cells.version.title = record.image ?? "";
     if (cells.hostname.title !== (record.address ?? "")) cells.hostname.title = record.address ?? "";

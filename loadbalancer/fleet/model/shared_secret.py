@@ -15,6 +15,10 @@ class FleetToken:
 
     def __init__(self) -> None:
         self._value = new_token(32)
+        self.is_for_peers = True
+        """Whether the replicas communicate with each other. If not, only the default sample gets the secret,
+        with which it authenticates the playground's faults.
+        """
 
     @property
     def value(self) -> str:

@@ -19,6 +19,7 @@ The modules, in reading order:
 - `status`: `/lb/status`.
 - `health`: tells `/lb/health` which services are ready.
 - `events`: `/lb/events`.
+- `playground`: `/lb/playground`, with which the dashboard tries the default sample.
 - `certificates`: `/lb/certificates`.
 - `backup`: `/lb/backup` and `/lb/restore`.
 - `serializers`: converts values to the types of `api`.

@@ -13,6 +13,7 @@ from loadbalancer.platform.routes.events import add_event_routes
 from loadbalancer.platform.routes.health import add_leader_health_route
 from loadbalancer.platform.routes.jobs import add_job_routes
 from loadbalancer.platform.routes.logs import add_log_routes
+from loadbalancer.platform.routes.playground import add_playground_routes
 from loadbalancer.platform.routes.processes import add_process_routes
 from loadbalancer.platform.routes.projects import add_project_routes
 from loadbalancer.platform.routes.rollback import add_rollback_route
@@ -35,6 +36,7 @@ def add_platform_routes(app: Quart, control: Control, auth: AdminAuth, role: str
     add_certificate_routes(app, control.context.certificates)
     add_leader_health_route(app, control.controllers, role)
     add_status_route(app, control)
+    add_playground_routes(app, control)
 
     # The addressed service
     add_deployment_routes(app, control)

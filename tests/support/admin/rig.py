@@ -1,5 +1,6 @@
 """The admin application for a single service, without the rest of the load balancer."""
 
+import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass
 from types import SimpleNamespace
@@ -50,6 +51,7 @@ def create_admin(
     controller: Any = SimpleNamespace(
         published=published,
         project=None,
+        has_version=True,
         service=service,
         fleet=service.fleet,
         events=events,
@@ -60,6 +62,7 @@ def create_admin(
         settings=Settings.model_validate({}),
         certificates=CertificateManager(),
         warnings=(),
+        shutdown=SimpleNamespace(requested=asyncio.Event()),
         registry=SimpleNamespace(metrics=metrics),
     )
     control: Any = SimpleNamespace(

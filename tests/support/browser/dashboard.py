@@ -1,5 +1,7 @@
 """Operates the dashboard in a browser."""
 
+import re
+
 from playwright.async_api import Locator, Page, expect
 
 from tests.support.browser.pages import in_order
@@ -44,3 +46,12 @@ async def expect_success(page: Page, *values: object) -> None:
     if values:
         await expect(newest).to_contain_text(in_order(*values))
     await newest.get_by_role("button").dispatch_event("click")
+
+
+async def expect_totals_of_metrics(page: Page, lb: LoadBalancer) -> None:
+    """Wait until each replica's total is the one in the metrics. No request may be in flight."""
+    metrics = lb.call("GET", "/lb/metrics").body.decode()
+    for hostname in lb.members():
+        counts = re.findall(rf'^lb_requests_total{{.*replica="{hostname}".*}} (\S+)$', metrics, re.MULTILINE)
+        total = sum(map(float, counts))
+        await expect(replica_row(page, hostname).locator("td.total")).to_have_text(f"{total:,.0f}")

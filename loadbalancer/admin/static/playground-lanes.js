@@ -1,0 +1,244 @@
+// @ts-check
+// The playground's diagram: one lane for each replica, with its users, its responses and its buttons.
+
+import { chip, colourIndex, element, milliseconds, setText } from "./format.js";
+import { drawResponses } from "./playground-chart.js";
+import { showBadge, showHeartbeats } from "./replica-health.js";
+
+/** @typedef {import("./playground-chart.js").Result} Result */
+/** @typedef {import("./replica-health.js").Replica} Replica */
+/** @typedef {{hostname: string, id: string, fault: string}} Fault */
+
+/**
+ * @typedef {object} Scene
+ * @property {Replica[]} replicas - sorted by number
+ * @property {Record<string, string>} heartbeats
+ * @property {Fault[]} faults
+ * @property {Map<string, Result>} users - each user's latest response from a replica
+ * @property {Result[]} results
+ * @property {Result[]} recent - the results of the last few seconds
+ * @property {import("./playground-chart.js").Mark[]} marks
+ * @property {number} now
+ * @property {boolean} isMoveRare - whether the policy keeps users in place, so that a move deserves an animation
+ */
+
+const BUTTONS = { crash: "Crash", freeze: "Freeze", slow: "Slow", fail: "Fail", none: "Heal" };
+
+/** @type {Record<string, string>} */
+const FAULT_NAMES = { freeze: "frozen", slow: "slow", fail: "failing" };
+
+const STATES_IN_ROTATION = new Set(["up", "overloaded", "unhealthy"]);
+
+/** More lanes than this scroll, and have no wires. */
+const MAX_WIRED_LANES = 6;
+
+const MOVE_MS = 450;
+
+const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
+
+/**
+ * Format the mean latency of some results.
+ * @param {Result[]} results
+ */
+export function formatMean(results) {
+  const seconds = results.reduce((sum, result) => sum + result.seconds, 0);
+  return milliseconds(results.length ? (1000 * seconds) / results.length : null);
+}
+
+class Lane {
+  badge = element("span", { class: "badge" });
+  heartbeats = element("span", { class: "beats" });
+  fault = element("b", { class: "fault" });
+  users = element("div", { class: "users" });
+  share = element("small");
+  wire = document.createElementNS("http://www.w3.org/2000/svg", "path");
+  canvas = document.createElement("canvas");
+
+  /**
+   * @param {Replica} replica
+   * @param {(hostname: string, fault: string) => void} inject
+   */
+  constructor({ hostname, number }, inject) {
+    this.buttons = Object.entries(BUTTONS).map(([fault, text]) => {
+      const button = element("button", {
+        type: "button",
+        "data-fault": fault,
+        "aria-label": `${text} ${hostname}`,
+        text,
+      });
+      button.addEventListener("click", () => {
+        if (button.getAttribute("aria-disabled") !== "true") inject(hostname, fault);
+      });
+      return button;
+    });
+
+    const name = element(
+      "div",
+      {},
+      chip(number),
+      element("b", { class: "name", title: hostname, text: hostname }),
+      this.badge,
+    );
+    this.wire.dataset.colour = String(colourIndex(number));
+    this.element = element(
+      "li",
+      { class: "lane", "data-lane": hostname, "data-colour": colourIndex(number) },
+      element("div", { class: "health" }, name, element("div", {}, this.heartbeats, this.fault)),
+      element("div", { class: "served" }, this.users, this.share),
+      this.canvas,
+      element("div", { class: "faults" }, ...this.buttons),
+    );
+  }
+
+  /**
+   * @param {Replica} replica
+   * @param {Scene} scene
+   */
+  show(replica, scene) {
+    const { hostname } = replica;
+    const state = showBadge(this.badge, replica);
+    showHeartbeats(this.heartbeats, scene.heartbeats[hostname]);
+    this.#showFaults(replica, scene.faults, state);
+
+    const recent = scene.recent.filter((result) => result.replica === hostname);
+    const share = recent.length / (scene.recent.length || 1);
+    const summary = `${Math.round(100 * share)} % of responses, in ${formatMean(recent)}`;
+    const silence = scene.recent.length ? "no responses" : "no traffic";
+    setText(this.share, recent.length ? summary : silence);
+
+    const isOut = !STATES_IN_ROTATION.has(state);
+    this.element.classList.toggle("out", isOut);
+    this.wire.classList.toggle("out", isOut);
+    this.wire.setAttribute("stroke-width", String(isOut ? 2 : Math.round(2 + 20 * share)));
+  }
+
+  /**
+   * @param {Replica} replica
+   * @param {Fault[]} allFaults
+   * @param {string} state
+   */
+  #showFaults(replica, allFaults, state) {
+    // A frozen instance keeps running for a while beside its replacement. Events abbreviate the ID.
+    const faults = allFaults.filter(({ hostname }) => hostname === replica.hostname);
+    const own = faults.find(({ id }) => replica.id && id.startsWith(replica.id))?.fault;
+    const earlier = faults.length ? `old one ${FAULT_NAMES[faults[0].fault]}` : "";
+    setText(this.fault, own ? FAULT_NAMES[own] : earlier);
+    this.element.classList.toggle("faulty", own !== undefined);
+
+    // A button with `disabled` would lose the keyboard's focus.
+    const isRunning = !["starting", "down", "draining"].includes(state);
+    for (const button of this.buttons) {
+      const { fault } = button.dataset;
+      button.setAttribute("aria-disabled", String(fault === "none" ? !faults.length : !isRunning));
+      button.classList.toggle("active", fault === own);
+    }
+  }
+}
+
+export class Lanes {
+  /** @type {Map<string, Lane>} */
+  #lanes = new Map();
+  /** @type {Map<string, HTMLElement>} */
+  #users = new Map();
+
+  /**
+   * @param {HTMLElement} list
+   * @param {Element} wires - the SVG element between the load balancer and the lanes
+   * @param {(hostname: string, fault: string) => void} inject
+   */
+  constructor(list, wires, inject) {
+    this.list = list;
+    this.wires = wires;
+    this.inject = inject;
+  }
+
+  /** @param {Scene} scene */
+  show(scene) {
+    for (const [hostname, lane] of this.#lanes) {
+      if (scene.replicas.some((replica) => replica.hostname === hostname)) continue;
+      lane.element.remove();
+      lane.wire.remove();
+      this.#lanes.delete(hostname);
+    }
+
+    scene.replicas.forEach((replica, index) => {
+      const lane = this.#lanes.get(replica.hostname) ?? this.#addLane(replica, index);
+      lane.show(replica, scene);
+    });
+    this.list.classList.toggle("many", scene.replicas.length > MAX_WIRED_LANES);
+
+    this.#placeUsers(scene);
+    this.#drawVisibleLanes(scene);
+  }
+
+  /**
+   * @param {Replica} replica
+   * @param {number} index
+   */
+  #addLane(replica, index) {
+    const lane = new Lane(replica, this.inject);
+    this.#lanes.set(replica.hostname, lane);
+    this.list.insertBefore(lane.element, this.list.children[index] ?? null);
+    this.wires.append(lane.wire);
+    return lane;
+  }
+
+  /** @param {Scene} scene */
+  #drawVisibleLanes({ results, marks, now }) {
+    const frame = this.list.getBoundingClientRect();
+    const width = this.wires.clientWidth;
+
+    for (const [hostname, lane] of this.#lanes) {
+      const box = lane.element.getBoundingClientRect();
+      if (box.bottom < frame.top || box.top > frame.bottom) continue;
+
+      const from = frame.height / 2;
+      const to = box.top - frame.top + box.height / 2;
+      lane.wire.setAttribute("d", `M0 ${from}C${width / 2} ${from} ${width / 2} ${to} ${width} ${to}`);
+
+      const ownResults = results.filter((result) => result.replica === hostname);
+      const ownMarks = marks.filter((mark) => mark.hostname === hostname);
+      drawResponses(lane.canvas, ownResults, ownMarks, now);
+    }
+  }
+
+  /** @param {Scene} scene */
+  #placeUsers({ users, isMoveRare }) {
+    for (const [name, tag] of this.#users) {
+      if (users.has(name)) continue;
+      tag.remove();
+      this.#users.delete(name);
+    }
+
+    for (const [name, { replica }] of users) {
+      const lane = this.#lanes.get(replica ?? "");
+      if (!lane) continue;
+
+      // A user keeps the colour of its first replica, so that those who have moved stand out.
+      const tag =
+        this.#users.get(name) ??
+        element("span", { "data-user": name, "data-colour": lane.element.dataset.colour, text: name });
+      this.#users.set(name, tag);
+      if (tag.parentElement === lane.users) continue;
+
+      if (isMoveRare) move(tag, lane.users);
+      else lane.users.append(tag);
+    }
+  }
+}
+
+/**
+ * Move an element to another parent, and let it glide there.
+ * @param {HTMLElement} tag
+ * @param {HTMLElement} parent
+ */
+function move(tag, parent) {
+  const before = tag.isConnected ? tag.getBoundingClientRect() : null;
+  for (const animation of tag.getAnimations()) animation.cancel();
+  parent.append(tag);
+  if (before === null || reducedMotion.matches) return;
+
+  const after = tag.getBoundingClientRect();
+  const offset = `${before.x - after.x}px ${before.y - after.y}px`;
+  tag.animate({ translate: [offset, "0 0"] }, { duration: MOVE_MS, easing: "ease-out" });
+}

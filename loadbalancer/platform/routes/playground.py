@@ -1,0 +1,66 @@
+"""The endpoints below `/lb/playground`. They serve only the dashboard, and are no part of the public API."""
+
+from pydantic import BaseModel, ConfigDict
+from quart import Quart, Response, request
+from quart_schema import hide
+
+from loadbalancer.admin.auth.csrf import reject_cross_site
+from loadbalancer.admin.common.json_parsing import parse_json_object
+from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
+from loadbalancer.admin.common.responses import success_response
+from loadbalancer.admin.common.validation import validate_fields
+from loadbalancer.platform.control.control import Control
+from loadbalancer.platform.playground.faults import Fault
+from loadbalancer.platform.playground.session import Playground, PlaygroundSettings
+
+
+class PlaygroundQuery(BaseModel):
+    """Query parameters of `GET /lb/playground`. See `Playground.poll`."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    session: str = ""
+    after: QueryInt = 0
+
+
+class FaultRequest(BaseModel):
+    """A request to break or heal a replica."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True)
+
+    hostname: str
+    fault: Fault
+
+
+def add_playground_routes(app: Quart, control: Control) -> None:
+    playground = Playground(control)
+
+    @app.get("/lb/playground")
+    @hide
+    async def poll_playground() -> Response:
+        # A poll keeps the traffic going, so it is checked like a change.
+        reject_cross_site("POST", request.path, request.headers)
+
+        query = parse_query(PlaygroundQuery, {})
+        return success_response(playground.poll(query.session, query.after))
+
+    @app.post("/lb/playground")
+    @hide
+    async def update_playground() -> Response:
+        fields = parse_json_object(await request.body, example='{"sending": true}')
+        await playground.update(validate_fields(PlaygroundSettings, fields))
+        return success_response("the settings are in effect")
+
+    @app.post("/lb/playground/faults")
+    @hide
+    async def inject_fault() -> Response:
+        fields = parse_json_object(await request.body, example='{"hostname": "Server-1", "fault": "slow"}')
+        change = validate_fields(FaultRequest, fields)
+        await control.run(playground.inject(change.hostname, change.fault))
+        return success_response(f"the fault of {change.hostname} is now '{change.fault}'")
+
+    @app.delete("/lb/playground")
+    @hide
+    async def reset_playground() -> Response:
+        await control.run(playground.reset())
+        return success_response("the playground has been reset")

@@ -1,0 +1,108 @@
+"""The dashboard's playground, with real clicks on the real sample."""
+
+import re
+
+import pytest
+import pytest_asyncio
+from playwright.async_api import expect
+
+from tests.support.browser.dashboard import (
+    expect_success,
+    expect_totals_of_metrics,
+    open_dashboard,
+    run_action,
+)
+from tests.support.browser.pages import check_controls_are_reachable, check_layout_and_accessibility
+from tests.support.harness import LoadBalancer
+
+pytestmark = pytest.mark.asyncio(loop_scope="session")
+
+
+@pytest.fixture(scope="module")
+def lb(chromium):
+    # On a busy machine, the load bound would move users, and a stalled page would lose its session.
+    sample = LoadBalancer("--backend", "process", "--load-factor", "0", "--max-fail-count", "2")
+    sample.change("loadbalancer.platform.playground.session", IDLE_SECONDS=300)
+    with sample:
+        yield sample
+
+
+@pytest_asyncio.fixture(autouse=True, loop_scope="session")
+async def traffic(page, lb):
+    await page.set_viewport_size({"width": 1366, "height": 768})
+    await open_dashboard(page, lb)
+    await page.locator("#playground-send").click()
+    await expect(page.locator("[data-user]")).to_have_count(12)
+    yield
+    assert lb.call("DELETE", "/lb/playground").status == 200
+
+
+def fault_button(page, hostname, fault):
+    return page.locator(f"[data-lane={hostname}] [data-fault={fault}]")
+
+
+async def expect_step(page, kind):
+    await expect(page.locator("#story-now")).to_have_attribute("data-kind", kind)
+
+
+async def expect_users_at_their_owners(page, lb):
+    for user in await page.locator("[data-user]").all_inner_texts():
+        owner = lb.call("GET", f"/lb/ring?key={user}").json["message"]["key"]["order"][0]
+        await expect(page.locator(f"[data-lane={owner}] [data-user={user}]")).to_be_visible()
+
+
+async def test_crash_add_and_remove_lose_no_request(page, lb):
+    pid = lb.pid("Server-2")
+    await fault_button(page, "Server-2", "crash").click()
+    await expect_step(page, "up")
+    assert lb.pid("Server-2") != pid
+    await expect_users_at_their_owners(page, lb)
+
+    for action in ("add", "remove"):
+        await run_action(page, action, n="1", hostnames="blue")
+        await expect_success(page)
+        await expect_users_at_their_owners(page, lb)
+        await expect(page.locator("#playground")).to_be_in_viewport(ratio=1)
+
+    await page.locator("#playground-send").click()
+    await expect(page.locator("#playground-send")).to_have_class("primary")
+    await expect(page.locator("#playground-waiting")).to_have_text("0")
+    await expect(page.locator("#playground-failed")).to_have_text("0")
+    await expect_totals_of_metrics(page, lb)
+
+
+async def test_freeze_and_heal_with_the_keyboard(page):
+    await fault_button(page, "Server-1", "freeze").press("Enter")
+    await expect(page.locator("[data-lane=Server-1] [data-result=m]").first).to_be_visible()
+    await expect_step(page, "up")
+    await expect(fault_button(page, "Server-1", "freeze")).to_be_focused()
+
+    for key in ("Tab", "Tab", "Tab", "Enter"):
+        await page.keyboard.press(key)
+    await expect(fault_button(page, "Server-1", "none")).to_be_disabled()
+    await expect_step(page, "up")
+
+
+async def test_policy_and_reset(page):
+    await fault_button(page, "Server-3", "slow").click()
+    await page.locator("#playground-policy").select_option("round-robin")
+    await expect(page.locator("#policy")).to_contain_text("round-robin")
+    await expect(page.locator("[data-lane=Server-3] small")).to_have_text(re.compile(r"[3-9]\d\d ms"))
+
+    await page.locator("#playground-reset").click()
+    await expect(page.locator("#playground-policy")).to_have_value("consistent-hash")
+    await expect(page.locator("#policy")).to_contain_text("consistent-hash")
+    await expect(page.locator("[data-user], .faulty")).to_have_count(0)
+
+
+async def test_playground_is_accessible_and_folds(page):
+    await page.locator("#playground-send").click()
+    await fault_button(page, "Server-3", "slow").click()
+    await expect(page.locator(".faulty")).to_have_count(1)
+    await check_layout_and_accessibility(page)
+    await check_controls_are_reachable(page)
+
+    await page.locator("#playground-fold").click()
+    await page.reload()
+    await expect(page.locator("#playground-fold")).to_be_visible()
+    await expect(page.locator("#lanes")).to_be_hidden()

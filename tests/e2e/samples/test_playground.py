@@ -1,0 +1,143 @@
+"""The playground's routes, on a real load balancer with the real sample."""
+
+import pytest
+
+from analysis.harness.chromium import TOLERANT_HEARTBEATS
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
+from tests.support.harness import LoadBalancer, eventually, replica_command, request
+
+PATH = "/lb/playground"
+ADMIN = {"Authorization": "Bearer a-token-for-the-playground"}
+CHANGES = [
+    ("POST", PATH, {"sending": True}),
+    ("POST", f"{PATH}/faults", {"hostname": "Server-1", "fault": "crash"}),
+    ("DELETE", PATH, None),
+]
+
+
+def make_sample(*options, replicas=2, idle_seconds=300):
+    lb = LoadBalancer("--backend", "process", *TOLERANT_HEARTBEATS, *options, replicas=replicas)
+    lb.change("loadbalancer.platform.playground.session", IDLE_SECONDS=idle_seconds)
+    return lb
+
+
+@pytest.fixture(scope="module")
+def shared_sample():
+    with make_sample(f"--admin-token={ADMIN['Authorization'].split()[1]}") as running:
+        yield running
+
+
+@pytest.fixture
+def lb(shared_sample):
+    yield shared_sample
+    call(shared_sample, "DELETE")
+
+
+def call(lb, method, path=PATH, **body):
+    response = lb.call(method, path, body or None, ADMIN)
+    assert response.status == 200, response.body
+    return response.json["message"]
+
+
+def inject(lb, hostname, fault):
+    call(lb, "POST", f"{PATH}/faults", hostname=hostname, fault=fault)
+
+
+def get_session(lb):
+    return call(lb, "GET")["session"]
+
+
+def count_replicas_of_alice(lb):
+    return len({lb.call("GET", "/home", headers={"X-Request-Id": "alice"}).body for _ in range(8)})
+
+
+@pytest.mark.smoke
+def test_traffic_shows_what_the_clients_of_a_failing_replica_see(lb):
+    inject(lb, "Server-1", "fail")
+    call(lb, "POST", sending=True)
+    eventually(lambda: get_session(lb)["completed"] >= 24, "each user has had responses")
+
+    session = get_session(lb)
+    outcomes = [(result["replica"], result["status"]) for result in session["results"]]
+    assert set(outcomes) == {("Server-1", 500), ("Server-2", 200)}
+    assert session["failed"] == outcomes.count(("Server-1", 500))
+
+    later = call(lb, "GET", f"{PATH}?session={session['id']}&after=20")["session"]["results"]
+    assert later[0]["number"] == 21
+
+
+def test_reset_restores_the_replicas(lb):
+    call(lb, "DELETE", "/rm", n=1, hostnames=["Server-1"])
+    call(lb, "POST", "/add", n=1, hostnames=["blue"])
+    call(lb, "DELETE")
+    assert call(lb, "GET", "/rep")["replicas"] == ["Server-1", "Server-2"]
+
+
+@pytest.mark.parametrize(("method", "path", "body"), [*CHANGES, ("GET", PATH, None)])
+def test_wrong_token_and_other_site_are_refused(lb, method, path, body):
+    assert lb.call(method, path, body, {"Authorization": "Bearer wrong"}).status == 401
+
+    response = lb.call(method, path, body, {**ADMIN, "Sec-Fetch-Site": "cross-site"})
+    assert response.error_code == ErrorCode.CROSS_SITE_REQUEST
+    assert get_session(lb) is None
+
+
+@pytest.mark.parametrize(
+    ("path", "body"),
+    [
+        (PATH, {"rate": 101}),
+        (PATH, {"rate": 0}),
+        (PATH, {"policy": "fastest"}),
+        (PATH, {"sending": True, "path": "/other"}),
+        (f"{PATH}/faults", {"hostname": "Server-9", "fault": "slow"}),
+        (f"{PATH}/faults", {"hostname": "Server-1", "fault": "melt"}),
+    ],
+)
+def test_bad_input_changes_nothing(lb, path, body):
+    assert lb.call("POST", path, body, ADMIN).status == 400
+    assert get_session(lb) is None
+
+
+@pytest.mark.parametrize("headers", [{}, {"Authorization": "Bearer "}, ADMIN])
+def test_visitor_cannot_cause_a_fault(lb, headers):
+    response = lb.call("PUT", "/fault/crash", headers=headers)
+    assert response.status == 400
+    assert response.json["message"] == "<Error> '/fault/crash' endpoint does not exist in server replicas"
+
+
+@pytest.mark.linux("--workers")
+def test_policy_reaches_proxy_processes_and_does_not_survive_a_restart():
+    with make_sample("--workers", "2") as lb:
+        call(lb, "POST", policy="round-robin")
+        eventually(lambda: count_replicas_of_alice(lb) == 2, "round robin is in effect")
+        call(lb, "POST", "/add", n=1)  # This saves the state.
+
+        mark = lb.mark()
+        lb.kill()
+        lb.start()
+        lb.wait_for(LogCode.READY, after=mark)
+        assert call(lb, "GET")["policy"] == "consistent-hash"
+
+
+def test_everything_ends_when_no_page_polls():
+    with make_sample(idle_seconds=2) as lb:
+        port = int(lb.state()["Server-1"]["address"].rpartition(":")[2])
+        inject(lb, "Server-1", "fail")
+        call(lb, "POST", sending=True, policy="round-robin")
+
+        eventually(lambda: call(lb, "GET", "/lb/ring")["policy"] == "consistent-hash", "the policy returns")
+        eventually(lambda: request(port, "GET", "/home").status == 200, "the replica is healed")
+        assert get_session(lb) is None
+
+
+def test_own_application_gets_neither_the_playground_nor_its_traffic():
+    with make_sample(replicas=1) as lb:
+        call(lb, "POST", sending=True, policy="random")
+        lb.call("POST", "/lb/deploy", {"command": replica_command("plain"), "bake": 0})
+        lb.wait_for(LogCode.DEPLOYMENT_DONE)
+
+        assert call(lb, "GET") is None
+        assert [lb.call(*change).status for change in CHANGES] == [409, 409, 409]
+        eventually(lambda: call(lb, "GET", "/lb/ring")["policy"] == "consistent-hash", "the policy returns")
+        assert lb.state()["Server-1"]["requests"] == 0
