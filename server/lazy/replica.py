@@ -109,6 +109,10 @@ class LazyReplica:
         while len(self._abandoned_parts) > MAX_ABANDONED_PARTS:
             del self._abandoned_parts[next(iter(self._abandoned_parts))]
 
+    def advance_clock(self, clock: int) -> None:
+        """Make the Lamport clock at least `clock`, so that the next update is ordered after that moment."""
+        self.clock = max(self.clock, clock)
+
     def accept(self, update: Any, id: str, prev: VectorTimestamp, now: float) -> ExecutedId:
         """Accept an update from a client. It may be acknowledged once `applied` returns true.
 
@@ -265,7 +269,7 @@ class LazyReplica:
         self._abandoned_parts.pop(record.part, None)
         self.log.append(record)
         self.ids.note(record, now)
-        self.clock = max(self.clock, record.clock)
+        self.advance_clock(record.clock)
 
     def advance(self) -> None:
         """Apply each logged update once enough members have a copy and its dependencies are applied."""
@@ -325,7 +329,7 @@ class LazyReplica:
             for part_id, last_number in snapshot.timestamp.items()
             if part_id not in self.folded
         }
-        self.clock = max(self.clock, snapshot.clock)
+        self.advance_clock(snapshot.clock)
         self.ids.replace(snapshot.ids, snapshot.ages, now)
         self.log.restart(self.value_timestamp)
         for record in local_records:

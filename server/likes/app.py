@@ -13,14 +13,14 @@ from heapq import nlargest
 from pathlib import Path
 
 import msgspec
-from quart import Quart, Response
+from quart import Quart, Response, request
 
 from server.likes.value import LIKE, MAX_TOPIC_LENGTH, MAX_TOPICS, UNLIKE, Likes
 from server.rejection import RequestRejectedError
-from server.replicated.node import ReplicatedNode
-from server.replicated.responses import json_response
+from server.replicated.node import ReplicatedNode, UnderReplicatedError
+from server.replicated.responses import UnrepeatableUpdateError, json_response
 from server.replicated.service import ReplicatedService
-from server.replicated.sessions import CausalSessions
+from server.replicated.sessions import IDEMPOTENCY_KEY_HEADER, CausalSessions
 from server.replicated.settings import load_settings
 from server.replicated.web import make_app
 
@@ -82,7 +82,15 @@ def _build_update(node: ReplicatedNode, kind: str, topic: str) -> list[str]:
 def _add_like_routes(app: Quart, sessions: CausalSessions) -> None:
     async def change(kind: str, topic: str, status: int) -> Response:
         _validate_topic(topic)
-        update = await sessions.update(topic, lambda node: _build_update(node, kind, topic))
+
+        try:
+            update = await sessions.update(topic, lambda node: _build_update(node, kind, topic))
+        except UnderReplicatedError:
+            # The load balancer takes every DELETE for idempotent, but each one removes another like.
+            if IDEMPOTENCY_KEY_HEADER not in request.headers:
+                raise UnrepeatableUpdateError from None
+            raise
+
         if update != [kind, topic]:
             raise RequestRejectedError(422, "this Idempotency-Key belongs to another request")
         return json_response(

@@ -48,6 +48,13 @@ def open_movielens_table(
     Raises:
         CsvTableError: The file cannot be read, or a line is invalid.
     """
+    # Docker mounts an empty directory in place of a file that the host lacks.
+    if os.path.isdir(path):
+        raise CsvTableError(
+            f"{path} is a directory; give the absolute path of an existing file. If the path was wrong, "
+            "Docker may have created this directory"
+        )
+
     # A pipe can be read only once, so its first line cannot be examined in advance.
     first_line = next(_read_lines(path), (0, ""))[1] if os.path.isfile(path) else ""
 

@@ -9,7 +9,7 @@ import { load, save } from "/page/storage.js";
 const PAGE_SIZE = 20;
 const MAX_FILMS = 500;
 
-// The load balancer hashes on the path, so further attempts would only reach the same replica again.
+// The load balancer hashes on the path, so further attempts would only reach the same two replicas again.
 const UPDATE_ATTEMPTS = 2;
 
 let limit = PAGE_SIZE;

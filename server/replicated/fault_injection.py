@@ -1,5 +1,6 @@
 """Fault injection: statuses that make a replica simulate a failure."""
 
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -15,6 +16,11 @@ STATUSES = ("active", "overloaded", OFFLINE, CUT_OFF)
 An `overloaded` replica gets half its share of requests, an `offline` one leaves the rotation, and a
 `cut off` one is partitioned from its peers.
 """
+
+
+def is_last_serving(hostname: str, rows: Iterable[Mapping[str, str | None]]) -> bool:
+    """Whether all other replicas are offline or silent. `rows` are those of `GET /replicas`."""
+    return all(row["status"] in (OFFLINE, None) for row in rows if row["replica"] != hostname)
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,7 @@ A query waits until the replica has every update that the client has seen. An up
 enough replicas have it. The base classes are in `gossip`, `joining` and `fault_injection`.
 """
 
+from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -20,15 +21,27 @@ __all__ = ["MembershipView", "ReplicaStage", "ReplicatedNode", "UnderReplicatedE
 FETCH_DELAY_SECONDS = 0.02
 """Seconds to wait for missing updates, which are usually in transit, before requesting them."""
 
+MAX_REPORTED_REFUSALS = 50
+MAX_REPORTED_ID_LENGTH = 64
+
 
 class UnderReplicatedError(Exception):
     """An update did not reach the required number of replicas in time. It may still take effect later."""
 
 
 class ReplicatedNode(FaultInjectionNode, JoiningNode):
-    """A node that serves client queries and updates. See `GossipNode` for the arguments."""
+    """A node that serves client queries and updates. See `GossipNode` for the other arguments.
 
-    _is_fetching = False
+    Args:
+        wall_clock: Returns the Unix time in seconds, by which concurrent updates are ordered. Without it,
+            they are ordered by a plain Lamport clock.
+    """
+
+    def __init__(self, *args: Any, wall_clock: Callable[[], float] = lambda: 0, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._wall_clock = wall_clock
+        self._is_fetching = False
+        self._refusals: deque[tuple[str, str]] = deque(maxlen=MAX_REPORTED_REFUSALS)
 
     async def update(self, id: str, label: Mapping[str, int], decide: Callable[[], Any]) -> ExecutedId:
         """Perform an update and wait until `faults` + 1 members have it.
@@ -49,6 +62,9 @@ class ReplicatedNode(FaultInjectionNode, JoiningNode):
         await self.catch_up(label)
         executed = self.replica.ids.get(id) if id else None
         if executed is None:
+            # A replica that is cut off counts its pending updates alone. By that count, one of them could
+            # overwrite what the same user has since written elsewhere, so the clock keeps up with real time.
+            self.replica.advance_clock(int(self._wall_clock() * 1_000_000))
             executed = self.replica.accept(decide(), id, label, self.now())
             self._notify_changed()
             for other in self.others:
@@ -111,12 +127,18 @@ class ReplicatedNode(FaultInjectionNode, JoiningNode):
                 self.replica.give_up(part)
         self._notify_changed()
 
+    def record_refusal(self, request_id: str, code: str) -> None:
+        """Remember a refused request for `Progress`. After a retry, its client sees only who served it."""
+        self._refusals.append((request_id[:MAX_REPORTED_ID_LENGTH], code))
+
     @endpoint(GetProgress)
     def report_progress(self, message: GetProgress, sender: str) -> Progress:
         """Respond with this replica's status and timestamps."""
         row = self.replica.row()
         applied = dict(self.replica.value_timestamp)
-        return Progress(self.status, self.stage.value, row.timestamp, applied, row.folded)
+        return Progress(
+            self.status, self.stage.value, row.timestamp, applied, row.folded, dict(self._refusals)
+        )
 
     async def collect_progress(self) -> dict[str, Progress]:
         """Return the progress of this replica and of each peer that responds, by id."""

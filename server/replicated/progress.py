@@ -1,7 +1,7 @@
 """Compares how far the replicas have got, for `GET /replication` and for a replica that stops. No I/O."""
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from server.lazy.timestamps import VectorTimestamp, merge_timestamps
 
@@ -21,6 +21,7 @@ class Progress:
         replica_timestamp: The updates that it has received.
         value_timestamp: The updates that it has applied.
         folded: The updates of former members that it has applied, and has dropped from both timestamps.
+        refusals: The error codes of the latest requests that it has refused, by their `X-Request-Id`.
     """
 
     status: str
@@ -28,6 +29,7 @@ class Progress:
     replica_timestamp: dict[str, int]
     value_timestamp: dict[str, int]
     folded: dict[str, int]
+    refusals: dict[str, str] = field(default_factory=dict)
 
 
 def subtract_timestamps(timestamp: VectorTimestamp, other: VectorTimestamp) -> dict[str, int]:
@@ -59,6 +61,7 @@ def compare_progress(reports: Mapping[str, Progress]) -> dict[str, dict[str, obj
             "value_timestamp": applied,
             "lacks": subtract_timestamps(applied_anywhere, received),
             "pending": subtract_timestamps(received, applied),
+            "refusals": report.refusals,
         }
     return rows
 

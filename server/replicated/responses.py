@@ -14,12 +14,16 @@ from server.log_codes import LogCode
 from server.rejection import RequestRejectedError
 from server.replicated.node import UnderReplicatedError
 from server.replicated.service import ReplicaNotReadyError
-from server.replicated.sessions import LABEL_HEADER
+from server.replicated.sessions import LABEL_HEADER, is_forwarded
 from server.replicated.signed_labels import InvalidLabelError
 
 ERROR_CODE_HEADER = "X-Error-Code"
 
 log = logging.getLogger(__name__)
+
+
+class UnrepeatableUpdateError(Exception):
+    """An update has too few copies so far, and would take effect twice if another replica accepted it too."""
 
 
 def json_response(message: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
@@ -46,6 +50,12 @@ def error_response(error: Exception, copies: int) -> Response:
             return rejection_response(str(error), 400)
         case InvalidLabelError():
             return rejection_response(f"{LABEL_HEADER}: {error}", 400, "invalid_label")
+        case UnrepeatableUpdateError():
+            message = (
+                f"fewer than {copies} replicas have the update yet, but it may still take effect; it has no "
+                "Idempotency-Key, so do not repeat it"
+            )
+            return rejection_response(message, 503, "under_replicated")
         case ReplicaNotReadyError():
             code = "replica_not_ready"
             message = str(error)
@@ -67,4 +77,9 @@ def error_response(error: Exception, copies: int) -> Response:
                 extra={"code": LogCode.INTERNAL_ERROR},
             )
             return rejection_response("internal error; see the log for details", 500)
-    return rejection_response(message, 503, code)
+
+    # Another replica may well serve this request, but `Retry-After` would keep the load balancer from asking.
+    response = rejection_response(message, 503, code)
+    if is_forwarded():
+        del response.headers["Retry-After"]
+    return response

@@ -8,6 +8,7 @@ alone until other replicas join it.
 import hmac
 import logging
 import secrets
+import time
 from collections.abc import Callable
 
 from server.background import BackgroundTask
@@ -16,7 +17,7 @@ from server.cluster.members import LEAVING, InvalidMemberListError, Member, Memb
 from server.lazy.messages import Value
 from server.log_codes import LogCode
 from server.rejection import RequestRejectedError
-from server.replicated.fault_injection import OFFLINE, SetStatus
+from server.replicated.fault_injection import OFFLINE, SetStatus, is_last_serving
 from server.replicated.gossip_log import LoggingNode
 from server.replicated.node import MembershipView, ReplicaStage, ReplicatedNode
 from server.replicated.progress import compare_progress, count_last_copies
@@ -129,6 +130,7 @@ class ReplicatedService:
             patience=self.settings.wait,
             keep=self.settings.keys_kept,
             membership=self.membership,
+            wall_clock=time.time,
         )
         return self._node
 
@@ -206,6 +208,11 @@ class ReplicatedService:
         """Whether this replica is draining."""
         return self._own_member is not None and self._own_member.state == LEAVING
 
+    def record_refusal(self, request_id: str, code: str) -> None:
+        """Pass a refusal to `ReplicatedNode.record_refusal`, or drop it if the node has not started."""
+        if self._node is not None:
+            self._node.record_refusal(request_id, code)
+
     async def query_statuses(self) -> list[dict[str, str | None]]:
         """Return each member's fault injection status as `{"replica": hostname, "status": status}`.
 
@@ -219,13 +226,10 @@ class ReplicatedService:
         Raises:
             RequestRejectedError: The member is unknown, or no replica would be left to serve clients.
         """
-        statuses = {row["replica"]: row["status"] for row in await self.query_statuses()}
-        if hostname not in statuses:
+        rows = await self.query_statuses()
+        if not any(row["replica"] == hostname for row in rows):
             raise RequestRejectedError(404, f"there is no replica '{hostname}'")
-        if status == OFFLINE and not {statuses[name] for name in statuses if name != hostname} - {
-            OFFLINE,
-            None,
-        }:
+        if status == OFFLINE and is_last_serving(hostname, rows):
             raise RequestRejectedError(409, f"{hostname} is the last replica that serves clients")
         await self._ask_all(SetStatus(status), hostname)
         return await self.query_statuses()

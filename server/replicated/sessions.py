@@ -25,6 +25,11 @@ IDEMPOTENCY_KEY_HEADER = "Idempotency-Key"
 _IDEMPOTENCY_KEY_PATTERN = re.compile(r"[\x21-\x7e]{1,255}")
 
 
+def is_forwarded() -> bool:
+    """Whether the current request has come through a load balancer."""
+    return "X-Forwarded-For" in request.headers
+
+
 def read_idempotency_key(resource: str) -> str:
     """Return the request's idempotency key, which becomes the update id, or "" if it has none.
 
@@ -82,8 +87,7 @@ class CausalSessions:
     def _open_session(self) -> tuple[ReplicatedNode, dict[str, int]]:
         # The load balancer learns that a replica is offline only from its next heartbeat. The replica
         # serves the requests that are forwarded until then, because their clients cannot choose another.
-        is_forwarded = "X-Forwarded-For" in request.headers
-        node = self._service.joined_node if is_forwarded else self._service.node
+        node = self._service.joined_node if is_forwarded() else self._service.node
         g.session = node, self._read_label()
         session: tuple[ReplicatedNode, dict[str, int]] = g.session
         return session

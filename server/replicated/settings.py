@@ -25,6 +25,7 @@ class ReplicationSettings(BaseModel):
         description="seconds for which idempotency keys are known",
     )
     gossip_log: bool = Field(False, description="whether to print updates, queries and gossip messages")
+    status_seed: int | None = Field(None, description="if set, the seed of random changes of status")
     fleet_token: str = Field(
         "", description="the fleet's shared secret; if empty, the replica runs standalone"
     )

@@ -10,13 +10,15 @@ from quart import Quart, Request, Response, request
 from werkzeug.datastructures import Headers
 from werkzeug.exceptions import HTTPException
 
+from server.background import BackgroundTask
 from server.cluster.decode_errors import DECODE_ERRORS
 from server.cluster.http_transport import MAX_QUEUED_BYTES, MESSAGES_CONTENT_TYPE, MESSAGES_PATH
 from server.cluster.members import parse_members
 from server.greeting import format_greeting
 from server.rejection import RequestRejectedError, describe_http_error
 from server.replicated.fault_injection import OFFLINE, STATUSES
-from server.replicated.responses import error_response, json_response, rejection_response
+from server.replicated.random_statuses import change_statuses
+from server.replicated.responses import ERROR_CODE_HEADER, error_response, json_response, rejection_response
 from server.replicated.segment_routing import SegmentRoutingApp
 from server.replicated.service import ReplicatedService
 from server.replicated.standalone_cluster import JOIN_PATH
@@ -37,6 +39,7 @@ def make_app(service: ReplicatedService, page: Path) -> Quart:
     app = SegmentRoutingApp(__name__)
     app.request_class = _make_request_class(service)
     app.config["MAX_CONTENT_LENGTH"] = MAX_BODY_BYTES
+    _add_random_statuses(app, service)
     app.before_serving(service.start)
     app.after_serving(service.stop)
     app.url_value_preprocessor(lambda *_: check_encoding(request.scope))
@@ -46,6 +49,19 @@ def make_app(service: ReplicatedService, page: Path) -> Quart:
     _add_cluster_routes(app, service)
     _add_error_handlers(app, service.settings.faults + 1)
     return app
+
+
+def _add_random_statuses(app: Quart, service: ReplicatedService) -> None:
+    seed = service.settings.status_seed
+    if seed is None:
+        return
+
+    task = BackgroundTask(lambda: change_statuses(service, seed), "random statuses")
+    app.after_serving(task.stop)
+
+    @app.before_serving
+    async def start() -> None:
+        task.start()
 
 
 def _make_request_class(service: ReplicatedService) -> type[Request]:
@@ -119,6 +135,12 @@ def _add_health_routes(app: Quart, service: ReplicatedService) -> None:
 
 
 def _add_status_routes(app: Quart, service: ReplicatedService) -> None:
+    @app.after_request
+    async def record_refusal(response: Response) -> Response:
+        if response.status_code == 503 and (request_id := request.headers.get("X-Request-Id")):
+            service.record_refusal(request_id, response.headers.get(ERROR_CODE_HEADER, ""))
+        return response
+
     @app.get("/replicas")
     async def statuses() -> Response:
         return json_response({"replicas": await service.query_statuses()})

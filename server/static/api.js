@@ -4,9 +4,11 @@ const DEFAULT_ATTEMPTS = 6;
 const RETRY_DELAY_MS = 300;
 const TIMEOUT_MS = 70_000; // A replica may be configured to wait a minute for its peers.
 
-const REASONS = {
+export const REASONS = {
   replica_behind: "it lacks updates that you have seen, and cannot fetch them",
   under_replicated: "it could not copy the update to enough replicas",
+  replica_not_ready: "it is not ready to serve",
+  log_full: "its update log is full",
 };
 
 // The causal labels that together cover all that this page has seen. The cookie is not enough, because requests
@@ -53,11 +55,12 @@ export async function request(method, path, { body, onResponse, attempts = DEFAU
 
 async function send(method, path, headers, body) {
   const sentLabels = [...labels];
+  const requestId = randomId();
   let response, message;
   try {
     response = await fetch(path, {
       method,
-      headers: labels.size ? { ...headers, "X-Causal-Label": sentLabels.join(",") } : headers,
+      headers: { ...headers, "X-Request-Id": requestId, "X-Causal-Label": sentLabels.join(",") },
       body: JSON.stringify(body),
       cache: "no-store",
       signal: AbortSignal.timeout(TIMEOUT_MS),
@@ -84,6 +87,7 @@ async function send(method, path, headers, body) {
     ok: response.ok,
     status: response.status,
     isTemporary: response.status >= 500,
+    requestId,
     code,
     message,
     reason: response.ok ? "" : (REASONS[code] ?? String(message).replace("<Error> ", "")),

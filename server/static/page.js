@@ -1,6 +1,6 @@
 // The parts that all sample pages have: the header, notices, the list of requests, and regular refreshes.
 
-import { request, sleep } from "/page/api.js";
+import { REASONS, request, sleep } from "/page/api.js";
 import { byId, element, render } from "/page/dom.js";
 
 const LISTED_REQUESTS = 5;
@@ -59,7 +59,22 @@ export function listResponse(description, response, { replacesEqual = false } = 
   render(byId("requests"), entries.map(requestRow));
 }
 
-function requestRow({ description, ok, code, replica, reason, cache, isRetry }) {
+/** Add to each listed request the replica that refused it before the load balancer asked another. */
+export function listRefusals(reports) {
+  for (const entry of entries) {
+    const report = reports.find(({ replica, refusals }) => replica !== entry.replica && refusals?.[entry.requestId]);
+    if (report) entry.refusal = { replica: report.replica, code: report.refusals[entry.requestId] };
+  }
+
+  render(byId("requests"), entries.map(requestRow));
+}
+
+function refusalNote({ replica, code }, nextReplica) {
+  const text = `${replica} refused first: ${REASONS[code]}. The load balancer then asked ${nextReplica}.`;
+  return element("small", { class: "warn", "data-refused-by": replica }, text);
+}
+
+function requestRow({ description, ok, code, replica, reason, cache, isRetry, refusal }) {
   let outcome = badge("good", "done");
   if (cache) outcome = badge(cache === "hit" ? "good" : "neutral", `cache ${cache}`);
   if (!ok) outcome = badge("bad", replica ? "refused" : "failed");
@@ -71,6 +86,7 @@ function requestRow({ description, ok, code, replica, reason, cache, isRetry }) 
     element("span", {}, description, isRetry && element("small", {}, " (retry)")),
     replica ? replicaName(replica) : element("span"),
     outcome,
+    refusal && replica && refusalNote(refusal, replica),
     !ok && element("small", {}, `${reason.charAt(0).toUpperCase()}${reason.slice(1)}.`),
   );
 }
@@ -117,12 +133,18 @@ export async function poll(refresh, intervalMs) {
 }
 
 // A double click acts once. Its second click is dropped for the whole page, because another button may be
-// under the pointer by then.
+// under the pointer by then. Only a button with `data-repeatable`, such as Like, counts each of its own clicks.
+let lastControl = null;
+
 addEventListener(
   "click",
   (event) => {
     const control = event.target.closest("button, a");
-    if (control && (event.detail === 2 || control.getAttribute("aria-disabled") === "true")) {
+    const isRepeated = control === lastControl && control?.hasAttribute("data-repeatable");
+    const isDoubleClick = event.detail === 2 && !isRepeated;
+    lastControl = control;
+
+    if (control && (isDoubleClick || control.getAttribute("aria-disabled") === "true")) {
       event.preventDefault();
       event.stopImmediatePropagation();
     }
@@ -131,3 +153,9 @@ addEventListener(
 );
 
 request("GET", "/").then(({ ok, message }) => render(byId("greeting"), ok && message));
+
+// A replica that runs without a load balancer has no dashboard, and `admin-listen` moves it to another address.
+fetch("/lb/").then(
+  (response) => (byId("dashboard").hidden = !response.ok),
+  () => {},
+);

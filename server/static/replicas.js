@@ -1,6 +1,6 @@
 // The replication panel of `likes` and `ratings`. Each card shows what that replica itself has reported.
 
-import { badge, chip, coalesce, countOf, formatNumber, listResponse, notify, notifyOfFailure, poll, replicaName, replicaNumbers, showSource } from "/page.js";
+import { badge, chip, coalesce, countOf, formatNumber, listRefusals, listResponse, notify, notifyOfFailure, poll, replicaName, replicaNumbers, showSource } from "/page.js";
 import { getSeenTimestamp, pathOf, request } from "/page/api.js";
 import { button, byId, element, render } from "/page/dom.js";
 
@@ -8,7 +8,7 @@ const POLL_INTERVAL_MS = 500;
 const REREAD_INTERVAL_MS = 3000;
 
 const STATUSES = {
-  "cut off": { level: "bad", action: "Cut off", help: "It still gets requests, but cannot reach the other replicas." },
+  "cut off": { level: "bad", action: "Cut off", help: "It cannot reach the other replicas. They serve the requests that it refuses." },
   overloaded: { level: "warn", action: "Overload", help: "It gets half its share of the requests." },
   offline: { level: "neutral", action: "Take offline", help: "It gets no requests, but still stores copies." },
   active: { level: "good", action: "Heal", help: "It works normally again." },
@@ -71,6 +71,7 @@ const refreshPanel = coalesce(async () => {
   const { ok, message } = await request("GET", "/replication");
   if (ok) replicas = message.replicas;
   for (const { replica, number } of replicas) replicaNumbers.set(replica, number);
+  listRefusals(replicas);
 
   const origins = listOrigins();
   const [level, headline, advice] = ok ? summarize() : ["bad", "The service does not respond", "The cards show what the replicas last reported."];
@@ -102,7 +103,7 @@ function summarize() {
   const subject = (some) => (some.length === 1 ? `${some[0].replica} is` : `${some.length} replicas are`);
   const remedy = cutOff.length ? "Press Heal, and watch gossip close the gap." : "Gossip is on its way.";
 
-  if (silent.length) return ["bad", `${subject(silent)} not responding`, "A replacement copies the data before it serves."];
+  if (silent.length) return ["bad", `${subject(silent)} not responding`, "The others carry on. A new replica copies their data before it serves."];
   if (behind.length) return ["warn", `${subject(behind)} behind`, remedy];
   if (pending.length) return ["warn", `${subject(pending)} waiting for copies`, remedy];
   if (cutOff.length) return ["warn", `${subject(cutOff)} cut off`, "Now make a few updates, and watch the gap."];

@@ -158,6 +158,7 @@ async def test_search_imported_titles(page, tmp_path):
         await button(page, "5 stars").first.click()
         await expect(page.locator(".average b")).to_have_text("4.0")
 
+        await expect(page.locator("#dashboard")).to_be_hidden()
         assert replica.send("GET", "/movies/42").json["message"]["count"] == 2
         assert replica.send("GET", "/movies?limit=501").status == 400
 
@@ -172,17 +173,17 @@ async def test_like_topics(likes, page, name):
     await button(page, "Show").dblclick()
     await expect(page.locator("#topic")).to_have_text(name)
 
-    for label, count in (("Like", "1"), ("Like 20 times", "21"), ("Take one back", "20")):
-        await button(page, label).dblclick()
+    for label, clicks, count in (("Like", 5, "5"), ("Like 20 times", 2, "25"), ("Take one back", 2, "23")):
+        await button(page, label).click(click_count=clicks)
         await expect(page.locator("#count")).to_have_text(count)
-    await expect(page.locator("#topics [aria-current]")).to_have_text(f"{name}20")
+    await expect(page.locator("#topics [aria-current]")).to_have_text(f"{name}23")
 
     statuses = {"Cut off": "cut off", "Overload": "overloaded", "Take offline": "offline", "Heal": "active"}
     for label, status in statuses.items():
         await button(card(page, "Server-2"), label).dblclick()
         await expect(card(page, "Server-2")).to_have_attribute("data-status", status)
 
-    assert [*updates.values()] == ["POST"] * 21 + ["DELETE"] + ["PUT"] * 4
+    assert [*updates.values()] == ["POST"] * 25 + ["DELETE"] * 2 + ["PUT"] * 4
     assert likes.call("GET", "/cluster/state").status == 404
     await check_page(page)
 
@@ -263,6 +264,30 @@ async def test_panel_follows_a_partition(page):
         await expect(page.locator("#count")).to_have_text("3")
         await expect(page.locator("#verdict")).to_have_attribute("data-level", "good")
         await check_panel(page, replicas, [[2, 0, 1]] * 3)
+
+
+async def test_page_shows_who_refused_and_who_served(page):
+    options = ("--config", "server/ratings/fleet.toml", "--eject-after", "0", "--load-factor", "0")
+    with LoadBalancer(*options) as lb:
+        owner = lb.call("GET", "/movies").headers["X-Served-By"]
+        await open_page(page, lb)
+        await button(card(page, owner), "Cut off").click()
+        await expect(card(page, owner)).to_have_attribute("data-status", "cut off")
+
+        film = page.locator('[data-key="Face/Off"]')
+        await button(film, "4 stars").click()
+        await expect(film).to_have_attribute("data-rating", "4")
+
+        await page.reload()
+        await expect(film.locator(".average b")).to_have_text("4.0")
+        served = page.locator(f'#requests li:not([data-code], [data-replica="{owner}"])')
+        await expect(served.locator("[data-refused-by]")).to_have_attribute("data-refused-by", owner)
+
+
+async def test_page_links_to_the_dashboard(likes, page):
+    await open_page(page, likes)
+    await page.get_by_role("link", name="Dashboard").click()
+    await expect(page).to_have_url(re.compile("/lb/"))
 
 
 async def test_page_works_without_the_browsers_storage(ratings, page):

@@ -172,6 +172,10 @@ def check_volume(text: str) -> str:
     anonymous volume.
     """
     source, target, options = _split_volume(text)
+    if source == target and target and not target.startswith("/"):
+        raise ValueError(
+            f"must have an absolute path as its target, such as $PWD/{target.removeprefix('./')}"
+        )
     if not target.startswith("/") or _normalize_target(target) == "/":
         raise ValueError(
             "must be SOURCE:TARGET or SOURCE:TARGET:ro, where TARGET is an absolute path other than /"

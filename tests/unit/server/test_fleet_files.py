@@ -38,3 +38,14 @@ def test_home_of_another_program_is_its_root(command):
 def test_compose_passes_on_every_setting(file, settings, omitted):
     passed = re.findall(r"\$\{(\w+):\+\$\{NEWLINE\}\1=\$\{\1-\}\}", (SERVER / file).read_text())
     assert {name.lower() for name in passed} == set(settings.model_fields) - omitted
+
+
+@pytest.mark.parametrize("service", ["likes", "ratings"])
+def test_refusals_are_retried_with_and_without_compose(service):
+    assert tomllib.loads((SERVER / service / "fleet.toml").read_text())["retry-on"] == [503]
+    assert "LB_RETRY_ON=503" in (SERVER / service / "fleet.env").read_text().splitlines()
+
+
+def test_relative_ratings_file_is_refused_with_its_absolute_form():
+    with pytest.raises(ValueError, match=r"\$PWD/ml/ratings\.csv"):
+        Settings(volume=["ml/ratings.csv:ml/ratings.csv:ro"])
