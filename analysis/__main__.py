@@ -16,6 +16,7 @@ from analysis import CLONE_ONLY_MESSAGE, IS_CLONE, experiments, format_command
 COMMAND_PATHS = {
     "bookings-rate": "analysis.scenarios.throughput:bookings_a_second",
     "client": "analysis.clients:client",
+    "demo": "analysis.clients.demo:demo",
     "fleet-simulation": "analysis.simulation.fleet_command:fleet_simulation",
     "grade": "analysis.simulation.grade:grade",
     "likes-rate": "analysis.scenarios.throughput:likes_a_second",
@@ -34,7 +35,7 @@ HELP_SECTIONS = {
     "Benchmark and coursework experiments": ("load", "a1", "a2", "a3", "a4", "hang", "report"),
     "Routing and scaling experiments": ("disruption", "bounded", "policies", "cache", "scale", "scaling"),
     "Throughput": ("requests-per-replica", "peers"),
-    "Sample services": ("client", "likes-rate", "bookings-rate"),
+    "Sample services": ("demo", "client", "likes-rate", "bookings-rate"),
     "Simulator and exercises": ("simulate", "replay", "grade"),
     "Simulations of the load balancer": ("fleet-simulation", "simulated", "product-simulation"),
 }

@@ -1,6 +1,8 @@
 """Interactive clients for the sample services, one module each: `loadbalancer client NAME`."""
 
+import sys
 from importlib import import_module
+from typing import Any
 
 import click
 
@@ -9,14 +11,32 @@ CLIENTS = ("bookings", "likes", "ratings")
 """
 
 
-def run_client(name: str, url: str) -> None:
-    """Run the client for one of `CLIENTS` against the load balancer at `url` until the user exits."""
-    import_module(f"analysis.clients.{name}").run_client(url)
+def run_client(name: str, url: str, *, user: str | None = None, **session_options: Any) -> None:
+    """Run the client for one of `CLIENTS` against the load balancer at `url` until the user exits.
+
+    Only `ratings` takes a `user`. The other options are those of `InteractiveSession`.
+    """
+    arguments = (url,) if user is None else (url, user)
+    import_module(f"analysis.clients.{name}").run_client(*arguments, **session_options)
+
+
+def check_user(service: str, user: str | None) -> None:
+    """Raise `click.UsageError` if the client of `service` cannot act as `user`."""
+    if user is None:
+        return
+
+    if service != "ratings":
+        raise click.UsageError(f"{service} has no users; leave out --user")
+    if not user.strip():
+        raise click.UsageError("--user is empty; give a name or a number, as in --user 42")
 
 
 @click.command("client")
 @click.argument("name", type=click.Choice(CLIENTS))
 @click.option("--url", default="http://127.0.0.1:5000", show_default=True, help="URL of the load balancer.")
-def client(name: str, url: str) -> None:
+@click.option("--user", help="Act as this user of ratings, so that commands name no user.")
+@click.option("--verbose", is_flag=True, help="Show who has responded, even if the output is no terminal.")
+def client(name: str, url: str, user: str | None, verbose: bool) -> None:
     """Start an interactive client for the sample service NAME."""
-    run_client(name, url)
+    check_user(name, user)
+    run_client(name, url, user=user, is_verbose=verbose or sys.stdout.isatty())

@@ -16,9 +16,9 @@ OPTIONAL_FIELDS = (
 """The optional booking details that the client prompts for."""
 
 
-def run_client(url: str) -> None:
+def run_client(url: str, **session_options: Any) -> None:
     """Run the menu against the load balancer at `url` until the user exits."""
-    agent = BookingMenu(InteractiveSession(url, "bookings"))
+    agent = BookingMenu(InteractiveSession(url, "bookings", **session_options))
     agent.session.run_prompt(
         {
             "offers": ("list the offers", (0,), lambda: agent.list_rows("offers")),

@@ -1,6 +1,7 @@
 """The interactive `likes` client, with commands such as `like cats`."""
 
 from functools import partial
+from typing import Any
 
 from analysis.clients.arguments import UnclearArgumentsError, split_around_name, split_words
 from analysis.clients.session import InteractiveSession, print_response
@@ -9,9 +10,9 @@ DEFAULT_TOPIC = "cats"
 """The topic of a command that names none, until the user has named one."""
 
 
-def run_client(url: str) -> None:
+def run_client(url: str, **session_options: Any) -> None:
     """Run the prompt against the load balancer at `url` until the user exits."""
-    session = InteractiveSession(url, "likes")
+    session = InteractiveSession(url, "likes", **session_options)
     last_topic = DEFAULT_TOPIC
 
     def change(method: str, topic: str = "", times: str = "1") -> None:

@@ -6,12 +6,15 @@ from typing import Any
 import click
 
 from analysis.clients.arguments import quote_name, split_around_name
-from analysis.clients.session import InteractiveSession, print_response
+from analysis.clients.session import Command, InteractiveSession, print_response
 
 
-def run_client(url: str) -> None:
-    """Run the prompt against the load balancer at `url` until the user exits."""
-    session = InteractiveSession(url, "ratings")
+def run_client(url: str, own_user: str | None = None, **session_options: Any) -> None:
+    """Run the prompt against the load balancer at `url` until the user exits.
+
+    With `own_user`, the commands act as that user and name none.
+    """
+    session = InteractiveSession(url, "ratings", **session_options)
 
     def show_average(movie: str) -> None:
         print_response(session.request("GET", "movies", movie), _format_average)
@@ -32,33 +35,36 @@ def run_client(url: str) -> None:
         response = session.request(method, "ratings", user, movie, body=body)
         print_response(response, _format_deletion if method == "DELETE" else _format_rating)
 
-    session.run_prompt(
-        {
-            "average": ("FILM              the average of a film", (1,), show_average),
-            "user": ("USER              all ratings of a user", (1,), list_user_ratings),
-            "create": ("USER FILM RATING  rate a film", (3,), partial(call_rating, "POST")),
-            "read": (
-                "USER FILM         one rating",
-                (2,),
-                lambda user, movie: call_rating("GET", user, movie),
-            ),
-            "update": ("USER FILM RATING  change a rating", (3,), partial(call_rating, "PUT")),
-            "delete": (
-                "USER FILM         delete a rating",
-                (2,),
-                lambda user, movie: call_rating("DELETE", user, movie),
-            ),
-        },
-        _split_arguments,
-    )
+    def rating_command(method: str, arguments: str, description: str) -> Command:
+        handler = partial(call_rating, method)
+        if own_user is None:
+            arguments = f"USER {arguments}"
+        else:
+            handler = partial(handler, own_user)
+        return f"{arguments:<17} {description}", (len(arguments.split()),), handler
+
+    commands: dict[str, Command] = {
+        "average": ("FILM              the average of a film", (1,), show_average),
+        "user": ("USER              all ratings of a user", (1,), list_user_ratings),
+        "create": rating_command("POST", "FILM RATING", "rate a film"),
+        "read": rating_command("GET", "FILM", "one rating"),
+        "update": rating_command("PUT", "FILM RATING", "change a rating"),
+        "delete": rating_command("DELETE", "FILM", "delete a rating"),
+    }
+    if own_user is not None:
+        commands["mine"] = ("                  all your ratings", (0,), partial(list_user_ratings, own_user))
+        click.echo(f"You are user {quote_name(own_user)}.")
+
+    session.run_prompt(commands, partial(_split_arguments, names_user=own_user is None))
 
 
-def _split_arguments(command: str, text: str) -> list[str]:
+def _split_arguments(command: str, text: str, *, names_user: bool) -> list[str]:
     """Return the arguments of a command. The film is whatever stands between the user and the rating."""
+    before = 1 if names_user else 0
     if command in ("create", "update"):
-        return split_around_name(text, before=1, after=1)
+        return split_around_name(text, before=before, after=1)
     if command in ("read", "delete"):
-        return split_around_name(text, before=1)
+        return split_around_name(text, before=before)
     return split_around_name(text)
 
 

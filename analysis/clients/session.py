@@ -1,10 +1,13 @@
 """The HTTP session and the command loop that the interactive clients share."""
 
 import json
+import re
 import uuid
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from http.client import HTTPException
 from typing import Any
-from urllib.error import HTTPError, URLError
+from urllib.error import HTTPError
 from urllib.parse import quote
 from urllib.request import Request, urlopen
 
@@ -15,8 +18,13 @@ from analysis.clients.arguments import UnclearArgumentsError
 TIMEOUT_SECONDS = 15.0
 LABEL_HEADER = "X-Causal-Label"
 
-Commands = Mapping[str, tuple[str, Sequence[int], Callable[..., None]]]
-"""Maps each command name to its help text, its accepted argument counts and its handler."""
+Command = tuple[str, Sequence[int], Callable[..., None]]
+"""A command's help text, its accepted argument counts and its handler."""
+Commands = Mapping[str, Command]
+
+
+class FrontEndError(Exception):
+    """A load balancer has not responded, or has reached no replica."""
 
 
 class InteractiveSession:
@@ -27,10 +35,16 @@ class InteractiveSession:
     Args:
         url: The load balancer's URL.
         service: The service name, which appears in the prompt and in error messages.
+        fallback_urls: Further load balancers of the same replicas, which take over in turn if one fails.
+        is_verbose: Whether to print the replica and the timestamp of each response to standard error.
     """
 
-    def __init__(self, url: str, service: str) -> None:
-        self._url = url.rstrip("/")
+    def __init__(
+        self, url: str, service: str, *, fallback_urls: Sequence[str] = (), is_verbose: bool = False
+    ) -> None:
+        self._urls = deque(each.rstrip("/") for each in (url, *fallback_urls))
+        """The load balancers, starting with the one in use."""
+        self._is_verbose = is_verbose
         self._service = service
         self._label = ""
 
@@ -47,21 +61,44 @@ class InteractiveSession:
         if method != "GET":
             headers["Idempotency-Key"] = key or uuid.uuid4().hex
         data = None if body is None else json.dumps(body).encode()
-        url = "/".join((self._url, *(quote(part, safe="") for part in path))) + query
-        response: Any
+        target = "".join(f"/{quote(part, safe='')}" for part in path) + query
+
+        # Each front end gets the same key and label, so a write acts once and a read is never older.
+        for remaining in reversed(range(len(self._urls))):
+            try:
+                return self._send(method, target, data, headers)
+            except FrontEndError as error:
+                failure = str(error)
+
+            self._urls.rotate(-1)
+            if remaining:
+                click.echo(f"{failure}; switching to {self._urls[0]}", err=True)
+        return failure
+
+    def _send(self, method: str, target: str, data: bytes | None, headers: dict[str, str]) -> Any:
+        """Send a request to the current load balancer. Return as `request` does, or raise `FrontEndError`."""
+        url = self._urls[0]
         try:
-            with urlopen(Request(url, data, headers, method=method), timeout=TIMEOUT_SECONDS) as response:  # noqa: S310 - the user's URL
-                text, response_headers = response.read(), response.headers
-        except HTTPError as error:
-            text, response_headers = error.read(), error.headers
-        except (URLError, OSError, ValueError) as error:
-            return f"no response from {self._url}: {getattr(error, 'reason', error)}"
+            with _open(Request(url + target, data, headers, method=method)) as response:  # noqa: S310 - the user's URL
+                text = response.read()
+        except (OSError, HTTPException, ValueError) as error:
+            raise FrontEndError(f"no response from {url}: {getattr(error, 'reason', error)}") from None
+
         try:
             message = json.loads(text)["message"]
         except (ValueError, KeyError, TypeError):
-            return f"{self._url} does not serve the {self._service} service; check --url"
-        self._label = response_headers.get(LABEL_HEADER, self._label)
-        if response_headers.get("X-Error-Code") == "invalid_label":
+            return f"{url} does not serve the {self._service} service; check --url"
+
+        replica = response.headers.get("X-Served-By")
+        if replica is None and response.status >= 500:
+            raise FrontEndError(message)
+
+        if replica is not None and self._is_verbose:
+            source = describe_source(replica, response.status, response.headers)
+            click.secho(f"[{source}]", dim=True, err=True)
+
+        self._label = response.headers.get(LABEL_HEADER, self._label)
+        if response.headers.get("X-Error-Code") == "invalid_label":
             self._label = ""  # The label belongs to a different fleet, so start a new session.
         return message
 
@@ -98,6 +135,30 @@ class InteractiveSession:
             except click.Abort:
                 click.echo()
                 return
+
+
+def _open(request: Request) -> Any:
+    """Return the response to a request, whatever its status is."""
+    try:
+        return urlopen(request, timeout=TIMEOUT_SECONDS)  # noqa: S310 - the user's URL
+    except HTTPError as error:
+        return error
+
+
+def describe_source(replica: str, status: int, headers: Mapping[str, str]) -> str:
+    """Name the replica that has responded, with its value timestamp or the outcome of its cache lookup."""
+    # The label of a refusal includes updates that the client has seen and the replica lacks.
+    if status >= 500:
+        return f"{replica} refused"
+
+    if LABEL_HEADER in headers:
+        entries = re.findall(r"([^|~]+)~\w+:(\d+)", headers[LABEL_HEADER])
+        timestamp = " ".join(f"{name}:{count}" for name, count in entries)
+        return f"{replica}, timestamp {{{timestamp}}}"
+
+    if "X-Cache" in headers:
+        return f"{replica}, cache {headers['X-Cache']}"
+    return replica
 
 
 def _print_commands(commands: Commands) -> None:

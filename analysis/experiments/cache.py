@@ -33,9 +33,6 @@ CACHE_ENTRIES = 20
 MAX_THINK_SECONDS = 0.15
 """The longest time that a client waits between two reads."""
 
-FIRST_WEIGHT = 4
-"""The weight of the first node under weighted round robin. The others have the weight 1."""
-
 HASHED, UNBOUNDED = "hash on path", "hash on path, without bounds"
 
 POLICIES = {
@@ -43,7 +40,7 @@ POLICIES = {
     UNBOUNDED: ("--hash-on", "path", "--load-factor", "0"),
     "round robin": ("--policy", "round-robin"),
     "random": ("--policy", "random"),
-    "weighted round robin": ("--policy", "weighted-round-robin", "--weights", f"Server-1={FIRST_WEIGHT}"),
+    "one node with weight 4": ("--policy", "weighted-round-robin", "--weights", "Server-1=4"),
 }
 
 
@@ -180,8 +177,7 @@ def format_result(result: dict[str, Any]) -> str:
 
     explanation = (
         "With hashing on the path, each node caches only its share of the bookings, so the caches add up. With round "
-        "robin or a random choice, every node caches the same bookings, and each has to warm up. The weighted case gives "
-        f"one node {FIRST_WEIGHT} times the reads of each other node, but no larger cache. Bounded loads send a read to another node "
+        "robin, every node caches the same bookings, and each has to warm up. Bounded loads send a read to another node "
         f"only if its own has {MIN_CLIENT_KEY_BOUND} in flight. The prediction assumes LRU caches, "
         "equally likely reads and equal shares. It ignores that a node stops using an entry that it has not revalidated for "
         "0.8 s, which can happen on a busy machine."

@@ -5,7 +5,7 @@ from click.testing import CliRunner
 
 from analysis.clients import client
 from analysis.clients.bookings import BookingMenu
-from analysis.clients.session import InteractiveSession
+from analysis.clients.session import InteractiveSession, describe_source
 
 
 def test_shows_sold_out_offer(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
@@ -46,7 +46,7 @@ def test_help_repeats_the_commands(monkeypatch: pytest.MonkeyPatch, service: str
     assert after_help.removeprefix("help") == at_start.removeprefix("greeting")
 
 
-def record_requests(monkeypatch, service, line):
+def record_requests(monkeypatch, service, line, *options):
     """Type a line into a client. Return the names in each request's path, and the client's output."""
     paths = []
 
@@ -55,7 +55,7 @@ def record_requests(monkeypatch, service, line):
         return {"topic": "", "likes": 1} if service == "likes" else "done"
 
     monkeypatch.setattr(InteractiveSession, "request", request)
-    result = CliRunner().invoke(client, [service], input=f"{line}\nexit\n")
+    result = CliRunner().invoke(client, [service, *options], input=f"{line}\nexit\n")
     assert result.exit_code == 0
     return paths[1:], result.output
 
@@ -101,3 +101,30 @@ def test_unclear_line_sends_nothing(monkeypatch, line):
 )
 def test_ratings_reads_ordinary_names(monkeypatch, line, paths):
     assert record_requests(monkeypatch, "ratings", line)[0] == paths
+
+
+@pytest.mark.parametrize(
+    ("line", "path"),
+    [
+        ("create Toy Story 2 4", ("42", "Toy Story 2", 4)),
+        ("delete Toy Story", ("42", "Toy Story")),
+        ("mine", ("42",)),
+        ("user 7", ("7",)),
+    ],
+)
+def test_ratings_acts_as_the_given_user(monkeypatch, line, path):
+    assert record_requests(monkeypatch, "ratings", line, "--user", "42")[0] == [path]
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(
+    ("status", "headers", "text"),
+    [
+        (200, {"X-Causal-Label": "a~0f:12|b-2~1e:3@mac"}, "a, timestamp {a:12 b-2:3}"),
+        (404, {"X-Causal-Label": ""}, "a, timestamp {}"),
+        (503, {"X-Causal-Label": "b~1e:3@mac"}, "a refused"),
+        (200, {"X-Cache": "hit"}, "a, cache hit"),
+    ],
+)
+def test_source_of_a_response(status, headers, text):
+    assert describe_source("a", status, headers) == text

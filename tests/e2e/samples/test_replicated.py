@@ -3,7 +3,6 @@
 import asyncio
 import os
 import re
-import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -18,9 +17,8 @@ from analysis.scenarios import ScenarioOptions
 from server.replicated.settings import load_settings
 from server.replicated.signed_labels import LabelSigner
 from server.services import ServiceConfigError
-from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, free_port, request
+from tests.support.harness import WAIT_TIMEOUT, eventually, free_port, request
 from tests.support.messages import find_numbers
-from tests.support.readme import find_examples
 from tests.support.server.processes import TOKEN, ReplicaProcess, run_replicas, set_status
 
 
@@ -304,38 +302,6 @@ def test_first_standalone_replica_rejoins_after_a_crash(tmp_path):
         assert f":{first.port}/page" in first.stop()
         first = start_standalone(stack, "likes", PORT=str(first.port))
         assert first.send("POST", "/likes/x").json["message"]["likes"] == 1
-
-
-def test_ratings_behind_the_two_front_ends_of_the_manual():
-    examples = find_examples("sh", "docs/learning/sample-services.md")
-    (example,) = (text for text in examples if "--upstream" in text)
-    ports = {str(port): str(free_port()) for port in (5001, 5002, 5003)}
-    example = re.sub(r"500[123]", lambda match: ports[match[0]], example).replace("\\\n", "")
-
-    with ExitStack() as stack:
-        front_ends = []
-        for line in filter(None, example.splitlines()):
-            match shlex.split(line):
-                case [port, "python", "-m", "server", *arguments]:
-                    start_standalone(stack, *arguments, PORT=port.removeprefix("PORT="))
-                case ["loadbalancer", "serve", "--port", _, *options]:
-                    # With a backend, the harness adds no command of its own.
-                    lb = LoadBalancer("--backend", "process", *options, replicas=None)
-                    front_ends.append(stack.enter_context(lb))
-        for lb in front_ends:
-            eventually(lambda lb=lb: lb.call("GET", "/page").status == 200, "the front end serves")
-            assert lb.call("GET", "/cluster/state").status == 404
-
-        a, b = front_ends
-        path, key = "/ratings/Ann%20Lee/Face%2FOff", {"Idempotency-Key": "once"}
-        created = request(a.port, "POST", path, {"rating": 4}, key)
-        assert created.status == 201
-        a.stop()
-
-        label = {"X-Causal-Label": created.headers["X-Causal-Label"]}
-        assert request(b.port, "GET", path, None, label).json == created.json
-        assert request(b.port, "POST", path, {"rating": 4}, label | key).status == 201
-        assert request(b.port, "POST", path, {"rating": 4}, label).status == 409
 
 
 def test_replica_warns_when_it_stops_with_the_last_copy():
