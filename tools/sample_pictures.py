@@ -25,7 +25,7 @@ def stage_ratings(page: Page, lb: LoadBalancer) -> None:
             lb.call("PUT", f"/ratings/{user}/{name}", {"rating": 5 - (index + user) % 5 / 2})
         owners[film] = lb.call("GET", f"/ratings/Ada/{name}").headers["X-Served-By"]
 
-    # The list stays current if another replica than its own is cut off.
+    # The list loads at once if another replica than its own is cut off.
     cut_off = max(set(owners.values()) - {lb.call("GET", "/movies").headers["X-Served-By"]})
     card = page.locator(f'.cards [data-replica="{cut_off}"]')
     card.get_by_role("button", name="Cut off").click()
@@ -36,6 +36,7 @@ def stage_ratings(page: Page, lb: LoadBalancer) -> None:
     for film, stars in zip([*accepted[:5], refused[0]], (5, 4, 3, 5, 4, 4), strict=False):
         page.locator("#films li", has_text=film).get_by_label(f"{stars} stars").click()
         expect(page.locator("[aria-busy]")).to_have_count(0)
+    expect(page.locator("[data-refused-by]").first).to_be_visible()
 
 
 def stage_likes(page: Page, lb: LoadBalancer) -> None:

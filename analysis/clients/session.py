@@ -98,8 +98,13 @@ class InteractiveSession:
             click.secho(f"[{source}]", dim=True, err=True)
 
         self._label = response.headers.get(LABEL_HEADER, self._label)
-        if response.headers.get("X-Error-Code") == "invalid_label":
+        code = response.headers.get("X-Error-Code")
+        if code == "invalid_label":
             self._label = ""  # The label belongs to a different fleet, so start a new session.
+
+        # The service advises a retry with the same key, but a command that is typed again gets a new one.
+        if code == "under_replicated":
+            return "<Error> the update has too few copies but may still take effect; do not repeat it yet"
         return message
 
     def run_prompt(
