@@ -27,6 +27,15 @@ class ClientKey(str):
     __slots__ = ()
 
 
+class RandomKey(str):
+    """An ID that the load balancer has generated. It never recurs, so any replica is as good as its owner.
+
+    A key that is neither this nor a `ClientKey` may or may not recur, like a client's UUID at its first use.
+    """
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True)
 class KeyRule:
     """Rule for extracting the hash key from a request. Create one with `KeyRule.parse`.

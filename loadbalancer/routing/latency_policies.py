@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from loadbalancer.routing.draws import draw, draw_two
 from loadbalancer.routing.latency import Clock, PeakEwma, RecentLatency
+from loadbalancer.routing.steering import Steering
 from loadbalancer.routing.upstream import Upstream
 
 UNKNOWN = 1e6
@@ -70,12 +71,16 @@ class PeakEwmaChoice:
     def __init__(self, upstreams: Sequence[Upstream], rng: random.Random, clock: Clock) -> None:
         self._upstreams = tuple(upstreams)
         self._rng = rng
+        self._steering = Steering(upstreams)
         self._latencies = _attach_latency_records(upstreams, PeakEwma, clock)
 
     def pick(self, key: str, tried: Collection[Upstream] = ()) -> Upstream | None:
         """Draw two upstreams that are not in `tried`, and return the one that is expected to respond sooner.
         The first one drawn wins a tie.
         """
+        return self._steering.pick(self._choose, key, tried)
+
+    def _choose(self, key: str, tried: Collection[Upstream]) -> Upstream | None:
         first, second = draw_two(self._upstreams, tried, self._rng)
         if first is None or second is None:
             return first
@@ -83,9 +88,10 @@ class PeakEwmaChoice:
 
     def _cost(self, upstream: Upstream) -> float:
         seconds = self._latencies[upstream].seconds
-        if seconds == 0 and upstream.in_flight:
-            return UNKNOWN + upstream.in_flight
-        return seconds * (upstream.in_flight + 1)
+        load = self._steering.get_load(upstream)
+        if seconds == 0 and load:
+            return UNKNOWN + load
+        return seconds * (load + 1)
 
 
 @dataclass(eq=False, slots=True)
@@ -128,6 +134,7 @@ class Prequal:
     def __init__(self, upstreams: Sequence[Upstream], rng: random.Random, clock: Clock) -> None:
         self._upstreams = tuple(upstreams)
         self._rng = rng
+        self._steering = Steering(upstreams)
         self._clock = clock
         self._pool: deque[_Probe] = deque(maxlen=POOL)
         self._recent_loads: deque[int] = deque()
@@ -141,6 +148,9 @@ class Prequal:
         all are heavily loaded. Upstreams in `tried` are skipped. If no probe is usable, a random upstream is
         returned.
         """
+        return self._steering.pick(self._choose, key, tried)
+
+    def _choose(self, key: str, tried: Collection[Upstream]) -> Upstream | None:
         self._refresh_probes()
         usable = [probe for probe in self._pool if probe.upstream not in tried] if tried else self._pool
         if not usable:
@@ -166,7 +176,7 @@ class Prequal:
             self._pool.popleft()
         for _ in range(PROBES if self._upstreams else 0):
             upstream = self._upstreams[int(self._rng.random() * len(self._upstreams))]
-            in_flight = upstream.in_flight
+            in_flight = self._steering.get_load(upstream)
             self._recent_loads.append(in_flight)
             insort(loads, in_flight)
             if len(loads) > REMEMBERED:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.routing.keys import ClientKey
+from loadbalancer.routing.keys import ClientKey, RandomKey
 from loadbalancer.routing.policies import ConsistentHash
 from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.ring_lookup import RingLookup, make_ring_lookup
@@ -41,7 +41,7 @@ def make_lookup(snapshot: Snapshot) -> RingLookup:
         ([1, 2, 3, 4], "classic", 1.1, 0),
     ],
 )
-@pytest.mark.parametrize("key_type", [str, ClientKey])
+@pytest.mark.parametrize("key_type", [str, ClientKey, RandomKey])
 def test_matches_snapshot(
     key_type: type[str], numbers: list[int], ring: str, factor: float, limit: int
 ) -> None:
@@ -49,6 +49,11 @@ def test_matches_snapshot(
     lookup, in_flight = make_lookup(snapshot), list[Upstream]()
     for number in range(600):
         snapshot.upstreams[0].share = 0.0 if number > 500 else 1.0
+        if number > 250:
+            rng.choice(snapshot.upstreams).penalize(float, is_failure=True)
+            if rng.random() < 0.4:
+                rng.choice(snapshot.upstreams).penalty = None
+
         upstream = lookup.pick(key_type(number))
         assert upstream is snapshot.pick(key_type(number))
         if upstream is not None:

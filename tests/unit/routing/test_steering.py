@@ -1,0 +1,121 @@
+"""Requests avoid a replica that does badly, unless their key or a deployment needs it."""
+
+import random
+from collections import Counter
+
+import pytest
+
+from loadbalancer.routing.keys import ClientKey, RandomKey
+from loadbalancer.routing.penalty import FAILING_STREAK, PENALTY_SECONDS, TRIAL_INTERVAL_SECONDS
+from loadbalancer.routing.snapshot import snapshot_maker
+from loadbalancer.routing.upstream import Upstream
+
+LOAD_AWARE = ["consistent-hash", "least-connections", "power-of-two", "peak-ewma", "prequal"]
+
+
+class Rotation:
+    def __init__(self, policy="consistent-hash", weights=(1, 1, 1), load_factor=1.25, canary=0):
+        self.now = 0.0
+        self.upstreams = {
+            number: Upstream(f"S{number}", number, "127.0.0.1", 1, weight, version=int(number == canary))
+            for number, weight in enumerate(weights, 1)
+        }
+        make_snapshot = snapshot_maker(policy, "default", load_factor, random.Random(1))
+        self.snapshot = make_snapshot(list(self.upstreams.values()))
+
+    def penalize(self, *numbers, times=FAILING_STREAK, is_failure=True):
+        for number in numbers * times:
+            self.upstreams[number].penalize(lambda: self.now, is_failure=is_failure)
+
+    def route(self, keys, *, overlap=False):
+        numbers = []
+        for key in keys:
+            upstream = self.snapshot.pick(key)
+            numbers.append(upstream.number)
+            if overlap:
+                upstream.acquire()
+        return numbers
+
+    def list_owners(self):
+        return [self.snapshot.ring.owner(key) for key in make_keys()]
+
+
+def make_keys(key_type=RandomKey):
+    return [key_type(number) for number in range(120)]
+
+
+@pytest.mark.parametrize(("weights", "expected"), [((1, 1, 1), [40, 40, 40]), ((4, 1, 1), [80, 20, 20])])
+def test_owner_wins_a_tie_and_loads_follow_the_weights(weights, expected):
+    rotation = Rotation(weights=weights)
+    assert rotation.route(make_keys()) == rotation.list_owners()
+
+    loads = Counter(rotation.route(make_keys(), overlap=True))
+    assert [loads[number] for number in (1, 2, 3)] == pytest.approx(expected, abs=2)
+
+
+@pytest.mark.parametrize("policy", LOAD_AWARE)
+@pytest.mark.parametrize("key_type", [RandomKey, str])
+@pytest.mark.parametrize("weights", [(1, 1, 1), (1, 2, 3), (1,) * 12], ids=str)
+def test_failing_replicas_come_last_however_idle_they_are(policy, key_type, weights):
+    rotation = Rotation(policy, weights)
+    rotation.penalize(*range(2, len(weights) + 1))
+    assert set(rotation.route(make_keys(key_type), overlap=True)) == {1}
+
+    rotation.now += TRIAL_INTERVAL_SECONDS
+    assert set(rotation.route(make_keys(key_type))) != {1}
+
+
+@pytest.mark.parametrize("policy", LOAD_AWARE)
+def test_replicas_serve_if_all_are_failing(policy):
+    rotation = Rotation(policy)
+    rotation.penalize(1, 2, 3)
+    assert set(rotation.route(make_keys(), overlap=True)) == {1, 2, 3}
+
+
+@pytest.mark.parametrize("policy", LOAD_AWARE)
+def test_abandoned_request_counts_as_load_for_a_while(policy):
+    rotation = Rotation(policy)
+    rotation.penalize(2, times=3, is_failure=False)
+    assert rotation.route(make_keys()).count(2) <= 1
+
+    rotation.now += PENALTY_SECONDS
+    assert rotation.route(make_keys()).count(2) > 20
+
+
+@pytest.mark.parametrize("policy", LOAD_AWARE)
+def test_failing_canary_gets_its_share(policy):
+    rotation = Rotation(policy, canary=2)
+    rotation.penalize(2)
+    assert rotation.route(make_keys()).count(2) > 20
+
+
+@pytest.mark.parametrize(("key_type", "load_factor"), [(ClientKey, 1.25), (RandomKey, 0)])
+def test_key_keeps_its_owner(key_type, load_factor):
+    rotation = Rotation(load_factor=load_factor)
+    rotation.penalize(2)
+    rotation.upstreams[1].add_in_flight(5)
+    assert rotation.route(make_keys(key_type)) == rotation.list_owners()
+
+
+def test_hot_key_spills_only_onto_working_replicas():
+    rotation, key = Rotation(), ClientKey("alice")
+    owner, failing, working = rotation.snapshot.ring.walk(key)
+    rotation.penalize(failing)
+    rotation.now += TRIAL_INTERVAL_SECONDS
+    assert Counter(rotation.route([key] * 80, overlap=True)) == {owner: 50, working: 30}
+
+
+def test_slow_start_moves_each_key_once():
+    rotation, history = Rotation(), []
+    for step in range(1, 21):
+        rotation.upstreams[3].share = step / 20
+        history.append([number == 3 for number in rotation.route(make_keys(ClientKey))])
+
+    assert all(list(steps) == sorted(steps) for steps in zip(*history, strict=True))
+    assert sum(history[9]) == pytest.approx(sum(history[-1]) / 2, rel=0.4)
+
+
+def test_idle_replica_in_slow_start_attracts_no_further_requests():
+    rotation = Rotation()
+    rotation.upstreams[3].share = 0.2
+    assert rotation.route(make_keys(), overlap=True).count(3) < 16
