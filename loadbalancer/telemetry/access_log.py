@@ -142,7 +142,7 @@ _SINGLE_ATTEMPT_FIELDS: Final = '"attempts": 1, "queue_seconds": 0, "connect_sec
 
 def _format_phases(timeline: RequestTimeline) -> str:
     """Format the JSON fields `attempts`, `queue_seconds`, `connect_seconds` and `head_seconds`. The last two
-    describe only the last attempt.
+    describe only the last attempt. A hedged request also gets `hedge`.
     """
     queued = sum(end - start for start, end in timeline.waits)
     if not timeline.attempts:
@@ -150,8 +150,9 @@ def _format_phases(timeline: RequestTimeline) -> str:
     last = timeline.attempts[-1]
     connecting = last.connecting[1] - last.connecting[0] if last.connecting else 0.0
     head = "null" if last.responded_at is None else f"{last.responded_at - last.started_at:.6f}"
+    hedge = f'"hedge": {quoted(timeline.hedge_replica)}, ' if timeline.hedge_replica else ""
     return (
-        f'"attempts": {len(timeline.attempts)}, "queue_seconds": {queued:.6f}, '
+        f'"attempts": {len(timeline.attempts)}, {hedge}"queue_seconds": {queued:.6f}, '
         f'"connect_seconds": {connecting:.6f}, "head_seconds": {head}'
     )
 

@@ -23,7 +23,7 @@ CONNECTION_KINDS = ("http1", "http2", "http3", "tunnel", "replica")
 count client connections.
 """
 
-RETRY_REASONS = ("refused", "closed", "left", "stale", "declined", "skew", "status")
+RETRY_REASONS = ("refused", "closed", "left", "stale", "declined", "skew", "status", "hedge")
 """The reasons for retrying a request (see `proxy.dispatch.dispatcher`)."""
 
 MAINTENANCE = "maintenance"

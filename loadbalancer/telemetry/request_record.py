@@ -44,6 +44,8 @@ class RequestTimeline:
     """The (start, end) times of each period in which the request waited for a replica to become available."""
     upstream_target: bytes = b""
     """The path and query sent to the replica, or empty if they are the same as in the client's request."""
+    hedge_replica: str = ""
+    """The hostname of the replica that got the request's hedge, or empty if there was no hedge."""
 
     def start_attempt(self, replica: str, host: str, port: int) -> None:
         self.attempts.append(UpstreamAttempt(replica, host, port, self.clock()))

@@ -14,6 +14,8 @@ from loadbalancer.fleet.model.replica_set import ReplicaSet
 from tests.support.releases import ROOT, WITH_IMPORT_ALIASES, extract_release
 
 REMOVED = {
+    "loadbalancer.fleet.rules.stuck_detection.should_double_timeout",
+    "loadbalancer.fleet.rules.stuck_detection.should_restart",
     "loadbalancer.platform.plan.data_notes.format_move_commands",
     *(f"loadbalancer.config.access_controls.{name}" for name in ("hold_dropped_access", "refresh_access")),
     *(f"loadbalancer.config.access_controls.{name}" for name in ("is_stricter", "merge_access")),

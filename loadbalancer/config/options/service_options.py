@@ -562,6 +562,13 @@ class ServiceOptions(
         examples=["retry-on = [502, 503]"],
     )
 
+    hedge_after: Annotated[SecondsOrZero, RequestSetting()] = Field(
+        0.0,
+        description="A GET or HEAD request that has waited this many seconds is also sent to a second "
+        "replica, and the first good response wins. 0 turns this off.",
+        examples=["hedge-after = 0.5"],
+    )
+
     max_concurrency: Annotated[
         int,
         RequestSetting(),

@@ -2,7 +2,12 @@
 
 The modules, in reading order:
 
-- `monitor`: tracks the health of one serving instance and ejects outliers.
+- `heartbeat`: the heartbeat loop of one instance, which records its results under the FIFO lock.
+- `heartbeat_sender`: sends one heartbeat, and excuses an instance that is working.
+- `load_reports`: applies the readiness and the load that heartbeats report.
+- `ejection`: takes a replica that fails requests out of rotation for a while.
+- `slow_start`: raises a replica's share of the traffic step by step.
+- `monitor`: connects all these for one serving instance.
 - `probe`: sends heartbeats and classifies their outcomes.
 - `probe_http1`: a minimal HTTP/1.1 client for heartbeats.
 - `probe_http2`: heartbeats over HTTP/2, and gRPC health checks.

@@ -4,10 +4,10 @@ Unanswered requests alone prove nothing, because clients also abandon long polls
 key can lead all of those to one healthy replica. They only raise a suspicion, which costs an ejection and
 puts the replica on probation until its next success.
 
-A restart needs proof. On probation, a retryable request that has waited too long is moved to another replica.
-If that one responds promptly to the very same request, the fault was the replica's. That is certain only
-for a stateless read: a replica that lacks a chat room may respond at once where its owner rightly waits, and
-a repeated write may find its work done. `routing.work.Stall` collects the evidence.
+A restart needs time and proof. On probation, a read that has waited too long is hedged. If another replica
+responds first to the very same request, the fault was this replica's. That is certain only for a stateless
+read: a replica that lacks a chat room may respond at once where its owner rightly waits.
+`routing.work.Stall` collects the evidence.
 """
 
 from collections import deque
@@ -18,18 +18,12 @@ from loadbalancer.routing.upstream import Upstream
 from loadbalancer.routing.work import MAX_STALL_KEYS, Stall
 
 UNANSWERED_RATIO = 5
-"""A suspect's unanswered requests must exceed the total of the other replicas by this factor."""
+"""A suspect's unanswered requests must exceed the total of the working replicas by this factor."""
 
 MAX_SAMPLES = 16
 """The number of samples over which replicas are compared. Older ones must be dropped, or an outage of all
 replicas would hide the one that has not recovered from it.
 """
-
-PROOFS_BEFORE_RESTART = 2
-"""A replica is restarted once it has been proven stuck this many times, with an ejection in between."""
-
-TIMEOUT_TRIAL_FACTOR = 3
-"""This many probation timeouts must pass before the timeout doubles, so that moved requests can finish."""
 
 
 class StallHistory:
@@ -69,33 +63,34 @@ def seems_stuck(own: RequestOutcomes, keys: int, others: Sequence[RequestOutcome
     if own.successes or own.failures < eject_after or keys < min(eject_after, MAX_STALL_KEYS):
         return False
 
+    # A second replica may be stuck too, so only those with a success serve for comparison.
     working = sum((outcomes for outcomes in others if outcomes.successes), RequestOutcomes())
     if working.successes < eject_after:
         return False
 
-    if own.failures > UNANSWERED_RATIO * sum(outcomes.failures for outcomes in others):
+    if own.failures > UNANSWERED_RATIO * working.failures:
         return True
 
-    # On a large site, some clients always give up, and a second replica may be stuck too. Many keys without a
-    # single success are no coincidence there.
+    # On a large site, some clients always give up. Many keys without a success are no coincidence there.
     return keys >= MAX_STALL_KEYS and working.failure_rate < FAILURE_RATE_MARGIN
 
 
 def is_proven_stuck(stall: Stall, eject_after: int) -> bool:
-    """Return whether other replicas have promptly served enough of the requests that a suspect has not."""
-    return len(stall.rescued_keys) >= min(eject_after, MAX_STALL_KEYS)
+    """Return whether other replicas have served enough of the stateless reads that a suspect has not."""
+    return stall.rescued_stateless >= eject_after
 
 
-def should_restart(stall: Stall, proofs: int, eject_after: int) -> bool:
-    """Return whether to restart a replica that has been proven stuck `proofs` times."""
-    return proofs >= PROOFS_BEFORE_RESTART and stall.rescued_stateless >= eject_after
+def count_futile_restarts(restarts: int, working_seconds: float, response_timeout: float) -> int:
+    """Return how many restarts in a row have not helped a replica that is stuck again.
 
-
-def should_double_timeout(stall: Stall, age: float, eject_after: int) -> bool:
-    """Return whether a probation timeout that was set `age` seconds ago is too short, because most moved
-    requests fare no better elsewhere.
-
-    A healthy replica of a slow application would otherwise never finish the request that ends its probation.
+    Args:
+        restarts: That number before the last restart, plus one.
+        working_seconds: The time from the last restart to the replica's last success. A success alone shows
+            too little, because a replica may serve a static file before it begins to load a model.
     """
-    is_tried = age >= TIMEOUT_TRIAL_FACTOR * stall.timeout and stall.moved >= eject_after
-    return is_tried and 2 * stall.rescued < stall.moved
+    return 0 if working_seconds >= response_timeout else restarts
+
+
+def compute_grace(response_timeout: float, futile_restarts: int) -> float:
+    """Return the seconds on probation before a restart. Until then, the replica may merely be slow."""
+    return response_timeout * 2.0**futile_restarts

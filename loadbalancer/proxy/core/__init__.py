@@ -8,6 +8,9 @@ The modules, in reading order:
 - `uploads`: buffers a request body, and forwards the rest of one after an early response.
 - `abandoned_upload`: delivers a buffered request body after its client has left.
 - `attempt`: sends the request to one upstream, and decides whether another attempt follows.
+- `attempt_state`: one attempt's upstream and hedge, and what its outcome says about the replica.
+- `hedge`: the copy of a slow read on a second replica.
+- `outcomes`: which outcomes give a replica a penalty.
 - `responses`: sends an upstream's response, a local response or an error to the client.
 - `slow_client`: detects a download that should be read ahead after all.
 - `session`: the handler's interface to a client's HTTP/1.1 connection or HTTP/2 or HTTP/3 stream.

@@ -9,8 +9,15 @@ overload.
 
 from collections import deque
 from collections.abc import Callable
+from typing import Final
 
 from loadbalancer.errors import UpstreamClosedError, UpstreamError, UpstreamRefusedError
+
+HEDGE_RATIO: Final = 0.02
+"""Hedges that do not win may add this fraction to the requests."""
+
+HEDGE_BURST: Final = 10.0
+"""The number of hedges that can be saved up."""
 
 
 def can_retry(error: UpstreamError, *, idempotent: bool, is_body_replayable: bool) -> bool:
@@ -83,3 +90,29 @@ class RetryBudget:
         else:
             buckets.append([now, requests, 0])
         return buckets[-1]
+
+
+class HedgeBudget:
+    """Limits the hedges that do not win, as a token bucket that requests fill.
+
+    The retry budget is too generous for them: if all pages are slow, its minimum overloads a small service.
+    """
+
+    def __init__(self) -> None:
+        self.requests = 0
+        """The number of requests since the last `withdraw`. The dispatcher increments it."""
+        self._tokens = HEDGE_BURST
+
+    def withdraw(self) -> bool:
+        """Take one hedge from the budget. Return False if the budget is exhausted."""
+        self._tokens = min(HEDGE_BURST, self._tokens + HEDGE_RATIO * self.requests)
+        self.requests = 0
+        if self._tokens < 1:
+            return False
+
+        self._tokens -= 1
+        return True
+
+    def refund(self) -> None:
+        """Give back a hedge that has won."""
+        self._tokens += 1

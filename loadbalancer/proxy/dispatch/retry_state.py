@@ -38,9 +38,7 @@ class RetryState:
     last_error: UpstreamError | None = None
     """The error of the most recent failed attempt."""
     held_response: HeldResponse | None = None
-    """The response after which `--retry-on` has sent the request to another replica."""
-    moved_from: tuple[Upstream, float] | None = None
-    """The busy or stuck upstream from which the request was moved, and the seconds that it waited there."""
+    """The response after which a skew retry, a hedge or `--retry-on` may still find a better one."""
     saw_close = False
     """Whether the request has already been retried because a replica closed the connection after accepting
     it.

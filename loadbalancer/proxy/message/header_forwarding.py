@@ -23,7 +23,10 @@ from loadbalancer.proxy.message.trusted_proxies import (
     is_forwarding_header,
 )
 
-IDEMPOTENT_METHODS: Final = frozenset({b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"})
+SAFE_METHODS: Final = frozenset({b"GET", b"HEAD", b"OPTIONS", b"TRACE"})
+"""The methods that change nothing (RFC 9110, section 9.2.1)."""
+
+IDEMPOTENT_METHODS: Final = SAFE_METHODS | {b"PUT", b"DELETE"}
 """The idempotent methods (RFC 9110, section 9.2.2). Unknown methods do not count as idempotent."""
 
 IDEMPOTENCY_KEY: Final = b"idempotency-key"

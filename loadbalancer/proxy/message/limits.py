@@ -48,6 +48,7 @@ class ProxyLimits:
         buffering: The value of `--buffering`.
         reuses_connections: Whether an HTTP/1.1 connection to a replica may carry more than one request.
         retry_on: The response statuses after which a request tries another replica.
+        hedge_after: Seconds after which a read is also sent to a second replica, or 0 for never.
     """
 
     max_head: int
@@ -68,6 +69,7 @@ class ProxyLimits:
     buffering: str = "auto"
     reuses_connections: bool = True
     retry_on: tuple[int, ...] = ()
+    hedge_after: float = 0.0
 
     @classmethod
     def from_settings(cls, settings: Settings) -> Self:
@@ -90,4 +92,5 @@ class ProxyLimits:
             buffering=settings.buffering,
             reuses_connections=settings.connection_reuse == "on",
             retry_on=parse_retry_statuses(settings.retry_on),
+            hedge_after=settings.hedge_after,
         )

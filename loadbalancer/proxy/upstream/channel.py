@@ -3,6 +3,7 @@
 """
 
 import asyncio
+import errno
 from abc import ABC, abstractmethod
 from collections.abc import Generator
 from typing import Any, TypeAlias, TypeVar
@@ -18,6 +19,15 @@ HandlerSteps: TypeAlias = Generator[None, Any, T]
 """A generator that performs part of a request's handling and returns T. `yield` suspends it until
 `HandlerRunner.resume` sends a value.
 """
+
+
+def is_unreachable(error: Exception | None) -> bool:
+    """Return whether a connection has ended because TCP timed out, and not because its peer has closed it."""
+    return isinstance(error, OSError) and error.errno in (
+        errno.ETIMEDOUT,
+        errno.EHOSTUNREACH,
+        errno.ENETUNREACH,
+    )
 
 
 def _exhaust(generator: HandlerSteps[None]) -> None:
@@ -145,6 +155,10 @@ class UpstreamChannel(ABC):
     @abstractmethod
     def set_read_paused(self, paused: bool) -> None:
         """Pause or resume reading the response."""
+
+    def set_driver(self, driver: HandlerRunner) -> None:
+        """Pass the request that is in flight to another handler. Only a channel to a replica can do that."""
+        raise NotImplementedError
 
     def limit_reads(self, max_bytes: int) -> None:
         """Read at most this much of the response at a time. HTTP/2 has flow control instead."""

@@ -73,6 +73,7 @@ OPTIONS: dict[str, tuple[Any, dict[str, Any]]] = {
     "connect_timeout": (40, {"service.limits.connect_timeout": 40}),
     "response_timeout": (41, {"service.limits.response_timeout": 41, "timing.response": 41}),
     "buffering": ("on", {"service.limits.buffering": "on"}),
+    "hedge_after": (0.5, {"service.limits.hedge_after": 0.5}),
     "retry_on": ("502,503", {"service.limits.retry_on": (502, 503)}),
     "connection_reuse": ("off", {"service.limits.reuses_connections": False}),
     "tunnel_idle_timeout": (42, {"service.limits.tunnel_idle_timeout": 42}),

@@ -1,5 +1,6 @@
 """The counts of the control plane agree with those of a proxy process, after any sequence of events."""
 
+from dataclasses import replace
 from unittest import mock
 
 from hypothesis import given
@@ -242,17 +243,37 @@ def test_evidence_of_a_stuck_replica_counts_each_key_once() -> None:
         stall = pair.known[0].work.stall
         for _ in range(3):
             local.work.stall.record_unanswered([7], local.successes)
-            local.work.stall.record_rescued([8])
+            local.work.stall.record_stateless_rescue()
             pair.follower.report(0)
-        assert (stall.unanswered, stall.get_keys(0), stall.rescued, stall.rescued_keys) == (3, {7}, 3, {8})
+        assert (stall.unanswered, stall.get_keys(0), stall.rescued_stateless) == (3, {7}, 3)
 
         stall.set_timeout(1)
         pair.send_rotation()
         request = mock.Mock()
         local.work.held[request] = now()
-        for moves in (0, 1):
+        for hedges in (0, 1):
             await advance_time(0.6)
             pair.follower.shed()
-            assert request.move.call_count == moves
+            assert request.hedge.call_count == hedges
+
+    run(body())
+
+
+def test_proxy_process_learns_of_a_stalled_replica_and_of_its_end():
+    async def body():
+        pair = WorkerRig()
+        local = pair.first()
+        local.acquire()
+        name = pair.known[0].sticky_name
+
+        pair.known[0].fall_silent()
+        pair.fleet.snapshot = replace(pair.fleet.make(pair.known[1:]), stalled=(name,))
+        pair.send_rotation()
+        assert pair.follower.publisher.snapshot.stalled == (name,)
+        assert (local.silent, local.has_stopped) == (True, False)
+
+        pair.known[0].confirm_stop()
+        pair.send_rotation()
+        assert local.has_stopped
 
     run(body())

@@ -4,90 +4,20 @@ The real proxy serves a simulated fleet, in virtual time.
 """
 
 import asyncio
-import math
-import random
-from contextlib import asynccontextmanager
-from dataclasses import replace
-from functools import partial
 
 import pytest
 
+from loadbalancer.fleet.health.probe import HeartbeatNotReady
 from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
-from loadbalancer.fleet.rules.stuck_detection import seems_stuck
+from loadbalancer.fleet.rules.stuck_detection import count_futile_restarts, seems_stuck
 from loadbalancer.proxy.dispatch.sticky import compute_cookie_value
-from loadbalancer.routing.snapshot import snapshot_maker
-from tests.support.fleet.fakes import FakeBackend, advance_time, now, run, running_fleet, scenario
-from tests.support.proxy.rig import proxy_rig
-from tests.support.proxy.skew import response
+from tests.support.fleet.fakes import FakeBackend, advance_time, now, run, scenario
+from tests.support.fleet.site import NEVER, QUICK, running_site
 
-NEVER = (math.inf, 200)
-QUICK = (0.02, 200)
+pytestmark = pytest.mark.slow
+
 BY_PATH = {"hash_on": "path"}
-
-
-class Site:
-    """`behave(is_suspect, path)` returns the delay and the status of a replica's response."""
-
-    def __init__(self, fleet, recorder, rig, behave):
-        self.fleet, self.rig, self.behave = fleet, rig, behave
-        self.events = recorder.hostnames_for
-        self.suspect = fleet.snapshot.upstreams[1]
-
-    def follow_fleet(self):
-        for upstream in self.fleet.snapshot.upstreams:
-            pool = self.rig.server.get_http1_pool(self.rig.service, upstream)
-            pool.open = partial(self._connect, pool, upstream)
-        self.rig.source.publish(self.fleet.snapshot)
-
-    async def _connect(self, pool, upstream):
-        connection = self.rig.connection(pool)
-        wire = self.rig.upstream_transports[-1]
-
-        def respond(request):
-            delay, status = self.behave(upstream is self.suspect, request.split()[1].decode())
-            if delay < math.inf:
-                loop = asyncio.get_running_loop()
-                loop.call_later(delay, lambda: wire.open and wire.send(response(status, b"")))
-
-        wire.on_write = respond
-        return connection
-
-    def list_paths_of_suspect(self, prefix):
-        paths = (f"{prefix}/{number}" for number in range(100))
-        return [path for path in paths if self.fleet.snapshot.ring.owner(path) == self.suspect.number]
-
-    async def visit(self, seconds, paths=None, *, patience=3, method="GET", header=""):
-        """Send five requests per second, and return how many have failed."""
-
-        async def send(number):
-            await advance_time(number / 5)
-            path = paths[number % len(paths)] if paths else f"/page/{number}"
-            client = self.rig.connect_client()
-            lines = header.format(user=number % 10)
-            client.send(f"{method} {path} HTTP/1.1\r\nHost: shop\r\n{lines}\r\n".encode())
-
-            await advance_time(patience)
-            client.disconnect(ConnectionResetError())
-            return not client.written.startswith(b"HTTP/1.1 200")
-
-        return sum(await asyncio.gather(*map(send, range(5 * seconds))))
-
-
-@asynccontextmanager
-async def running_site(behave, policy="consistent-hash", backend=None, proxy=None, **options):
-    async with (
-        running_fleet(backend or FakeBackend(), **options) as (fleet, recorder),
-        proxy_rig(0, **(proxy or {})) as rig,
-    ):
-        rig.service.accounting.clock = now
-        site = Site(fleet, recorder, rig, behave)
-        make_snapshot = snapshot_maker(policy, "default", 1.25, random.Random(1))
-        fleet.replica_set.options = replace(fleet.replica_set.options, make_snapshot=make_snapshot)
-        fleet.publisher.on_change.append(site.follow_fleet)
-        fleet.replica_set.publish()
-        yield site
-        fleet.publisher.on_change.remove(site.follow_fleet)
 
 
 def stuck(is_suspect, path):
@@ -107,8 +37,8 @@ def stuck(is_suspect, path):
 def test_stuck_replica_is_restarted(options):
     async def body():
         async with running_site(stuck, **options) as site:
-            assert await site.visit(75) <= 12
-            assert site.events("ejected") == ["Server-2"] * 3
+            assert await site.visit(300, rate=2) <= 12
+            assert set(site.events("ejected")) == {"Server-2"}
             assert site.events("replaced") == ["Server-2"]
             assert site.fleet.replica_set.get_member("Server-2").reason.code is ReasonCode.STUCK
             assert await site.visit(5) == 0
@@ -125,7 +55,7 @@ def test_patient_clients_reveal_a_stuck_replica_too(own, others):
 
     async def body():
         async with running_site(behave, "round-robin", proxy={"response_timeout": 8}) as site:
-            await site.visit(100, patience=20)
+            await site.visit(140, patience=20)
             assert site.events("replaced") == ["Server-2"]
 
     run(body())
@@ -139,7 +69,7 @@ def test_patient_clients_reveal_a_stuck_replica_too(own, others):
 def test_stuck_replica_is_only_ejected(options, method):
     async def body():
         async with running_site(stuck, **options) as site:
-            await site.visit(100, method=method)
+            await site.visit(400, rate=2, method=method)
             assert site.events("ejected")[:4] == ["Server-2"] * 4
             assert site.events("replaced") == []
 
@@ -149,22 +79,95 @@ def test_stuck_replica_is_only_ejected(options, method):
 @scenario
 async def test_stuck_replica_that_holds_a_lock_is_stopped():
     backend = FakeBackend()
-    async with running_site(stuck, backend=backend) as site:
+    async with running_site(stuck, "round-robin", backend=backend) as site:
         holder = backend.container("Server-2")
         backend.engine.refuse = lambda identity: "locked" if holder.running else None
-        await site.visit(75)
+        await site.visit(130)
         assert not holder.running
         assert len(site.fleet.snapshot.upstreams) == 3
 
 
+SEAT = f"Cookie: seat={compute_cookie_value('Server-2').decode()}\r\n"
+
+
+@pytest.mark.parametrize("symptom", [NEVER, (2, 500)], ids=["silence", "late 500"])
+def test_sticky_clients_leave_a_stuck_replica_only_after_the_response_timeout(symptom):
+    def behave(is_suspect, _):
+        return symptom if is_suspect else QUICK
+
+    async def body():
+        async with running_site(behave, proxy={"sticky": "seat"}, response=30) as site:
+            pinned = site.visit(60, header=SEAT + "Cookie: user={user}\r\n")
+            visits = asyncio.gather(pinned, site.visit(60))
+            while now() < 25:
+                assert b"set-cookie" not in await site.request(header=SEAT, patience=3)
+            assert set(site.events("ejected")) == {"Server-2"}
+
+            await visits
+            reply = await site.request(header=SEAT, patience=3)
+            assert reply.startswith(b"HTTP/1.1 200")
+            assert b"set-cookie" in reply
+
+    run(body())
+
+
+@pytest.mark.parametrize("stall", ["busy", "unready"])
+@pytest.mark.parametrize("sticky", ["seat", "header:seat"])
+def test_sticky_client_returns_with_its_replica(stall, sticky):
+    header = SEAT if sticky == "seat" else SEAT.replace("Cookie: seat=", "Seat: id~")
+
+    async def body():
+        backend = FakeBackend()
+        async with running_site(stuck, "round-robin", backend, {"sticky": sticky}) as site:
+            await site.request(header=header, patience=0.1)
+            if stall == "busy":
+                backend.hang("Server-2")
+            else:
+                backend.engine.reports[backend.container("Server-2").id] = HeartbeatNotReady("503")
+            await advance_time(6)
+
+            replies = [await site.request(header=header) for _ in range(4)]
+            assert {reply[-8:] for reply in replies} in ({b"Server-1"}, {b"Server-3"})
+            assert not any(b"set-cookie" in reply for reply in replies)
+
+            site.behave = lambda *_: QUICK
+            backend.engine.hung.clear()
+            backend.engine.reports.clear()
+            await advance_time(3)
+            assert (await site.request(header=header)).endswith(b"Server-2")
+
+    run(body())
+
+
+@pytest.mark.parametrize(("loading_seconds", "restarts"), [(20, 0), (110, 2)])
+def test_replica_that_loads_a_model_gets_more_time_after_each_restart(loading_seconds, restarts):
+    async def body():
+        async with running_site(None, "round-robin", response=25, eject_max=5) as site:
+            ready_at, respond = {}, site.respond
+
+            def load_model(upstream, wire, request):
+                is_loading = now() < ready_at.setdefault(upstream, now() + loading_seconds)
+                site.behave = lambda *_: NEVER if is_loading and upstream.number == 2 else QUICK
+                respond(upstream, wire, request)
+
+            site.respond = load_model
+            await site.visit(40 + 130 * restarts, rate=2)
+            assert site.events("replaced") == ["Server-2"] * restarts
+            assert site.fleet.replica_set.get_member("Server-2").upstream.successes
+
+    run(body())
+
+
+def test_restart_that_has_helped_resets_the_wait():
+    assert count_futile_restarts(3, working_seconds=1, response_timeout=60) == 3
+    assert count_futile_restarts(3, working_seconds=600, response_timeout=60) == 0
+
+
 @scenario
-async def test_sticky_clients_leave_a_stuck_replica():
-    cookie = f"Cookie: seat={compute_cookie_value('Server-2').decode()}\r\n"
-    async with running_site(stuck, proxy={"sticky": "seat"}) as site:
-        pinned = site.visit(60, header=cookie + "Cookie: user={user}\r\n")
-        failed, _ = await asyncio.gather(pinned, site.visit(60))
-        assert failed < 20
-        assert set(site.events("ejected")) == {"Server-2"}
+async def test_hedges_hide_a_stuck_replica_from_clients_but_not_from_the_fleet():
+    async with running_site(stuck, proxy={"hedge_after": 0.5}) as site:
+        assert await site.visit(300, rate=2) == 0
+        assert site.events("replaced") == ["Server-2"]
 
 
 @scenario
@@ -183,7 +186,7 @@ async def test_replica_that_stays_stuck_after_an_outage_is_restarted():
     async with running_site(lambda is_suspect, _: NEVER if is_suspect or now() < 30 else QUICK) as site:
         await site.visit(25)
         assert site.events("ejected") == []
-        await site.visit(140)
+        await site.visit(700, rate=2)
         assert site.events("replaced") == ["Server-2"]
 
 
@@ -212,10 +215,9 @@ def test_requests_that_all_hash_to_one_replica_do_not_restart_it(keys, elsewhere
 
 @scenario
 async def test_one_sticky_client_ejects_nobody():
-    cookie = f"Cookie: seat={compute_cookie_value('Server-2').decode()}\r\n"
     options = {"sticky": "seat"}
     async with running_site(lambda _, path: NEVER if path == "/poll" else QUICK, proxy=options) as site:
-        await asyncio.gather(site.visit(30, ["/poll"], header=cookie), site.visit(30))
+        await asyncio.gather(site.visit(30, ["/poll"], header=SEAT), site.visit(30))
         assert site.events("ejected") == []
 
 

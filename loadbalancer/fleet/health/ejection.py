@@ -1,0 +1,203 @@
+"""Ejection: a replica that is alive, but fails requests or seems stuck, leaves the rotation for a while.
+
+This is Envoy's outlier detection. `rules.ejection_verdict` decides, from the evidence that is collected here.
+"""
+
+import asyncio
+import math
+from typing import NoReturn
+
+import structlog
+
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.fleet.health.probation import Probation
+from loadbalancer.fleet.health.slow_start import SlowStart
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.rules.ejection_verdict import (
+    Eject,
+    EjectionEvidence,
+    Keep,
+    judge_ejection,
+    may_eject_another,
+)
+from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
+from loadbalancer.fleet.rules.outlier_detection import (
+    OUTLIER_WINDOW_SECONDS,
+    is_outlier,
+)
+from loadbalancer.fleet.rules.reason_codes import Reason
+from loadbalancer.fleet.rules.timing import FleetTiming
+from loadbalancer.routing.upstream import Upstream
+from loadbalancer.util.backoff import backoff_delay
+
+EJECTION_RESET_FACTOR = 10
+"""Each repeated ejection of a replica lasts longer. The duration is reset once the replica has stayed in
+rotation for this multiple of `FleetTiming.eject`.
+"""
+
+log = structlog.get_logger(__name__)
+
+
+class Ejector:
+    """Ejects and readmits the replica of one serving instance."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        instance: Instance,
+        upstream: Upstream,
+        replica_set: ReplicaSet,
+        probation: Probation,
+        slow_start: SlowStart,
+    ) -> None:
+        self._replica = replica
+        self._instance = instance
+        self._upstream = upstream
+        self._replica_set = replica_set
+        self._probation = probation
+        self._slow_start = slow_start
+        self._clock = asyncio.get_running_loop().time
+
+        self._failing = asyncio.Event()
+        self._ejections = 0
+        self._readmitted_at = self._clock()
+        self._last_skip_logged_at = -math.inf
+        """The event loop time of the last warning that this replica was not ejected because most replicas are
+        failing.
+        """
+        self._streak_baseline: dict[Upstream, RequestOutcomes] = {}
+        """The other replicas' request counts when this replica's current run of failures began."""
+        self._streak_length = 0
+        self._was_outage = False
+        """Whether most replicas were failing when this replica was last considered for ejection."""
+
+    @property
+    def _timing(self) -> FleetTiming:
+        return self._replica_set.options.timing
+
+    async def run_ejections(self) -> NoReturn:
+        # A previous run of this task may have crashed and left the replica ejected.
+        await self._readmit()
+
+        while True:
+            await self._failing.wait()
+            verdict = judge_ejection(self._collect_evidence(), self._timing.eject_after)
+            if isinstance(verdict, Eject):
+                await self._eject_for_a_while(verdict.reason)
+            elif verdict is Keep.SHARED_OUTAGE:
+                self._log_skip()
+
+            # The next verdict needs new evidence, so that a replica that has recovered can show it.
+            if verdict is not Keep.UNDECIDED:
+                self._was_outage = verdict is Keep.SHARED_OUTAGE
+                self._upstream.consecutive_failures = self._streak_length = 0
+                self._probation.discard_evidence()
+            self._failing.clear()
+
+    # Evidence
+
+    def on_request_failed(self, consecutive_failures: int) -> None:
+        if not self._timing.eject_after:
+            return
+        if not 0 < self._streak_length < consecutive_failures:
+            self._streak_baseline = {
+                other: RequestOutcomes.from_upstream(other) for other in self._list_other_upstreams()
+            }
+        self._streak_length = consecutive_failures
+        if consecutive_failures >= self._timing.eject_after:
+            self._failing.set()
+
+    def check(self) -> None:
+        """Record the replica's request counts. If its recent failure rate is far above that of the other
+        replicas, or if it seems stuck, wake the task that ejects it.
+        """
+        self._probation.check()
+        if self._probation.seems_stuck:
+            self._failing.set()
+
+        outliers = self._replica_set.outliers
+        outliers.record_sample(self._upstream, self._clock())
+        if not (self._timing.eject_after and outliers.recent_outcomes(self._upstream).failures):
+            return  # Skip the comparison, which is slow in a large fleet.
+        if is_outlier(*self._replica_set.recent_outcomes(self._replica)):
+            self._failing.set()
+
+    def _collect_evidence(self) -> EjectionEvidence:
+        own, others = self._replica_set.recent_outcomes(self._replica)
+        during_streak = [
+            RequestOutcomes.from_upstream(other) - self._streak_baseline.get(other, RequestOutcomes())
+            for other in self._list_other_upstreams()
+        ]
+        return EjectionEvidence(
+            streak=self._upstream.consecutive_failures,
+            own=own,
+            others=others,
+            others_during_streak=during_streak,
+            was_outage=self._was_outage,
+            seems_stuck=self._probation.seems_stuck,
+        )
+
+    def _list_other_upstreams(self) -> list[Upstream]:
+        return [
+            other.upstream
+            for other in self._replica_set.replicas
+            if other.is_in_rotation and other.upstream and other is not self._replica
+        ]
+
+    # Actions
+
+    async def _eject_for_a_while(self, reason: Reason) -> None:
+        if self._clock() - self._readmitted_at >= EJECTION_RESET_FACTOR * self._timing.eject:
+            self._ejections = 0
+        seconds = backoff_delay(self._timing.eject, self._ejections, self._timing.eject_max)
+        if not await self._eject(reason.wrap(f"ejected for {seconds:g} s after ")):
+            return
+
+        await self._probation.restart_if_due()
+        await asyncio.sleep(seconds)
+
+        self._ejections += 1
+        self._readmitted_at = self._clock()
+        self._slow_start.start_over()
+        await self._readmit()
+        self._replica_set.outliers.forget(self._upstream)
+
+    async def _eject(self, reason: str) -> bool:
+        """Take the replica out of rotation, unless more than half of the running replicas would then be out.
+        Return whether the replica was ejected.
+        """
+        replica = self._replica
+        async with self._replica_set.lock.write():
+            if not replica.is_in_rotation or not replica.is_served_by(self._instance):
+                return False
+
+            up = [other for other in self._replica_set.replicas if other.state is ReplicaStatus.UP]
+            if not may_eject_another(len(up), sum(not other.is_in_rotation for other in up)):
+                return False
+
+            replica.eject(reason, keeps_clients=not self._probation.is_overdue)
+            self._replica_set.emit_event("ejected", replica, reason)
+            self._replica_set.publish()
+            return True
+
+    async def _readmit(self) -> None:
+        """Return the replica to the rotation if it is ejected."""
+        async with self._replica_set.lock.write():
+            if self._replica.is_ejected and self._replica.is_served_by(self._instance):
+                self._replica.readmit()
+                self._replica_set.emit_event("readmitted", self._replica)
+                self._replica_set.publish()
+
+    def _log_skip(self) -> None:
+        if self._clock() - self._last_skip_logged_at < OUTLIER_WINDOW_SECONDS:
+            return
+
+        self._last_skip_logged_at = self._clock()
+        log.warning(
+            "replica not ejected",
+            code=LogCode.EJECTION_SKIPPED,
+            replica=self._replica.hostname,
+            reason="most replicas fail requests",
+        )

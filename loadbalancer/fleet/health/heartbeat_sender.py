@@ -1,0 +1,109 @@
+"""Sends one heartbeat, and reads its outcome in the light of the requests that the instance is handling."""
+
+import asyncio
+from dataclasses import replace
+from typing import Protocol
+
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.fleet.health.probe import (
+    HeartbeatMiss,
+    HeartbeatNotReady,
+    HeartbeatOutcome,
+    HeartbeatUnsent,
+)
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.rules.busy_detection import Liveness, ProbeHistory, classify_liveness
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from loadbalancer.fleet.rules.timing import FleetTiming
+from loadbalancer.routing.server_kind import ServerKind
+from loadbalancer.routing.upstream import Upstream
+
+MIN_OVERLOAD_REQUESTS = 8
+"""With this many requests in flight, the advice for a late heartbeat is about an overload."""
+
+
+class HealthProbe(Protocol):
+    """Interface for sending heartbeats, implemented by `HeartbeatProber`."""
+
+    async def probe(self, host: str, port: int, spec: ServiceSpec) -> HeartbeatOutcome:
+        """Send the heartbeat configured for `spec` and return its outcome."""
+
+    async def identify(self, host: str, port: int, spec: ServiceSpec) -> ServerKind:
+        """Find out what kind of server a replica is that has just passed a heartbeat. A prober may leave
+        this method out. The proxy then learns the kind from the replica's responses to clients.
+        """
+        return ServerKind.UNKNOWN
+
+
+class HeartbeatSender:
+    """Sends the heartbeats of one serving instance."""
+
+    def __init__(self, instance: Instance, upstream: Upstream, probe: HealthProbe) -> None:
+        self._instance = instance
+        self._upstream = upstream
+        self._probe = probe
+        self._clock = asyncio.get_running_loop().time
+        self._had_work = False
+        """Whether the replica was handling a request during the last heartbeat."""
+
+    async def send(self) -> HeartbeatOutcome:
+        """Send a heartbeat and return its outcome. A timeout counts as a success if the replica completed
+        requests in the meantime and has more in flight.
+
+        Under heavy load, a heartbeat waits in the same queues as requests. A replica that keeps responding is
+        alive, and replacing it would only shift its load to the others.
+        """
+        upstream = self._upstream
+        successes = upstream.successes
+        abandoned = upstream.work.abandoned
+        self._had_work = self._instance.may_be_working
+
+        sent_at = self._clock()
+        outcome = await self._probe.probe(self._instance.host, self._instance.port, self._instance.probe_spec)
+
+        has_failed = isinstance(outcome, HeartbeatMiss | HeartbeatNotReady)
+        if has_failed and self._instance.overlaps_freeze_since(sent_at):
+            return HeartbeatUnsent("a freeze was in progress")
+
+        if not isinstance(outcome, HeartbeatMiss | HeartbeatUnsent):
+            self._instance.confirm_abandoned(abandoned)
+        elif isinstance(outcome, HeartbeatMiss) and outcome.timed_out and upstream.successes > successes:
+            self._had_work = True
+            if upstream.in_flight:
+                return None
+        return outcome
+
+    async def build_history(self, miss: HeartbeatMiss, timing: FleetTiming) -> ProbeHistory:
+        """Return the instance's heartbeat history, updated to include `miss`."""
+        instance, now = self._instance, self._clock()
+
+        # The limit for a busy replica counts from the first miss, so that the request which blocks it times
+        # out first. That request would otherwise be retried, and block the next replica too.
+        first_missed_at = instance.probe_history.first_missed_at if instance.missed_heartbeats else now
+
+        is_idle = miss.timed_out and not self._had_work and not instance.may_be_working
+        history = ProbeHistory(
+            instance.missed_heartbeats + 1,
+            miss.timed_out,
+            idle=instance.probe_history.idle or is_idle,
+            stopped=instance.is_paused,
+            overdue=now - first_missed_at >= timing.response,
+            reason=self._explain_miss(miss),
+            first_missed_at=first_missed_at,
+        )
+        if classify_liveness(history, timing.max_fail_count) is Liveness.BUSY:
+            # Query the backend only when the result can change the decision.
+            return replace(history, stopped=await instance.is_stopped())
+        return history
+
+    def _explain_miss(self, miss: HeartbeatMiss) -> str:
+        """Return the reason for a miss. A longer timeout would not help a heartbeat that waits in a queue."""
+        in_flight = self._upstream.in_flight
+        if not miss.timed_out or in_flight < MIN_OVERLOAD_REQUESTS:
+            return miss.reason
+
+        return Reason(
+            f"the heartbeat timed out with {in_flight} requests in flight "
+            "(if that is an overload, add replicas or set --max-concurrency)",
+            ReasonCode.HEALTH_CHECK_TIMEOUT,
+        )

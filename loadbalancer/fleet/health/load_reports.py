@@ -1,0 +1,82 @@
+"""Applies what heartbeats say beyond being alive: that a replica is not ready, overloaded or draining."""
+
+import asyncio
+
+from loadbalancer.fleet.health.probe import (
+    HeartbeatNotReady,
+)
+from loadbalancer.fleet.health.slow_start import SlowStart
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.replica import RECOVERED_REASON, Replica
+from loadbalancer.fleet.model.replica_load import ReportedLoad
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
+from loadbalancer.fleet.rules.reason_codes import Reason
+from loadbalancer.fleet.rules.shared_outage import update_outage_record
+from loadbalancer.routing.upstream import Upstream
+
+
+class LoadReports:
+    """Follows the readiness and the `ReportedLoad` of one serving instance. Callers hold the write lock."""
+
+    def __init__(
+        self,
+        replica: Replica,
+        instance: Instance,
+        upstream: Upstream,
+        replica_set: ReplicaSet,
+        slow_start: SlowStart,
+    ) -> None:
+        self._replica = replica
+        self._instance = instance
+        self._upstream = upstream
+        self._replica_set = replica_set
+        self._slow_start = slow_start
+        self._clock = asyncio.get_running_loop().time
+        self._unready_since: float | None = None
+
+    def apply(self, outcome: HeartbeatNotReady | ReportedLoad | None, previous_load: ReportedLoad) -> None:
+        """Adjust the replica's traffic share to its reported load, and tell the reconciler if the replica has
+        been unready for too long.
+        """
+        reason: str
+        if isinstance(outcome, HeartbeatNotReady):
+            cause = Reason.from_source(outcome.reason)
+            load, reason = ReportedLoad.UNREADY, cause.wrap("not ready: ")
+
+            # An instance gets as long to become ready again as a new one would get to start.
+            now = self._clock()
+            limit = self._instance.version.spec.start_timeout
+            self._unready_since = self._unready_since or now
+            if now - self._unready_since >= limit:
+                self._instance.expire_readiness(cause.wrap(f"not ready for {limit:g} s (--start-timeout): "))
+                self._replica_set.request_reconcile()
+        else:
+            load = outcome or ReportedLoad.NORMAL
+            reason = f"it reports the load '{load}'"
+            if previous_load is ReportedLoad.BUSY and load is ReportedLoad.NORMAL:
+                reason = RECOVERED_REASON
+            elif previous_load is ReportedLoad.UNREADY and load is ReportedLoad.NORMAL:
+                reason = f"it was not ready, and reports the load '{load}' again"
+            self._unready_since = None
+
+        if load is not previous_load and self._replica.is_served_by(self._instance):
+            self._replica.report_load(load, reason)
+            self._upstream.share = load.share * self._slow_start.factor
+            self._replica_set.emit_event("load", self._replica, reason)
+            self._replica_set.publish()
+
+    def record_outage(self, *, is_refusing: bool) -> None:
+        """Note after a failed heartbeat whether the instance still serves requests."""
+        instance, upstream = self._instance, self._upstream
+        outcomes = RequestOutcomes(upstream.successes, upstream.failures + upstream.work.abandoned)
+        accepts_requests = not is_refusing and upstream in self._replica_set.publisher.snapshot.upstreams
+        instance.record_outage(
+            update_outage_record(
+                instance.outage,
+                outcomes,
+                self._clock(),
+                instance.version.spec.start_timeout,
+                accepts_requests=accepts_requests,
+            )
+        )

@@ -1,0 +1,65 @@
+"""Slow start: raises a replica's share of the traffic step by step, so that it can warm up."""
+
+import asyncio
+from typing import NoReturn
+
+from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.rules.timing import FleetTiming
+from loadbalancer.routing.upstream import Upstream
+from loadbalancer.util.waiting import wait_for_first
+
+SLOW_START_STEPS = 20
+"""Number of steps in which slow start raises a replica's traffic to its full share."""
+
+
+def compute_first_share(replica: Replica, timing: FleetTiming) -> float:
+    """Return the share with which an instance enters the rotation. A fleet's first ones get all of theirs."""
+    is_latecomer = replica.restarts or replica.swap_count or replica.has_joined_late
+    return 1 / SLOW_START_STEPS if timing.slow_start and is_latecomer else 1.0
+
+
+class SlowStart:
+    """Ramps up an instance that has joined a serving fleet, and again after each ejection."""
+
+    def __init__(self, replica: Replica, upstream: Upstream, replica_set: ReplicaSet) -> None:
+        self._replica = replica
+        self._upstream = upstream
+        self._replica_set = replica_set
+        self._is_due = asyncio.Event()
+        self.factor = 1.0
+        """The fraction of its normal traffic that the replica currently gets."""
+
+    def start_over(self) -> None:
+        """Return to the first step. Call this before the replica enters the rotation, or its keys would come,
+        leave and come again.
+        """
+        if self._replica_set.options.timing.slow_start:
+            self._set_factor(1 / SLOW_START_STEPS)
+            self._is_due.set()
+
+    async def run_slow_starts(self) -> NoReturn:
+        self._set_factor(compute_first_share(self._replica, self._replica_set.options.timing))
+        if self.factor < 1:
+            self._is_due.set()
+
+        try:
+            while True:
+                await self._is_due.wait()
+                self._is_due.clear()
+                await self._ramp_up()
+        finally:
+            if self.factor < 1:
+                self._set_factor(1.0)
+
+    async def _ramp_up(self) -> None:
+        for step in range(2, SLOW_START_STEPS + 1):
+            seconds = self._replica_set.options.timing.slow_start / SLOW_START_STEPS
+            await wait_for_first(work=self._is_due.wait(), timeout=seconds)
+            if self._is_due.is_set():
+                return
+            self._set_factor(step / SLOW_START_STEPS)
+
+    def _set_factor(self, factor: float) -> None:
+        self.factor = factor
+        self._upstream.share = factor * self._replica.reported_load.share

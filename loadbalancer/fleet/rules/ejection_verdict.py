@@ -1,0 +1,99 @@
+"""Decides whether a replica that has failed requests is ejected. No I/O."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
+from loadbalancer.fleet.rules.outlier_detection import (
+    OUTLIER_WINDOW_SECONDS,
+    STREAK_PATIENCE_FACTOR,
+    are_most_failing,
+    is_outlier,
+    may_most_be_failing,
+)
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+
+STUCK_REASON = Reason("it completed no request, while the other replicas completed theirs", ReasonCode.STUCK)
+
+
+@dataclass(frozen=True, slots=True)
+class EjectionEvidence:
+    """How one replica's requests have fared, and those of the others in rotation.
+
+    Args:
+        streak: The replica's consecutive failures.
+        own: Its requests in the last `OUTLIER_WINDOW_SECONDS`.
+        others: Those of each other replica.
+        others_during_streak: Each other replica's requests since the streak began. With little traffic, those
+            of the last seconds are too few, and dominated by the time before an outage.
+        was_outage: Whether the previous verdict was `Keep.SHARED_OUTAGE`.
+        seems_stuck: See `stuck_detection`.
+    """
+
+    streak: int
+    own: RequestOutcomes
+    others: Sequence[RequestOutcomes]
+    others_during_streak: Sequence[RequestOutcomes]
+    was_outage: bool = False
+    seems_stuck: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Eject:
+    """The verdict that a replica leaves the rotation."""
+
+    reason: Reason
+
+
+class Keep(Enum):
+    """Why a replica stays in rotation."""
+
+    HEALTHY = auto()
+    SHARED_OUTAGE = auto()
+    UNDECIDED = auto()
+    """Further requests have to show whether the other replicas fail too."""
+
+
+def judge_ejection(evidence: EjectionEvidence, eject_after: int) -> Eject | Keep:
+    """Return the verdict on a replica. `eject_after` is the streak that suffices if the others work."""
+    if evidence.seems_stuck:
+        return Eject(STUCK_REASON)
+
+    # If most replicas fail, the cause is something that they share, such as a database. An ejection would
+    # only move this replica's requests to others that fail too.
+    has_streak = evidence.streak >= eject_after
+    if are_most_failing(evidence.others):
+        return Keep.SHARED_OUTAGE
+    if has_streak and are_most_failing(evidence.others_during_streak, min_requests=1):
+        return Keep.SHARED_OUTAGE
+
+    stands_out = is_outlier(evidence.own, evidence.others)
+    if has_streak and not stands_out and _should_wait(evidence, eject_after):
+        return Keep.UNDECIDED
+    if has_streak:
+        return Eject(Reason.from_source(f"{evidence.streak} failed requests in a row"))
+    if stands_out:
+        return Eject(_describe_outlier(evidence.own, sum(evidence.others, RequestOutcomes())))
+    return Keep.HEALTHY
+
+
+def may_eject_another(running: int, out_of_rotation: int) -> bool:
+    """Return whether at least half of the running replicas would still be in rotation."""
+    return 2 * (out_of_rotation + 1) <= running
+
+
+def _should_wait(evidence: EjectionEvidence, eject_after: int) -> bool:
+    if evidence.streak >= STREAK_PATIENCE_FACTOR * eject_after:
+        return False
+
+    # There is no point in waiting if the others get no traffic, as with a single sticky client.
+    have_traffic = any(outcomes.total for outcomes in (*evidence.others, *evidence.others_during_streak))
+    return (have_traffic or evidence.was_outage) and may_most_be_failing(evidence.others_during_streak)
+
+
+def _describe_outlier(own: RequestOutcomes, rest: RequestOutcomes) -> Reason:
+    return Reason.from_source(
+        f"{own.failures} of {own.total} requests failed in {OUTLIER_WINDOW_SECONDS:g} s, "
+        f"and {rest.failures} of {rest.total} on the other replicas"
+    )

@@ -1,0 +1,220 @@
+"""The state of one attempt: its upstream, its hedge, and what its outcome says about the replica."""
+
+import asyncio
+
+from loadbalancer.proxy.core.hedge import Hedge
+from loadbalancer.proxy.core.outcomes import record_status
+from loadbalancer.proxy.core.session import DownstreamSession
+from loadbalancer.proxy.dispatch.retry_state import RetryState
+from loadbalancer.proxy.middleware.headers import replace_configured_headers
+from loadbalancer.proxy.services.request_recorder import RequestStats
+from loadbalancer.proxy.services.route_table import ProxiedService
+from loadbalancer.proxy.upstream.channel import UpstreamChannel
+from loadbalancer.routing.upstream import Upstream
+from loadbalancer.routing.work import STALL_SECONDS
+from loadbalancer.telemetry.request_record import RequestTimeline, UpstreamAttempt
+
+
+class Attempt:
+    """A request on one upstream. `end` must follow `start`."""
+
+    def __init__(
+        self,
+        session: DownstreamSession,
+        service: ProxiedService,
+        retry_state: RetryState,
+        upstream: Upstream,
+        stats: RequestStats,
+    ) -> None:
+        self.session = session
+        self.service = service
+        self.retry_state = retry_state
+        self.upstream = upstream
+        self.stats = stats
+        self.started_at: float = service.accounting.clock()
+
+        self._route_table = session.context.route_table
+        self._hedge: Hedge | None = None
+        self._hedge_timer: asyncio.TimerHandle | None = None
+
+    @property
+    def seconds(self) -> float:
+        return self.service.accounting.clock() - self.started_at
+
+    def start(self) -> None:
+        """Count the request as in flight on the upstream, and schedule its hedge."""
+        session = self.session
+        self.retry_state.start_attempt(self.upstream)
+        if session.skew_retry is not None:
+            session.skew_retry.record_attempt(self.upstream)
+            session.dispatcher.metrics.counters.retries["skew"] += 1
+            return
+
+        self.stats.replica = self.upstream.hostname
+        session.waiting_attempt = self
+        if session.limits.hedge_after:
+            loop = asyncio.get_running_loop()
+            self._hedge_timer = loop.call_later(session.limits.hedge_after, self._hedge_unless_on_probation)
+
+    def send_request(self, channel: UpstreamChannel) -> None:
+        original = self._apply_configured_headers(self.upstream)
+        try:
+            self.session.send_upstream(channel, self.upstream)
+        finally:
+            self.session.request.outgoing = original
+
+    def _apply_configured_headers(self, upstream: Upstream) -> bytes:
+        """Give the request the configured headers of `upstream`, and no others. Return the head to restore,
+        because the next attempt may go to a server of yet another version.
+        """
+        request, context = self.session.request, self.stats.middleware_context
+        original = request.outgoing
+        own = upstream.request_headers
+        if own is not None and (own if context is None else own != context.configured_headers):
+            request.outgoing = replace_configured_headers(request, context, own)
+        return original
+
+    def end(self) -> None:
+        self.cancel_hedge()
+
+        # A channel that is still open has an unfinished response, so no other request can use it.
+        if self.session.channel is not None:
+            self.session.abort_channel()
+        self.upstream.work.held.pop(self.session, None)
+        self.upstream.release()
+
+    # The hedge
+
+    @property
+    def has_hedge(self) -> bool:
+        """Whether a copy of the request is under way on another replica."""
+        return self._hedge is not None and self._hedge.channel is not None
+
+    def _hedge_unless_on_probation(self) -> None:
+        # Probation hedges later, so that a replica that is merely slow can have the success that ends it.
+        if not self.upstream.work.stall.timeout:
+            self.start_hedge()
+
+    def start_hedge(self) -> None:
+        """Send the request to a second replica too, if it is a read and the budget allows that."""
+        session = self.session
+        if not session.request.is_plain_read or session.has_moved or session.pinned_upstream is not None:
+            return
+
+        # New settings may have withdrawn the client's access.
+        if session.context.route_table is not self._route_table:
+            return
+
+        other = session.dispatcher.pick_hedge(self.retry_state, self.upstream)
+        if other is None:
+            return
+
+        self.ensure_timeline()
+        if self.stats.timeline is not None:
+            self.stats.timeline.hedge_replica = other.hostname
+
+        session.has_moved = True
+        self._hedge = Hedge(session, self.service, other)
+        self._hedge.send(self._write_hedge)
+
+    def _write_hedge(self, hedge: Hedge, channel: UpstreamChannel) -> None:
+        original = self._apply_configured_headers(hedge.upstream)
+        try:
+            channel.send_request(hedge, self.session.request, b"", [])
+        finally:
+            self.session.request.outgoing = original
+
+    def cancel_hedge(self) -> None:
+        """Cancel the hedge, and allow no later one."""
+        self.session.waiting_attempt = None
+        if self._hedge_timer is not None:
+            self._hedge_timer.cancel()
+        if self._hedge is not None:
+            self._hedge.cancel()
+            self._hedge = None
+
+    def detach_hedge(self) -> Hedge | None:
+        """Return the hedge that is under way, if any, so that it outlives this attempt."""
+        if not self.has_hedge:
+            return None
+
+        self.retry_state.tried = {*self.retry_state.tried, self.upstream}
+        hedge, self._hedge = self._hedge, None
+        return hedge
+
+    def take_over(self, hedge: Hedge) -> None:
+        """Continue the hedge of the previous attempt, instead of sending the request."""
+        self.started_at = hedge.started_at
+        if self.stats.timeline is not None:
+            self.stats.timeline.attempts[-1].started_at = hedge.started_at
+        hedge.hand_over()
+
+    # Evidence about the replica
+
+    def record_response(self, status: int) -> None:
+        seconds = self.seconds
+        record_status(self.upstream, status, seconds, self.session.context.time)
+
+        # An application whose connection pool is exhausted often gives up before its client does.
+        if status >= 500 and seconds >= STALL_SECONDS:
+            self._record_unanswered(is_overdue=False)
+
+    def record_abandoned(self) -> None:
+        """Record that the client has left or the request has timed out."""
+        session = self.session
+
+        # It must be the replica's turn to respond. A skew retry says nothing about its health.
+        if not session.is_waiting_on_upstream or session.is_responding or session.skew_retry is not None:
+            return
+
+        self._record_unanswered(
+            is_overdue=self.seconds >= min(STALL_SECONDS, session.limits.response_timeout)
+        )
+        self.upstream.penalize(session.context.time, is_failure=False)
+
+        # The hedge has done no better.
+        if self._hedge is not None and self.has_hedge:
+            self._hedge.upstream.penalize(session.context.time, is_failure=False)
+
+    def record_overtaken(self) -> None:
+        """Record that the hedge has responded first."""
+        session, stall = self.session, self.upstream.work.stall
+        session.dispatcher.hedge_budget.refund()
+        session.mark_abandoned()
+        self._record_unanswered(is_overdue=True)
+
+        # A replica on probation needs requests to show its state, and this one has not been lost.
+        if not stall.timeout:
+            self.upstream.penalize(session.context.time, is_failure=False)
+        elif not self.retry_state.has_affinity:
+            stall.record_stateless_rescue()
+
+    def _record_unanswered(self, *, is_overdue: bool) -> None:
+        key = self.retry_state.compute_stall_key(self.session.request.head)
+        self.upstream.work.stall.record_unanswered([key], self.upstream.successes, overdue=int(is_overdue))
+
+    def ensure_timeline(self) -> None:
+        ensure_timeline(self.service, self.retry_state, self.stats, self.upstream, self.started_at)
+
+
+def ensure_timeline(
+    service: ProxiedService,
+    retry_state: RetryState,
+    stats: RequestStats,
+    upstream: Upstream | None = None,
+    started_at: float = 0.0,
+) -> None:
+    """Create `stats.timeline`, the record of the request's waits and attempts, if the service records
+    requests and the timeline does not exist yet.
+
+    If `upstream` is given, the timeline begins with an attempt on that upstream at `started_at`. The timeline
+    is created lazily, because the access log does not need one for a request that reuses an idle connection
+    and receives its response in one read.
+    """
+    if stats.timeline is None and service.accounting.recorder is not None:
+        attempts = (
+            []
+            if upstream is None
+            else [UpstreamAttempt(upstream.hostname, upstream.host, upstream.port, started_at)]
+        )
+        retry_state.timeline = stats.timeline = RequestTimeline(service.accounting.clock, attempts)

@@ -1,0 +1,126 @@
+"""Hedged requests: a read that has waited too long is also sent to a second replica.
+
+The first attempt goes on unchanged. If the hedge gets a good response first, or the first attempt fails, that
+attempt ends, and the next one takes over the hedge's connection. So only one response ever reaches the
+client. See Dean and Barroso, "The Tail at Scale", 2013.
+"""
+
+import asyncio
+from collections.abc import Callable
+
+from loadbalancer.errors import LoadBalancerError, UpstreamError, UpstreamOvertakenError
+from loadbalancer.proxy.core.outcomes import penalize_error, record_status
+from loadbalancer.proxy.core.session import DownstreamSession
+from loadbalancer.proxy.message.response import ResponseChunk
+from loadbalancer.proxy.services.route_table import ProxiedService
+from loadbalancer.proxy.upstream.channel import HandlerRunner, UpstreamChannel
+from loadbalancer.routing.upstream import Upstream
+
+
+class Hedge(HandlerRunner):
+    """The copy of a session's request on `upstream`. It counts as in flight there from `send` until `cancel`
+    or `hand_over`.
+    """
+
+    def __init__(self, session: DownstreamSession, service: ProxiedService, upstream: Upstream) -> None:
+        super().__init__()
+        self.upstream = upstream
+        self.started_at = service.accounting.clock()
+        self.channel: UpstreamChannel | None = None
+        """The connection or stream, while the request is under way on it."""
+        self.response: ResponseChunk | None = None
+        """The start of a good response."""
+
+        self._session = session
+        self._service = service
+        self._task: asyncio.Task[None] | None = None
+
+    def send(self, write_request: Callable[["Hedge", UpstreamChannel], None]) -> None:
+        """Get a channel in the background, and pass it to `write_request`."""
+        self.upstream.acquire()
+        self._task = self._session.context.spawn(self._connect(write_request), "hedge", self.fail)
+
+    async def _connect(self, write_request: Callable[["Hedge", UpstreamChannel], None]) -> None:
+        context = self._session.context
+        pool = context.get_pool(self._service, self.upstream)
+        channel: UpstreamChannel = pool.take_idle(True) or await pool.acquire()
+        if channel.is_closing:
+            channel.abort()
+            self.cancel()
+            return
+
+        self.channel = channel
+        self.upstream.work.held[self] = context.time()
+        write_request(self, channel)
+
+    def hand_over(self) -> None:
+        """Give the channel to the session, whose attempt already counts as in flight."""
+        if self.channel is not None:
+            self._session.adopt_channel(self.channel, self.upstream, self.upstream.work.held[self])
+            self.channel = None
+        self.cancel()
+
+    def cancel(self) -> None:
+        """Give up the request, unless that has happened already."""
+        task, self._task = self._task, None
+        if task is None:
+            return
+        self._session.context.cancel(task)
+
+        channel, self.channel = self.channel, None
+        if channel is not None:
+            channel.abort()
+            self.upstream.work.abandoned += 1
+
+        self.upstream.work.held.pop(self, None)
+        self.upstream.release()
+
+    # `HandlerRunner`, through which the channel reports
+
+    def resume(self, value: object) -> None:
+        if not isinstance(value, ResponseChunk):
+            return
+
+        if value.error is not None:
+            self.fail(value.error)
+        elif value.head is not None and 200 <= value.head.info.status < 400:
+            self.response = value
+            self._session.fail(UpstreamOvertakenError(f"{self.upstream.hostname} has responded first"))
+        elif value.head is not None:
+            # Not even a 4xx is good, because this replica may simply not know the client's session.
+            seconds = self._service.accounting.clock() - self.started_at
+            record_status(self.upstream, value.head.info.status, seconds, self._session.context.time)
+            self.cancel()
+
+    def fail(self, error: BaseException) -> None:
+        if isinstance(error, UpstreamError):
+            penalize_error(self.upstream, error, self._session.context.time)
+        elif not isinstance(error, LoadBalancerError):
+            self._session.context.log_internal_error(error)
+        self.cancel()
+
+    @property
+    def is_retryable(self) -> bool:
+        return True
+
+    def on_upstream_backpressure(self) -> None:
+        """Do nothing, because the request has no body."""
+
+    def pin_connection(self, connection: UpstreamChannel) -> bool:
+        del connection
+        return False
+
+    # `Held`, through which health checks see the request
+
+    @property
+    def is_work(self) -> bool:
+        return True
+
+    def move(self) -> None:
+        self.cancel()
+
+    def go_elsewhere(self) -> None:
+        self.cancel()
+
+    def hedge(self) -> None:
+        """Do nothing, because a request gets only one hedge."""
