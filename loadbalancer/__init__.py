@@ -8,7 +8,7 @@ that `routing` picks, in this process or in several `workers`. `admin` serves `/
 never imports it, so a reader of the core can skip it.
 
 `app` assembles both into the server, and `cli` is the command line. The other packages are shared.
-`docs/architecture.md` describes each package.
+`docs/architecture.md` is the map of the packages.
 
 The modules, in reading order:
 

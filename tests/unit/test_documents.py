@@ -78,8 +78,8 @@ def test_compose_file_passes_every_option() -> None:
     assert passed == {name for field in FLAG_OPTIONS for name in list_env_names(field)} - fixed
 
 
-def test_architecture_lists_dependencies_and_packages() -> None:
-    text = (ROOT / "docs/architecture.md").read_text()
+def test_manual_lists_dependencies_and_packages() -> None:
+    text = (ROOT / "docs/design/packages.md").read_text()
     project = (ROOT / "pyproject.toml").read_text()
     for dependency in re.findall(r'^    "([a-z-]+)>=', project, re.MULTILINE):
         assert re.search(rf"\b{dependency}\b", text), dependency

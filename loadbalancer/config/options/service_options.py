@@ -562,7 +562,9 @@ class ServiceOptions(
         examples=["retry-on = [502, 503]"],
     )
 
-    hedge_after: Annotated[SecondsOrZero, RequestSetting()] = Field(
+    hedge_after: Annotated[
+        SecondsOrZero, RequestSetting(), Guide("guides/health-checks.md#keep-serving-through-failures")
+    ] = Field(
         0.0,
         description="A GET or HEAD request that has waited this many seconds is also sent to a second "
         "replica, and the first good response wins. 0 turns this off.",
