@@ -28,6 +28,7 @@ async def test_deployment_overrides_pre_deploy_timeout(world: ControlPlaneRig) -
     deployment = await world.call("GET", "/shop/deploy")
     assert deployment["cause"] == RollbackCause.PREPARATION_FAILED
     assert_mentions(deployment["reason"], "--before-timeout", "5 s")
+    assert "--before-timeout" in deployment["problem"]["remedies"][0]["advice"]["text"]
     assert world.running_images() == {"shop": ["shop:1"]}
 
 
