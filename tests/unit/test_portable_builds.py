@@ -18,6 +18,8 @@ from loadbalancer.proxy.transport.acceptor import enable_tcp_keepalive
 from loadbalancer.util import libc
 from tests.support.socket_options import TCP_KEEPCNT, TCP_KEEPIDLE, TCP_KEEPINTVL, TCP_NOTSENT_LOWAT
 
+pytestmark = pytest.mark.linux("these system calls")
+
 
 def test_tcp_options_need_no_constants(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("TCP_KEEPIDLE", "TCP_KEEPINTVL", "TCP_KEEPCNT", "TCP_NOTSENT_LOWAT"):

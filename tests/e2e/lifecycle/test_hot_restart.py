@@ -163,6 +163,7 @@ def test_replica_outlives_the_requests_of_the_old_process() -> None:
 
 
 @pytest.mark.smoke
+@pytest.mark.linux("hot restarts")
 def test_request_at_the_old_process_wakes_a_sleeping_service() -> None:
     scaling = ("--target-concurrency", "5", "--min-replicas", "0", "--sleep-after", "0.2")
     windows = ("--scale-window", "0.2", "--panic-window", "0.1", "--queue-timeout", "60")

@@ -93,6 +93,7 @@ def wait_for_both_workers(lb: LoadBalancer) -> None:
 
 
 @pytest.mark.smoke
+@pytest.mark.linux("--workers")
 def test_worker_counters_are_summed(lb: LoadBalancer) -> None:
     def time_used(pid: int) -> int:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()

@@ -76,6 +76,8 @@ for module, names in MISSING.items():
         vars(module).pop(name, None)
 if sys.version_info < (3, 13):
     del os.waitid
+else:
+    os.process_cpu_count = os.cpu_count  # That of Linux calls `sched_getaffinity`.
 
 resource.RLIM_INFINITY = 2**63 - 1
 resource.getrlimit, resource.setrlimit = getrlimit, setrlimit

@@ -38,3 +38,4 @@ sys.modules.update(dict.fromkeys(MISSING_MODULES))  # Importing these now fails.
 for module, names in MISSING.items():
     for name in names.split():
         vars(module).pop(name, None)
+os.process_cpu_count = os.cpu_count  # That of Linux calls `sched_getaffinity`.
