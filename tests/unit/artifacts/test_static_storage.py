@@ -50,6 +50,7 @@ def count_written_bytes() -> int:
     return int(Path("/proc/self/io").read_text().split("wchar:")[1].split()[0])
 
 
+@pytest.mark.linux("/proc")
 async def test_stored_file_is_not_written_again(tmp_path: Path, manager: StaticFileManager) -> None:
     site = write_files(tmp_path / "site", {"large": LARGE})
     await manager.prepare(make_version(site))
@@ -59,6 +60,7 @@ async def test_stored_file_is_not_written_again(tmp_path: Path, manager: StaticF
     assert read_files(manager, "v2") == {b"/large": LARGE.encode()}
 
 
+@pytest.mark.linux("/proc")
 async def test_unchanged_upload_is_not_read_again(
     tmp_path: Path, folders: FolderManager, manager: StaticFileManager
 ) -> None:

@@ -22,6 +22,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.linux("/proc")
 def test_process_counters_include_children() -> None:
     argv = ["sh", "-c", '"$0" -S -c "$1"; true', sys.executable, CHILD]
     with subprocess.Popen(

@@ -16,7 +16,7 @@ def connect(port: int) -> socket.socket:
     return socket.create_connection(("127.0.0.1", port), WAIT_TIMEOUT)
 
 
-@pytest.mark.parametrize("workers", [1, 3])
+@pytest.mark.parametrize("workers", [1, pytest.param(3, marks=pytest.mark.linux("--workers"))])
 def test_port_queues_or_refuses_connections(workers: int) -> None:
     number = free_port()
     with open_port("127.0.0.1", number, workers) as port:
@@ -33,7 +33,7 @@ def test_port_queues_or_refuses_connections(workers: int) -> None:
         connect(number)
 
 
-@pytest.mark.parametrize("workers", [1, 3])
+@pytest.mark.parametrize("workers", [1, pytest.param(3, marks=pytest.mark.linux("--workers"))])
 def test_reports_port_in_use(workers: int) -> None:
     number = free_port()
     with (
@@ -78,6 +78,7 @@ def test_early_port_matches_option_defaults() -> None:
     assert guess_bind_target(["serve"], {}) == (settings.host, settings.port, settings.workers)
 
 
+@pytest.mark.linux("--workers")
 def test_early_port_keeps_connections_if_options_match() -> None:
     place, other = ("127.0.0.1", free_port(), 1), ("127.0.0.1", free_port(), 2)
     early = PreboundPort(place)
@@ -99,6 +100,7 @@ def test_early_port_error_is_deferred() -> None:
 
 
 @pytest.mark.parametrize("waits", [True, False])
+@pytest.mark.linux("--workers")
 def test_old_workers_keep_clients_only_if_awaiting_successor(
     waits: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -15,6 +15,7 @@ from tests.support.proxy.static_rig import static_rig, wait_until
 from tests.support.socket_options import TCP_NOTSENT_LOWAT
 
 
+@pytest.mark.linux("this number for TCP_NOTSENT_LOWAT")
 async def test_download_ends_under_the_usual_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     contents = random.Random(1).randbytes(8 << 20)
     loop = asyncio.get_running_loop()
