@@ -19,7 +19,7 @@ MAIN_TESTS = tests/unit $(sort $(shell grep -rlF --include='test_*.py' pytest.ma
 # Tests that ARGS names run whatever their tier.
 MAIN_TIER = $(if $(filter tests/%,$(ARGS)),,-m 'not long and not slow')
 DATA_PATH_TOPICS := http1 http2 http3 grpc websocket compression tls workers static_files skew_protection external_servers connection_fairness
-DATA_PATH_TOPICS += buffering whole_or_error
+DATA_PATH_TOPICS += buffering whole_or_error hedges
 DATA_PATH_TESTS := tests/unit/proxy tests/unit/net tests/unit/routing/test_ring_lookup.py
 DATA_PATH_TESTS += $(wildcard $(patsubst %,tests/e2e/*/test_%.py,$(DATA_PATH_TOPICS)))
 # The tests of the compiled build run beside it, so that they do not import the sources.

@@ -144,4 +144,5 @@ services:
       LB_CONNECTION_REUSE:
       LB_ADMIN_PUBLIC:
       LB_RETRY_ON:
+      LB_HEDGE_AFTER:
       LB_FAIL_OPEN:
