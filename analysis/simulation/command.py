@@ -363,6 +363,7 @@ def outcome_to_json(outcome: SimulationOutcome) -> dict[str, Any]:
         "sentence": verdict.sentence,
         "contradiction": [str(outcome.history[number]) for number in verdict.operations],
         "errors": outcome.errors,
+        "warnings": list(outcome.warnings),
     }
 
 
@@ -381,10 +382,11 @@ def format_outcome(outcome: SimulationOutcome) -> str:
             f"error: {text}{f' ({count:,} times)' if count > 1 else ''}"
             for text, count in Counter(error.partition(", ")[2] for error in outcome.errors).items()
         ),
+        *(f"warning: {text}" for text in outcome.warnings),
         verdict.sentence,
         *(f"  {outcome.history[number]}" for number in verdict.operations),
     ]
-    if not completed and not outcome.errors and not settings.script and not settings.exercise:
+    if not completed and not (outcome.errors or outcome.warnings or settings.script or settings.exercise):
         lines.append("Is there an endpoint for each message of the clients?")
     return "\n".join(lines)
 

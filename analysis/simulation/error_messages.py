@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from server.cluster.endpoints import NodeCodeError
+
 
 def describe_error(error: BaseException, path: str | None, node_class: type | None = None) -> str:
     """Format an exception on one line, with the innermost line number in the algorithm's file.
@@ -16,9 +18,15 @@ def describe_error(error: BaseException, path: str | None, node_class: type | No
         path: The algorithm's file, or None to omit the line number.
         node_class: Used to locate a method that was called with the wrong arguments.
     """
+    if isinstance(error, NodeCodeError) and error.location and error.location[0] == path:
+        return f"line {error.location[1]}: {error}"
+
     text = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
-    if "'coroutine' object" in text:
+    if "'coroutine' object" in text or "'PendingRequest'" in text:
         text += ". Is an await missing?"
+    if isinstance(error, EOFError):
+        text += ". A node has no keyboard: replace input() with a constant, or with a value from a message"
+
     lines = [frame.lineno for frame in _frames_in_file(error, path)]
     call_match = re.search(r"(\w+)\(\) (?:takes|missing|does not call|got)", text)
     if node_class is not None and f"{node_class.__name__}.__init__() " in text:
@@ -32,6 +40,12 @@ def describe_error(error: BaseException, path: str | None, node_class: type | No
 def find_failing_function(error: BaseException, path: str) -> str | None:
     """Return the name of the outermost traceback function that is defined in the file `path`, or None."""
     return next((frame.name for frame in _frames_in_file(error, path)), None)
+
+
+def find_running_line(path: str) -> int | None:
+    """Return the innermost line of the file `path` that is on the call stack, or None."""
+    stack = traceback.walk_stack(sys._getframe())
+    return next((line for frame, line in stack if frame.f_code.co_filename == path), None)
 
 
 @contextmanager

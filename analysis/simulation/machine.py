@@ -50,6 +50,8 @@ class MachineHost(Protocol):
 
     def report(self, node: str, where: str, error: Exception, /) -> None: ...
 
+    def report_unknown_recipient(self, node: str, recipient: str, /) -> None: ...
+
     def touched(self, machine: "SimulatedMachine", /) -> None: ...
 
 
@@ -254,6 +256,8 @@ class SimulatedMachine:
             raise TypeError(f"{name} is a message class, not a message: write {name}(), with its values")
         if not isinstance(envelope.to, str):
             raise TypeError(f"{envelope.to!r} is not a node id such as 'n1'. Call ask once for each node")
+        if envelope.to not in self.world.machines and envelope.kind in (Kind.REQUEST, Kind.NOTICE):
+            self.world.report_unknown_recipient(self.id, envelope.to)
         if envelope.kind is Kind.REFUSAL and envelope.to in self.world.machines:
             self._report_missing_endpoint(envelope)
         if self.life and envelope.kind is Kind.REQUEST:

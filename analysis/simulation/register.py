@@ -14,16 +14,6 @@ class PeerNode(Node):
 
     client: ClassVar[type[Client]] = Client
 
-    @property
-    def nodes(self) -> tuple[str, ...]:
-        """IDs of all nodes, including this one. A node may send requests to itself."""
-        return tuple(sorted((self.id, *self.others)))
-
-    @property
-    def majority(self) -> int:
-        """The smallest number of nodes that is more than half of all nodes. Any two such groups overlap."""
-        return len(self.nodes) // 2 + 1
-
 
 class ReadableNode(PeerNode):
     """A node that serves client reads."""

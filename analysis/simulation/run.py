@@ -1,6 +1,7 @@
 """Runs one simulation and returns its trace, operation history and verdict."""
 
 import textwrap
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -46,7 +47,8 @@ class CheckResult:
         sentence: Human-readable summary.
         operations: Numbers of the conflicting operations.
         code: The kind of violation, if the checker can tell.
-        is_empty: Whether the check is inconclusive only because no operation has completed.
+        is_empty: Whether the check is inconclusive only because no operation, no read or no update has
+            completed. Faults can cause that in a correct algorithm.
     """
 
     check: str
@@ -70,6 +72,7 @@ class SimulationOutcome:
         faults: The injected faults, as command-line options.
         errors: Messages of the errors raised by node and client code.
         events: Number of scheduled events, which measures the work that the run took.
+        warnings: Likely mistakes in the algorithm that do not affect the verdict.
     """
 
     settings: Settings
@@ -82,6 +85,7 @@ class SimulationOutcome:
     faults: list[str]
     errors: list[str]
     events: int = 0
+    warnings: tuple[str, ...] = ()
 
 
 def simulate(
@@ -146,6 +150,7 @@ def simulate(
             [f"{fault.option} {fault}" for fault in world.schedule()],
             list(world.errors),
             world.loop.progress()[1],
+            tuple(world.warnings.values()),
         )
     except SystemExit as error:  # Its exit status would otherwise be mistaken for a verdict.
         raise AlgorithmError(f"{loaded.path}, {describe_error(error, loaded.path)}") from None
@@ -185,7 +190,6 @@ def check_world(world: World, check: str, *, explain: bool = True) -> CheckResul
         verdict = _run_check(world, check, [operation for _, operation in numbered])
     except (TooManyConfigurationsError, ValueError) as error:
         return CheckResult(check, None, f"the check is inconclusive: {error}")
-    completed = sum(operation.completed for _, operation in numbered)
     if world.errors and (verdict or world.settings.exercise):
         return CheckResult(check, None, "the algorithm raised an error, so the check is inconclusive")
     if verdict and (shared := world.changed_by_nodes()):
@@ -195,15 +199,15 @@ def check_world(world: World, check: str, *, explain: bool = True) -> CheckResul
             f"the nodes share the variable {' and '.join(shared)}, so the check is inconclusive: "
             "keep values in self.storage, or in attributes of self",
         )
-    if verdict and not completed and check != "converges":
-        return CheckResult(
-            check, None, "no operation has completed, so the check is inconclusive", is_empty=True
-        )
+    if verdict and check != "converges" and (missing := _find_missing_success(world)):
+        sentence = f"no {missing} has completed, so the check is inconclusive{_describe_successes(world)}"
+        return CheckResult(check, None, sentence, is_empty=True)
+
     client = world.algorithm.client
     passed, failed = client.wording.get(check, (check, f"not {check}"))
     if verdict:
-        noun = "operation" if completed == 1 else "operations"
-        return CheckResult(check, True, f"{passed}: no violation in {completed:,} completed {noun}")
+        return CheckResult(check, True, f"{passed}: no violation{_describe_successes(world)}")
+
     involved = tuple(sorted(number for number, operation in numbered if operation in verdict.operations))
     if explain and not verdict.is_minimal:
         involved = minimize_counterexample(
@@ -213,6 +217,36 @@ def check_world(world: World, check: str, *, explain: bool = True) -> CheckResul
         involved = tuple(sorted({*involved, *find_concurrent_operations(dict(numbered), involved)}))
     sentence = f"{failed}: {textwrap.shorten(verdict.reason, MAX_REASON_CHARS)}"
     return CheckResult(check, False, sentence, involved, verdict.code)
+
+
+def _count_successes(world: World) -> Counter[str]:
+    return Counter(operation.kind for _, operation in world.history if operation.completed)
+
+
+def _find_missing_success(world: World) -> str | None:
+    """Name the operations whose failure leaves nothing to check, or return None.
+
+    A history without reads is always consistent, and so is one in which nothing is ever written.
+    """
+    completed = set(_count_successes(world))
+    if not completed:
+        return "operation"
+
+    reads = set(world.algorithm.client.reads)
+    tried_reads = reads.intersection(world.calls)
+    failed_updates = {operation.kind for operation in world.unanswered} - reads
+    if tried_reads and not completed & reads:
+        return " or ".join(sorted(tried_reads))
+    if failed_updates and not completed - reads:
+        return " or ".join(sorted(failed_updates))
+    return None
+
+
+def _describe_successes(world: World) -> str:
+    """Return the end of a verdict, such as ` (completed: read 0 of 7, write 5 of 6)`."""
+    completed = _count_successes(world)
+    counts = [f"{kind} {completed[kind]:,} of {calls:,}" for kind, calls in sorted(world.calls.items())]
+    return f" (completed: {', '.join(counts)})" if counts else ""
 
 
 def check_responses(world: World) -> Verdict:

@@ -49,8 +49,9 @@ class SeedSearchResult:
         messages: Total number of messages.
         seconds: Wall-clock duration.
         passed: Number of seeds that passed the check.
-        empty: Seeds in which no operation completed, so that there was nothing to check. They also count as
-            `undecided` if no seed has passed.
+        empty: Seeds in which too few operations completed for a check. They also count as `undecided` if no
+            seed has passed.
+        warnings: The warnings of the first seed that had any.
     """
 
     runs: int = 0
@@ -63,10 +64,12 @@ class SeedSearchResult:
     seconds: float = 0.0
     passed: int = 0
     empty: list[SeedResult] = field(default_factory=list)
+    warnings: tuple[str, ...] = ()
 
     def merge(self, other: "SeedSearchResult") -> None:
         """Add the counts of the next chunk of seeds to this result, and adopt that chunk's violation."""
         self.violation, self.message = other.violation, other.message
+        self.warnings = self.warnings or other.warnings
         for name in ("runs", "undecided", "errors", "operations", "messages", "passed", "empty"):
             setattr(self, name, getattr(self, name) + getattr(other, name))
 
@@ -76,6 +79,8 @@ class SeedSearchResult:
             f"{format_count(self.runs, 'seed')}, {format_count(self.operations, 'operation')} "
             f"and {format_count(self.messages, 'message')} in {self.seconds:.1f} s"
         ]
+        lines += [f"warning: {text}" for text in self.warnings]
+
         # An error makes its run inconclusive, which need not be said again for each seed.
         failed = {seed.seed for seed in self.errors}
         undecided = [seed for seed in self.undecided if seed.seed not in failed]
@@ -104,7 +109,7 @@ class SeedSearchResult:
 
         text = f"no check fails: {format_count(self.passed, 'seed')} passed"
         if self.empty:
-            text += f", and {len(self.empty):,} had no completed operation to check"
+            text += f", and {len(self.empty):,} had too few completed operations to check"
         return text
 
     def to_json(self) -> dict[str, Any]:
@@ -118,6 +123,7 @@ class SeedSearchResult:
             "empty": [seed.seed for seed in self.empty],
             "undecided": [seed.seed for seed in self.undecided],
             "errors": [seed.message for seed in self.errors[:MAX_REPORTED_SEEDS]],
+            "warnings": list(self.warnings),
             "seed": None if violation is None else violation.seed,
             "sentence": self.message,
             "command": None if violation is None else format_repro_command(violation),
@@ -181,6 +187,7 @@ def _run_chunk(chunk: tuple[Settings, int, int]) -> SeedSearchResult:
                 continue
             result.operations += len(outcome.history)
             result.messages += outcome.messages
+            result.warnings = result.warnings or outcome.warnings
             if outcome.errors:
                 result.errors.append(SeedResult(seed, outcome.errors[0]))
             if outcome.verdict.holds is False:

@@ -11,6 +11,7 @@ Text in a trace is deterministic: it never depends on object addresses or set or
     partition, heal, slow     groups; from, to and factor
     invoke, return            op; client, name, args; outcome (ok, failed, unknown) and value
     store, leader, error      node; storage after a change; text
+    warning                   node, text
     verdict                   check, holds (null if inconclusive), sentence, operations (those in conflict)
 
 A trace whose first line has `"detailed":true` also has what the web page draws (see `inspection`):

@@ -379,7 +379,7 @@ def summarize_results(results: Sequence[TrialResult]) -> str:
 def _find_problem(trial: Trial, outcome: run.SimulationOutcome, algorithm: Algorithm) -> TrialResult | None:
     """Return a failing result if the run had an error, a violation or an inconclusive check, or else None.
 
-    An inconclusive check is ignored if no operation completed, because faults may have blocked them all.
+    An inconclusive check is ignored if it only lacks completed operations, which faults may have blocked.
     """
     if outcome.errors:
         return TrialResult(TrialGrade.FAILS, outcome.errors[0].partition(", ")[2], outcome.settings)
@@ -391,6 +391,8 @@ def _find_problem(trial: Trial, outcome: run.SimulationOutcome, algorithm: Algor
         sentence = f"wrong in a run with {settings.nodes} nodes and {size}; {outcome.verdict.sentence}"
         guess = guess_cause(outcome, algorithm)
         return TrialResult(TrialGrade.WRONG, sentence, settings, guess.hint if guess else "")
+    if outcome.verdict.is_empty:
+        return None
     if outcome.verdict.holds is None and any(operation.completed for operation in outcome.history.values()):
         return TrialResult(TrialGrade.FAILS, outcome.verdict.sentence, outcome.settings)
     return None

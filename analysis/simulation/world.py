@@ -6,6 +6,7 @@ faults with the same methods that the fault schedule uses. All randomness derive
 
 import asyncio
 import math
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -15,7 +16,12 @@ from analysis.simulation import faults
 from analysis.simulation.algorithm import Algorithm
 from analysis.simulation.checkers.history import Operation
 from analysis.simulation.clients import Client, RequestRecord
-from analysis.simulation.error_messages import describe_error, find_failing_function, report_missing_awaits
+from analysis.simulation.error_messages import (
+    describe_error,
+    find_failing_function,
+    find_running_line,
+    report_missing_awaits,
+)
 from analysis.simulation.faults import (
     ClockSkewFault,
     CrashFault,
@@ -77,6 +83,8 @@ class World:
         self.clients_go_on = True
         self.history: list[tuple[int, Operation]] = []
         """(operation number, operation) pairs in completion order. Failed operations are left out."""
+        self.calls: Counter[str] = Counter()
+        """Number of operations of each kind that clients have called."""
         self.failed = 0
         """Number of operations that had no effect."""
         self.unanswered: list[Operation] = []
@@ -88,6 +96,8 @@ class World:
         """
         self.errors: list[str] = []
         """Messages of the errors raised by node and client code."""
+        self.warnings: dict[int | None, str] = {}
+        """The first warning about each line of the algorithm. A warning does not affect the verdict."""
         self._initial_shared_state = algorithm.snapshot_shared_state()
         self.listeners: list[Callable[[TraceEvent], None]] = []
         """Callbacks for world events such as crashes and restarts. They run even without a recorder."""
@@ -340,6 +350,7 @@ class World:
     def invoke(self, client: str, operation: Operation) -> int:
         """Record the call of an operation and return its number."""
         self._operation_count += 1
+        self.calls[operation.kind] += 1
         number = self._operation_count
         self._open_operations[number] = operation
         args = [to_json_value(value) for value in (operation.key, operation.argument) if value is not None]
@@ -382,6 +393,22 @@ class World:
             f"{find_failing_function(error, path) or where}: "
             f"{describe_error(error, path, self.algorithm.node)}",
         )
+
+    def report_unknown_recipient(self, node: str, recipient: str) -> None:
+        """Warn of a message to an ID that is not a node, unless it is that of a client or the gateway.
+
+        This is not an error, because an algorithm for a fixed set of nodes may tolerate the missing ones.
+        """
+        if recipient in self.network.parties:
+            return
+
+        line = find_running_line(self.algorithm.path)
+        if line in self.warnings:
+            return
+
+        text = f"there is no node {recipient!r}, so the message is lost. Use one of {', '.join(self.nodes)}"
+        self.warnings[line] = f"line {line}: {text}" if line else text
+        self._record({"e": "warning", "node": node, "text": self.warnings[line]})
 
     def check_method_exists(self, client: str, message_type: str) -> None:
         """Record an error if the algorithm lacks the method that handles a client's message type."""

@@ -14,6 +14,18 @@ _ENDPOINT_MARKER = "_cluster_endpoint"
 _TIMER_MARKER = "_cluster_timer"
 
 
+class NodeCodeError(TypeError):
+    """A mistake in a node's code, at a line that the traceback does not contain.
+
+    Args:
+        location: The file name and the line number of the mistake, if they are known.
+    """
+
+    def __init__(self, message: str, location: tuple[str, int] | None = None) -> None:
+        super().__init__(message)
+        self.location = location
+
+
 @dataclass(frozen=True)
 class TimerSpec:
     """The declaration of a node method that runs periodically, as recorded by `@timer`.
@@ -106,9 +118,13 @@ def collect_endpoints(cls: type) -> dict[str, EndpointSpec]:
     for method, message in _find_marked_methods(cls, _ENDPOINT_MARKER).items():
         if message.__name__ in endpoints:
             other = endpoints[message.__name__].method
-            raise TypeError(
-                f"{cls.__name__}: both {other} and {method} take messages of type {message.__name__}"
+            code = getattr(getattr(cls, method), "__code__", None)
+            raise NodeCodeError(
+                f"{cls.__name__}: both {other} and {method} take messages of type {message.__name__}. "
+                f"Give {method} a message class with another name, such as Peer{message.__name__}",
+                (code.co_filename, code.co_firstlineno) if code else None,
             )
+
         hints = typing.get_type_hints(getattr(cls, method))
         endpoints[message.__name__] = EndpointSpec(method, message, hints.get("return", Any))
     return endpoints

@@ -22,11 +22,14 @@ numbers, storage and the network come from the node environment (`Surroundings`)
 import asyncio
 import inspect
 import random
+import sys
 from collections.abc import Awaitable, Callable, Generator, Iterable, MutableMapping, Sequence
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Generic, NoReturn, TypeVar
 
-from server.cluster.endpoints import EndpointSpec, TimerSpec, collect_endpoints, collect_timers
+from server.cluster.endpoints import EndpointSpec, NodeCodeError, TimerSpec, collect_endpoints, collect_timers
 from server.cluster.surroundings import CallHandle, Envelope, Kind, Surroundings, TaskHandle
+
+Value = TypeVar("Value")
 
 MAX_PENDING_REQUESTS = 100_000
 """Maximum number of requests per node that are awaiting a response."""
@@ -50,14 +53,36 @@ class PendingRequest:
     Args:
         to: Id of the recipient.
         future: Resolves to the response, or fails with `NoAnswerError`.
+        location: The file name and the line number of the call to `ask`.
     """
 
-    def __init__(self, to: str, future: "asyncio.Future[Any]") -> None:
+    def __init__(
+        self, to: str, future: "asyncio.Future[Any]", location: tuple[str, int] | None = None
+    ) -> None:
         self.to = to
         self.future = future
+        self.location = location
 
     def __await__(self) -> Generator[Any, None, Any]:
         return self.future.__await__()
+
+    def __deepcopy__(self, memo: object) -> NoReturn:
+        # The simulator copies each message, so it gets here if a node sends a request in place of its result.
+        raise NodeCodeError(
+            "ask() returns a request, which cannot be sent. Write `await self.ask(…)` to get its response",
+            self.location,
+        )
+
+
+class OverridableProperty(Generic[Value]):
+    """A property that an instance can replace by assigning an attribute of the same name."""
+
+    def __init__(self, getter: Callable[[Any], Value]) -> None:
+        self.fget = getter
+        self.__doc__ = getter.__doc__
+
+    def __get__(self, instance: object, owner: type | None = None) -> Value:
+        return self if instance is None else self.fget(instance)  # type: ignore[return-value]
 
 
 class Node:
@@ -96,6 +121,16 @@ class Node:
     def others(self) -> tuple[str, ...]:
         """Ids of the other nodes."""
         return self.surroundings.others
+
+    @OverridableProperty
+    def nodes(self) -> tuple[str, ...]:
+        """Ids of all nodes, including this one. A node may send requests to itself."""
+        return tuple(sorted((self.id, *self.others)))
+
+    @OverridableProperty
+    def majority(self) -> int:
+        """The smallest number of nodes that is more than half of all nodes. Any two such groups overlap."""
+        return len(self.nodes) // 2 + 1
 
     @property
     def rng(self) -> random.Random:
@@ -183,7 +218,8 @@ class Node:
             timeout: Seconds to wait for the response. Defaults to `ask_timeout`.
         """
         future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
-        request = PendingRequest(to, future)
+        caller = sys._getframe(1)
+        request = PendingRequest(to, future, (caller.f_code.co_filename, caller.f_lineno))
         name = type(message).__name__
         if len(self._waiting) >= MAX_PENDING_REQUESTS:
             _fail(future, TimedOutError(f"{MAX_PENDING_REQUESTS:,} requests are already pending"))

@@ -12,6 +12,8 @@ from collections.abc import Hashable, Iterable
 from enum import Enum
 from typing import Any
 
+from server.cluster.node import PendingRequest
+
 _PRIMITIVE_TYPES = frozenset({type(None), int, str, bytes})
 _SINGLETON_TYPES = (type, types.ModuleType, types.CodeType, Enum)
 """Types whose instances are identical in every run."""
@@ -99,6 +101,8 @@ def _get_children(value: Any) -> Iterable[Any]:
     if isinstance(value, asyncio.Future):
         work = value.get_coro() if isinstance(value, asyncio.Task) else getattr(value, "__dict__", None)
         return value._state, value._result, value._exception, work, *future_callbacks(value)  # type: ignore[attr-defined]
+    if kind is PendingRequest:  # Its location only serves error messages.
+        return [item for item in vars(value).items() if item[0] != "location"]
     if kind is asyncio.TimerHandle:
         return () if value.cancelled() else (value.when(), value._callback, value._args)
     if isinstance(value, random.Random):

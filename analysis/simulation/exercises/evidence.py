@@ -229,7 +229,7 @@ class RunEvidence:
     def _passes_with(self, node: type[Node]) -> bool:
         """Whether the run passes with another node class, and not because fewer operations complete."""
         outcome = self._simulate(self.settings, replace(self._algorithm, node=node))
-        return bool(outcome.verdict.holds) and _count_completed(outcome.history) >= _count_completed(
+        return _has_no_violation(outcome) and _count_completed(outcome.history) >= _count_completed(
             self.history
         )
 
@@ -277,11 +277,18 @@ class RunEvidence:
         return self._passes(self.settings, replace(self._algorithm, node=Synchronized))
 
     def _passes(self, settings: Settings, algorithm: Algorithm) -> bool:
-        return bool(self._simulate(settings, algorithm).verdict.holds)
+        return _has_no_violation(self._simulate(settings, algorithm))
 
     @staticmethod
     def _simulate(settings: Settings, algorithm: Algorithm) -> run.SimulationOutcome:
         return run.simulate(settings, algorithm=algorithm, record=False, explain=False)
+
+
+def _has_no_violation(outcome: run.SimulationOutcome) -> bool:
+    """Whether some operations have completed, and the check has found nothing wrong with them."""
+    if outcome.verdict.is_empty:
+        return _count_completed(outcome.history) > 0
+    return bool(outcome.verdict.holds)
 
 
 def _count_completed(history: dict[int, Operation]) -> int:

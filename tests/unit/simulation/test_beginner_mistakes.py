@@ -1,0 +1,117 @@
+"""A beginner's mistake never gets a passing verdict, and its message names the line and the cure."""
+
+import json
+
+import pytest
+from click.testing import CliRunner
+
+from analysis.__main__ import commands
+
+PRIMARY = """from dataclasses import dataclass
+from analysis.simulation import Register, endpoint
+
+@dataclass
+class Put:
+    value: int
+
+@dataclass
+class Get:
+    pass
+
+class Primary(Register):
+    async def read(self):
+        return await self.ask("n1", Get())
+
+    async def write(self, value):
+        await self.ask("n1", Put(value))
+
+    @endpoint(Get)
+    def get(self, message, sender):
+        return self.storage.get("value")
+
+    @endpoint(Put)
+    def put(self, message, sender):
+        self.storage["value"] = message.value
+"""
+READ = 'return await self.ask("n1", Get())'
+
+
+@pytest.fixture
+def simulate(tmp_path):
+    def simulate(code, *options):
+        path = tmp_path / "mine.py"
+        path.write_text(code)
+        return CliRunner().invoke(commands, ["simulate", str(path), "--steps=400", "--no-shrink", *options])
+
+    return simulate
+
+
+@pytest.mark.parametrize("options", [[], ["--search=2", "--delay=2"]])
+@pytest.mark.parametrize(("message", "kind", "line"), [("Get", "read", 14), ("Put", "write", 17)])
+def test_check_is_inconclusive_if_all_reads_or_all_writes_fail(simulate, message, kind, line, options):
+    result = simulate(PRIMARY.replace(f'"n1", {message}', f'"n0", {message}'), *options)
+
+    assert result.exit_code == 2
+    assert f"{kind} 0 " in result.output
+    assert result.output.count(f"line {line}:") == result.output.count("'n0'") == 1
+
+
+@pytest.mark.parametrize("role", ["reader", "writer"])
+def test_operation_that_nobody_tries_need_not_succeed(simulate, role):
+    assert simulate(PRIMARY, "--roles", role).exit_code == 0
+
+
+@pytest.mark.wording
+def test_verdict_counts_the_successes_of_each_kind(simulate):
+    result = simulate(PRIMARY, "--script=n1:write,n2:read,n3:read", "--crash=n3@0")
+
+    assert result.exit_code == 0
+    assert "read 1 of 2, write 1 of 1" in result.output
+
+
+@pytest.mark.parametrize(("recipient", "warnings"), [("n9", 1), ("gateway", 0), ("c1", 0)])
+def test_harmless_message_to_a_missing_node_only_warns(simulate, recipient, warnings):
+    result = simulate(PRIMARY.replace(READ, f"self.send({recipient!r}, Get()); {READ}"), "--json")
+
+    assert result.exit_code == 0
+    assert len(json.loads(result.stdout)["warnings"]) == warnings
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(
+    ("old", "new", "line", "cure"),
+    [
+        ("return await", "return", 14, "await"),
+        (READ, 'return [self.ask("n1", Get())]', 14, "await"),
+        (READ, 'return self.ask("n1", Get()) + 1', 14, "await"),
+        (READ, 'value = self.ask("n1", Get())\n        await self.ask("n1", Put(value))', 14, "await"),
+        ("Put", "Write", 23, "another name"),
+        (READ, "return input()", 14, "replace input()"),
+    ],
+)
+def test_error_names_line_and_cure(simulate, old, new, line, cure):
+    result = simulate(PRIMARY.replace(old, new))
+
+    assert result.exit_code == 2
+    assert cure in result.output.partition(f"line {line}: ")[2].partition("\n")[0]
+
+
+@pytest.mark.parametrize(
+    ("members", "expected"),
+    [
+        ("pass", "('n1', 'n2') 2"),
+        ("nodes, majority = [], 7", "[] 7"),
+        ("def members_changed(self): self.nodes, self.majority = [], 7", "[] 7"),
+        ("majority = property(lambda self: 7)", "('n1', 'n2') 7"),
+    ],
+)
+def test_any_node_has_nodes_and_majority_unless_it_defines_its_own(simulate, members, expected):
+    code = f"""from analysis.simulation import Node, timer
+class Mine(Node):
+    {members}
+
+    @timer(1)
+    def tick(self):
+        print(self.nodes, self.majority)
+"""
+    assert simulate(code, "--nodes=2").output.splitlines()[0] == expected
