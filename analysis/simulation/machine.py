@@ -5,11 +5,12 @@ code runs here and in a real replica (`server.cluster.http_transport`).
 """
 
 import asyncio
+import math
 import random
 from collections import deque
 from collections.abc import Callable, Coroutine, Mapping
 from enum import Enum
-from typing import Any, Protocol
+from typing import Any, Literal, NamedTuple, Protocol
 
 from analysis.simulation.faults import Storage
 from analysis.simulation.loop import VirtualTimeLoop
@@ -53,6 +54,13 @@ class MachineHost(Protocol):
     def report_unknown_recipient(self, node: str, recipient: str, /) -> None: ...
 
     def touched(self, machine: "SimulatedMachine", /) -> None: ...
+
+
+class NodeTimeout(NamedTuple):
+    """What a node waits for, and the step at which that is due."""
+
+    kind: Literal["deadline", "timer"]
+    due: float
 
 
 class MachineTimer:
@@ -115,6 +123,8 @@ class SimulatedMachine:
         self._node_class = node_class
         self._loop = world.loop
         self._deferred: deque[InFlightMessage | MachineTimer] = deque()
+        self._timers: dict[MachineTimer, float] = {}
+        """The step at which each timer fires. It is only filled if the trace records timeouts."""
         self._clock_rate = 1.0
         self._clock_base = 0.0, 0.0
         """The (simulation time, local time) in steps at the last change of the clock rate.
@@ -149,6 +159,7 @@ class SimulatedMachine:
             if isinstance(item, InFlightMessage):
                 self.world.network.drop(item, "crash")
         self._deferred.clear()
+        self._timers.clear()
         # Copy the storage so that late writes by cancelled coroutines do not persist.
         self.stored = {} if storage is Storage.LOST else dict(self.stored)
 
@@ -193,6 +204,28 @@ class SimulatedMachine:
         world_base, clock_base = self._clock_base
         return clock_base + (self._loop.now - world_base) * self._clock_rate
 
+    def find_timeout(self) -> NodeTimeout | None:
+        """Return the node's `deadline` if it has such an attribute, and otherwise its next timer.
+
+        A node that polls a deadline has a timer too, but that does not tell when the node will act.
+        """
+        self._timers = {timer: due for timer, due in self._timers.items() if not timer.cancelled()}
+        if self.node is None:
+            return None
+
+        try:
+            deadline = self.node.deadline  # type: ignore[attr-defined]
+        except Exception:  # The attribute may not exist, or be a property that fails.
+            due = min(self._timers.values(), default=math.inf)
+            return NodeTimeout("timer", due) if math.isfinite(due) else None
+
+        if not isinstance(deadline, int | float) or not 0 < deadline < math.inf:
+            return None
+
+        world_base, clock_base = self._clock_base
+        due = world_base + (deadline * self._loop.steps_per_second - clock_base) / self._clock_rate
+        return NodeTimeout("deadline", round(due, 6)) if math.isfinite(due) else None
+
     def deliver(self, message: InFlightMessage) -> None:
         """Deliver a message to the node. Defer it if the node is paused, and drop it if the node is down."""
         if self.state is not MachineState.UP:
@@ -231,6 +264,10 @@ class SimulatedMachine:
         if when <= self._loop.now and steps > 0:
             when = self._loop.now + MIN_WAIT_STEPS  # Time must advance, or the node would keep waiting.
         self._loop.schedule(when, self._fire, timer)
+
+        if self.world.recorder is not None and self.world.recorder.has_timeouts:
+            self._timers[timer] = when
+            self.world.touched(self)
         return timer
 
     def _fire(self, timer: MachineTimer) -> None:

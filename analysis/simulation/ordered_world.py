@@ -137,6 +137,9 @@ class OrderedMachine(SimulatedMachine):
         _current_party.set(self.id)
         super().deliver(message)
 
+    def find_timeout(self) -> None:
+        """Return no timeout, because a frozen clock does not approach one."""
+
     def now(self) -> float:
         return self._loop.time()
 

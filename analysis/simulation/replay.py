@@ -45,6 +45,12 @@ def make(trace: Iterable[str]) -> HtmlReplay:
     Raises:
         ReplayError: The trace is invalid or too long.
     """
+    before, after = build_template()
+    return HtmlReplay(before + _to_json_array(trace) + after)
+
+
+def build_template() -> tuple[str, str]:
+    """Return the HTML of a replay before and after its trace, a JSON array in which `<` must be escaped."""
     script = "".join(
         _strip_module_syntax((STATIC_DIR / name).read_text(encoding="utf-8"))
         for name in ("variables.js", "model.js", "draw.js", "nodes.js", "lanes.js", "replay.js")
@@ -55,12 +61,12 @@ def make(trace: Iterable[str]) -> HtmlReplay:
         "base-uri 'none'; form-action 'none'"
     )
     head = f'<meta http-equiv="Content-Security-Policy" content="{policy}">\n<style>{style}</style>\n</head>'
-    body = (
-        f'<script type="application/json" id="trace">{_to_json_array(trace)}</script>\n'
-        f'<script type="module">{script}</script>\n</body>'
+
+    before, _, after = (STATIC_DIR / "replay.html").read_text(encoding="utf-8").partition("</body>")
+    return (
+        before.replace("</head>", head) + '<script type="application/json" id="trace">',
+        f'</script>\n<script type="module">{script}</script>\n</body>{after}',
     )
-    page = (STATIC_DIR / "replay.html").read_text(encoding="utf-8")
-    return HtmlReplay(page.replace("</head>", head).replace("</body>", body))
 
 
 def write(trace: Iterable[str], path: Path) -> None:

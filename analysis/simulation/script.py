@@ -111,7 +111,7 @@ class ScriptedClient(Client):
         for draw in range(MAX_DRAWS):
             self._draw = draw
             self.rng.seed(draw)
-            self.world.last_value = self._step.value - 1
+            self._set_last_value(self._step.value - 1)
             with suppress(_UnscriptedOperationError):
                 return await self.operate()
         raise ValueError(f"--script: no operation of these clients begins with {self._step.kind}")
@@ -131,7 +131,10 @@ class ScriptedClient(Client):
             return await super().call(name, message, key=key, **kwargs)
         finally:
             # Keep this step's later values independent of what other clients did meanwhile.
-            self.world.last_value = 1000 * self._step.value + 10 * self._requests
+            self._set_last_value(1000 * self._step.value + 10 * self._requests)
+
+    def _set_last_value(self, value: int) -> None:
+        self.world.last_value = value
 
     async def wait_for_turn(self) -> None:
         """Sleep for the think time, and then until the current script step's start time."""

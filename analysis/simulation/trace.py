@@ -18,6 +18,11 @@ A trace whose first line has `"detailed":true` also has what the web page draws 
 
     send                      fields (the text of each field of the message)
     variables                 node; changes (of its storage and its attributes)
+
+A live run on the web page has two more events:
+
+    timeout                   node; kind (deadline, timer) and due, or null for both if the node has none
+    client                    client (a new one, which sends the user's requests)
 """
 
 import json
@@ -48,6 +53,7 @@ class TraceRecorder:
     """Passes each trace event to `listener` and, if `keep` is set, stores the event as a JSON line.
 
     With `detailed`, the trace also has the variables of the nodes and the fields of the messages.
+    With `timeouts`, it has the next timeout of each node as well.
     """
 
     def __init__(
@@ -56,8 +62,10 @@ class TraceRecorder:
         *,
         keep: bool = True,
         detailed: bool = False,
+        timeouts: bool = False,
     ) -> None:
         self.is_detailed = detailed
+        self.has_timeouts = timeouts
         self.lines: list[str] = []
         self.count = 0
         self._listener = listener
@@ -77,8 +85,8 @@ class TraceRecorder:
 
 
 def counts_toward_limit(event: TraceEvent) -> bool:
-    """Whether an event adds to the length of a trace. A `variables` event only describes another's effect."""
-    return bool(event["e"] != "variables")
+    """Whether an event adds to the length of a trace. Some events only describe another's effect."""
+    return event["e"] not in ("variables", "timeout")
 
 
 def serialize_event(event: TraceEvent) -> str:

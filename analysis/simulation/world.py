@@ -34,7 +34,7 @@ from analysis.simulation.faults import (
 from analysis.simulation.gateway import SimulatedGateway
 from analysis.simulation.inspection import NodeInspector
 from analysis.simulation.loop import SimulationStuckError, VirtualTimeLoop
-from analysis.simulation.machine import MachineState, SimulatedMachine
+from analysis.simulation.machine import MachineState, NodeTimeout, SimulatedMachine
 from analysis.simulation.messages import GATEWAY
 from analysis.simulation.network import InFlightMessage, SimulatedNetwork
 from analysis.simulation.script import ScriptedClient
@@ -114,6 +114,7 @@ class World:
         """Scheduled faults that are currently in effect."""
         self._dirty_machines: dict[str, SimulatedMachine] = {}
         self._recorded_storage: dict[str, Any] = {}
+        self._recorded_timeouts: dict[str, NodeTimeout | None] = {}
         self._inspectors: dict[str, NodeInspector] = {}
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -221,6 +222,16 @@ class World:
         """Return the in-flight messages in send order."""
         return list(self.network.under_way.values())
 
+    def run_client(self, client: Client) -> None:
+        """Start a further client, or one that has finished, while the simulation runs."""
+        if client.id not in self.clients:
+            self.clients[client.id] = self.network.parties[client.id] = client
+            self.network.steady.add(client.id)
+            self._record({"e": "client", "client": client.id})
+
+        self.loop.cause = None
+        self._start_client(client)
+
     def lose(self, id: int) -> bool:
         """Drop the in-flight message `id`. Return False if there is no such message."""
         return self.network.lose(id, "click")
@@ -262,6 +273,7 @@ class World:
         """Change a node's clock rate, and move its clock forward by `offset` steps."""
         self._record({"e": "skew", "node": node, "factor": factor, "offset": offset})
         self.machines[node].skew(factor, offset)
+        self._record_timeout(self.machines[node])
 
     def partition(self, groups: Sequence[Sequence[str]]) -> None:
         """Partition the network into groups, replacing any earlier partition."""
@@ -495,4 +507,17 @@ class World:
         if changes := inspector.find_changes(machine.stored, machine.node):
             self.recorder.add(
                 {"t": round(self.now, 6), "e": "variables", "node": machine.id, "changes": changes}
+            )
+        self._record_timeout(machine)
+
+    def _record_timeout(self, machine: SimulatedMachine) -> None:
+        if self.recorder is None or not self.recorder.has_timeouts:
+            return
+
+        timeout = machine.find_timeout()
+        if timeout != self._recorded_timeouts.get(machine.id):
+            self._recorded_timeouts[machine.id] = timeout
+            kind, due = timeout or (None, None)
+            self.recorder.add(
+                {"t": round(self.now, 6), "e": "timeout", "node": machine.id, "kind": kind, "due": due}
             )

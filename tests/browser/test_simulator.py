@@ -14,6 +14,7 @@ from functools import partial
 from http.server import ThreadingHTTPServer
 from pathlib import Path
 from time import monotonic
+from typing import ClassVar
 
 import pytest
 import pytest_asyncio
@@ -47,17 +48,30 @@ LATER_STEP = re.compile(r"step ([2-9]|\d\d)")
 """The time of a run after its first step."""
 
 
+class PlainHostHandler(site.StaticFileHandler):
+    """A static host that knows only the media types of HTML, CSS and `.js`, and records the requests."""
+
+    requested: ClassVar[list[str]] = []
+
+    def guess_type(self, path):
+        is_known = path.endswith((".html", ".css", ".js"))
+        return super().guess_type(path) if is_known else "application/octet-stream"
+
+    def log_request(self, *arguments):
+        self.requested.append(self.path)
+
+
 @pytest.fixture(scope="module")
 def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The page on a host of static files."""
+    """The page below a subpath of a static host."""
     folder = tmp_path_factory.mktemp("site")
     try:
-        site.build(folder)
+        site.build(folder / "course")
     except downloads.PackageUnavailableError as error:
         pytest.skip(str(error))
-    with ThreadingHTTPServer((site.HOST, 0), partial(site.StaticFileHandler, directory=str(folder))) as host:
+    with ThreadingHTTPServer((site.HOST, 0), partial(PlainHostHandler, directory=str(folder))) as host:
         threading.Thread(target=host.serve_forever, daemon=True).start()
-        yield f"http://{site.HOST}:{host.server_port}/"
+        yield f"http://{site.HOST}:{host.server_port}/course/"
         host.shutdown()
 
 
@@ -576,7 +590,7 @@ async def test_draws_raft_in_a_partition(simulator: Page) -> None:
 
 
 async def test_messages_and_events_show_their_fields(simulator: Page) -> None:
-    await go_to_scene(simulator, "election", 3, 214)
+    await go_to_scene(simulator, "election", 4, 214)
     await expect(simulator.locator("#nodes .changed")).to_have_text(["2", "n3"])
 
     colors = await simulator.locator("#types .disc").evaluate_all(
@@ -639,6 +653,113 @@ async def test_says_so_if_a_script_does_not_load(browser: Browser, address: str)
         await expect(page.locator("#loading.wrong")).to_be_visible()
 
 
+@pytest.mark.parametrize(
+    ("name", "status", "worker_count"),
+    [("pyodide.mjs", 404, 0), ("pyodide.asm.wasm", 200, 1), ("worker.js", 200, 1)],
+)
+async def test_says_once_that_python_cannot_load(browser, address, name, status, worker_count):
+    async with await new_context(browser) as context:
+        page, workers = await context.new_page(), []
+        page.on("worker", lambda worker: workers.append(worker))
+        await page.route(f"**/{name}", lambda route: route.fulfill(status=status, body="<html>"))
+
+        await page.goto(address)
+
+        await expect(page.locator("#loading.wrong")).to_be_visible(timeout=LOAD_TIMEOUT_MS)
+        await page.locator("[data-story=election]").click()
+        await expect(page.locator("#run")).to_be_disabled()
+        assert len(workers) <= worker_count
+
+
+async def test_code_reaches_neither_the_network_nor_the_storage(simulator, address):
+    await paste_code(
+        simulator,
+        f"""import js
+request = js.XMLHttpRequest.new()
+request.open("GET", "{address}reached", False)
+for attempt in (
+    lambda: js.WorkerGlobalScope.prototype.fetch.call(js.self, "{address}reached").catch(lambda error: None),
+    lambda: request.send(),
+    lambda: js.eval("import('{address}reached')"),
+    lambda: js.indexedDB.open("drafts"),
+):
+    try:
+        attempt()
+    except Exception as error:
+        print(error.name)
+{site.EXAMPLE_SOURCE}""",
+    )
+
+    await step(simulator, 2)
+
+    await expect(simulator.locator("#output")).to_have_text("NetworkError EvalError SecurityError")
+    assert "/course/reached" not in PlainHostHandler.requested
+
+
+async def download_trace(page, path):
+    async with page.expect_download() as download:
+        await press(page, "download")
+    await (await download.value).save_as(path)
+    return json.loads(re.search(r'id="trace">(.*?)</script>', path.read_text())[1])
+
+
+async def test_rewinds_to_the_same_run_or_to_a_new_one(simulator, tmp_path):
+    path, time = tmp_path / "replay.html", simulator.locator("#time")
+    await go_to_scene(simulator, "election", 3, 195)
+    await expect(simulator.locator(".countdown")).to_have_count(4)
+    await expect(simulator.locator(".countdown.first")).to_have_attribute("data-countdown", "n3")
+    original = await download_trace(simulator, path)
+
+    await simulator.locator("#timeline").focus()
+    await press_keys(simulator, "ArrowLeft", "ArrowLeft")
+    await expect(time).to_have_text("step 193")
+    await step(simulator, 2)
+    assert await download_trace(simulator, path) == original
+
+    await simulator.locator("#timeline").click()
+    await expect(time).to_have_text(re.compile(r"step 9\d$"))
+    await simulator.get_by_role("button", name="Crash n4").click()
+    await expect(simulator.locator("#timeline")).to_have_attribute("max", re.compile(r"^9\d$"))
+    await simulator.locator("#request-kind").select_option("write")
+    await simulator.locator("#request-node").select_option("n2")
+    await press(simulator, "send")
+    await expect(simulator.locator("#world [data-client=c2]")).to_contain_text("write")
+    trace = await download_trace(simulator, path)
+    assert [event["to"] for event in trace if event.get("from") == "c2"] == ["n2"]
+
+    async with await simulator.context.new_page() as replay:
+        await replay.goto(path.as_uri())
+        await expect(replay.locator("#nodes tr:has(.crashed) th")).to_have_text(["n4"])
+        await expect(replay.locator("#lanes")).to_contain_text("c2")
+        await expect(replay.locator("#lanes [data-message]").first).to_be_attached()
+
+
+async def test_student_sees_state_output_and_mistakes_without_scrolling(simulator, tmp_path):
+    await simulator.set_viewport_size({"width": 1366, "height": 768})
+    await choose_exercise(simulator, "copies")
+    mistakes = 'import logging; logging.warning("logged"); self.send("n0", "</script>"); input()'
+    line = await change_code(simulator, READ, mistakes)
+    await simulator.locator("#speed").fill("100")
+    await press(simulator, "run")
+
+    await expect(simulator.locator("#output")).to_have_text(
+        re.compile(r"(\d+, n\d: .*logged.*){2}", re.DOTALL)
+    )
+    await expect(simulator.locator("#note")).to_contain_text(in_order(f"line {line}", "input()"))
+    await simulator.evaluate("scrollTo(0, 0)")
+    for part in ("#output", "#nodes"):
+        await expect(simulator.locator(part)).to_be_in_viewport(ratio=0.99)
+
+    await simulator.set_viewport_size({"width": 390, "height": 800})
+    await press(simulator, "code")
+    await expect(simulator.locator("#run")).to_be_in_viewport()
+    await press(simulator, "step")
+    await expect(simulator.locator("#verdict")).to_be_in_viewport()
+
+    trace = await download_trace(simulator, tmp_path / "replay.html")
+    assert "'</script>'" in [event.get("text") for event in trace]
+
+
 async def test_out_of_range_setting_prevents_run(simulator: Page) -> None:
     await simulator.locator("#set-nodes").fill("11")
     await press(simulator, "run")
@@ -659,16 +780,21 @@ async def test_simulator_is_accessible(simulator: Page) -> None:
     await check_controls_are_reachable(simulator)
 
 
-async def test_stops_infinite_loop(simulator: Page) -> None:
-    line = await change_code(simulator, READ, "while True: pass")
+async def test_stops_infinite_loop_without_the_server(simulator: Page) -> None:
+    line = await change_code(simulator, READ, "print('looping')\n        while True: pass") + 1
     await simulator.locator("#speed").fill("100")
     await press(simulator, "run")
     note = simulator.locator("#note")
     await expect(note).to_contain_text(in_order(f"line {line}"))
     await expect(simulator.locator("#code .ace_gutter-cell.ace_error")).to_have_text(str(line))
+    await expect(simulator.locator("#output")).to_contain_text("looping")
+
+    PlainHostHandler.requested.clear()
     await press(simulator, "stop")
     await choose_algorithm(simulator, "majority")
     await wait_until_ready(simulator)
+    assert PlainHostHandler.requested == []
+
     await press(simulator, "run")
     await expect(simulator.locator("#time")).to_have_text(LATER_STEP)
     await expect(note).to_be_hidden()

@@ -28,7 +28,7 @@ from analysis.simulation.faults import Draws, Storage
 from analysis.simulation.hazards import Hazards
 from analysis.simulation.messages import GATEWAY, Leader, Read, Write
 from server.cluster.endpoints import endpoint, timer
-from server.cluster.node import Node, RefusedError
+from server.cluster.node import Node, OverridableProperty, RefusedError
 from server.cluster.surroundings import Surroundings
 
 BEAT = 0.2
@@ -159,6 +159,12 @@ class PrimaryBackup(Node):
             for other in self.others
             if other in self.heard and self.heard[other][0] > earliest and self.heard[other][1] in roles
         ]
+
+    @OverridableProperty
+    def deadline(self) -> float | None:
+        """The time at which this backup gives up on the primary. The web page counts down to it."""
+        beats = [time for time, role in self.heard.values() if role in (Role.PRIMARY, Role.TAKING_OVER)]
+        return max(beats) + SILENCE if beats and self.role is Role.BACKUP else None
 
     @timer(BEAT)
     def beat(self) -> None:

@@ -135,6 +135,7 @@ class Raft(Node):
         self.open: dict[int, asyncio.Future[Any]] = {}
         """Commands that wait to be committed, by index (while leader)."""
         self.deadline = 0.0
+        """The time at which the election timeout expires. The web page counts down to it."""
         self.wait_for_leader()
 
     @property

@@ -3,26 +3,28 @@
 Each JSON command gets one reply:
 
 - `{"do": "open", "code": …, "name": …, "options": […]}` creates the world from `simulate` options.
+  The reply lists the kinds of `requests` that the user can send.
 - `{"do": "run", "until": t}` advances time. `lose`, `crash`, `restart`, `pause`, `resume`, `partition` and
   `heal` call the `World` method of that name, with the remaining keys as arguments.
+- `{"do": "request", "node": …, "kind": …}` sends a client's request to a node.
+- `{"do": "rewind", "until": t}` repeats the run up to a step. The reply has all events from the start, and
+  says whether they have `diverged` from the earlier ones.
 - `{"do": "check"}` updates the verdict, which may lag while time advances.
 - `{"do": "find", …}` searches some seeds, and `{"do": "shorten"}` shrinks a failing run. The reply contains
   the `options` of the resulting run.
 - `{"do": "examine", …}` plans the `trials` of an exercise or of small worlds. `{"do": "try", "place": n}`
   runs one trial for a time slice, and returns its current `finding` and whether it is `done`. Several workers
   may share the trials; `{"do": "sum up", "findings": […]}` returns their `summary`.
-- `{"do": "replay"}` returns the `replay` as HTML.
 
 A reply contains the new trace `events`, the time `now`, the current `verdict`, whether the run has `ended`,
 and the algorithm's `output`. A failed command returns `{"refused": message, "line": n}`.
 """
 
-import io
 import json
 import re
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import redirect_stderr, redirect_stdout
 from dataclasses import asdict, replace
 from types import CodeType
@@ -32,20 +34,22 @@ import click
 
 from analysis.simulation import algorithm as algorithms
 from analysis.simulation import options as commands
-from analysis.simulation import replay, run, search, shrink, trials
+from analysis.simulation import run, search, shrink, trials
 from analysis.simulation.error_messages import describe_error
-from analysis.simulation.faults import Storage
+from analysis.simulation.page.live_run import Intervention, LiveRun
+from analysis.simulation.page.manual_client import list_request_kinds
+from analysis.simulation.page.output import AlgorithmOutput
 from analysis.simulation.settings import Settings
-from analysis.simulation.stdout_redirect import suppress_stdout
-from analysis.simulation.trace import TraceEvent, TraceRecorder, serialize_event
 from analysis.simulation.world import World
 
 SOURCE_FILENAME = "algorithm"
 """File name of the editor's code in error messages and tracebacks."""
 MAX_EVENTS = 100_000
 """Maximum number of trace events that the web page keeps for one simulation."""
-MAX_OUTPUT_CHARS = 10_000
-"""Maximum length of the algorithm's printed output in one reply."""
+SEARCH_COMMANDS = frozenset({"find", "examine", "try", "shorten"})
+"""These commands run the algorithm many times, so they discard its output."""
+VERDICT_EVENTS = frozenset({"invoke", "return", "error"})
+"""The trace events that can change the verdict."""
 CHECK_BACKOFF_FACTOR = 20
 """The pause between consistency checks, as a multiple of the last check's duration.
 
@@ -55,6 +59,8 @@ SEARCH_SLICE_SECONDS = 0.3
 """Length of a search time slice. The page shows progress between slices."""
 FAULT_FREE_SEEDS = 30
 """Number of seeds to run with the options as given, before random faults are added."""
+MAX_EMPTY_SEEDS = 10
+"""A search is inconclusive if too few operations complete in each of this many first seeds."""
 MAX_SEARCH_EFFORT = 100_000
 """Effort limit for each exhaustive search that the page starts. Exercises set their own limits."""
 MAX_SHRINK_RUNS = 600
@@ -68,9 +74,10 @@ class SimulationPlayer:
     """Executes the web page's commands and holds the simulation that the page displays."""
 
     def __init__(self) -> None:
-        self._world: World | None = None
-        self._events: list[TraceEvent] = []
-        self._recorder = TraceRecorder()
+        self.output = AlgorithmOutput()
+        self._live_run: LiveRun | None = None
+        self._source: tuple[str, str, list[str]] = ("", "", [])
+        """The code, the name and the options of the open run."""
         self._sent_events = 0
         self._verdict: CommandReply | None = None
         self._next_check = 0.0
@@ -89,86 +96,102 @@ class SimulationPlayer:
             "try": self._advance_trial,
             "sum up": _summarize_findings,
             "shorten": self._shrink,
-            "replay": self._replay,
+            "rewind": self._rewind,
         }
-        output = io.StringIO()
+
+        self.output.is_muted = name in SEARCH_COMMANDS
         try:
-            with redirect_stdout(output), redirect_stderr(output):
-                reply = handlers[name](**command) if name in handlers else self._inject_fault(name, **command)
+            with redirect_stdout(self.output), redirect_stderr(self.output):
+                reply = handlers[name](**command) if name in handlers else self._intervene(name, command)
         except (Exception, SystemExit) as error:
             is_expected = isinstance(error, (*run.SIMULATION_ERRORS, click.ClickException))
             message = str(error) if is_expected else describe_error(error, SOURCE_FILENAME)
             line_match = re.search(r"\bline (\d+)\b", message)
             reply = {"refused": message, "line": int(line_match[1]) if line_match else None}
-        return json.dumps({**reply, "output": output.getvalue()[:MAX_OUTPUT_CHARS]})
+        return json.dumps({**reply, "output": self.output.take()})
 
     # Interactive simulation
 
     @property
-    def world(self) -> World:
+    def live_run(self) -> LiveRun:
         """The open simulation. Raises `UsageError` before the first `open` command."""
-        if self._world is None:
+        if self._live_run is None:
             raise click.UsageError("There is no simulation: run one first.")
-        return self._world
-
-    def _open(self, code: str, name: str, options: list[str]) -> CommandReply:
-        if self._world is not None:
-            self._world.close()
-        self._world, self._events, self._sent_events, self._verdict, self._next_check = None, [], 0, None, 0.0
-        algorithm, settings = _load_run(code, name, options)
-        self._recorder = TraceRecorder(self._events.append, keep=False, detailed=True)
-        self._world = run.create_world(settings, algorithm, self._recorder)
-        self._world.start()
-        return self._collect_update()
-
-    def _run(self, until: float) -> CommandReply:
-        if self._recorder.count >= MAX_EVENTS:
-            raise click.UsageError(f"The run has {MAX_EVENTS:,} events, and the page keeps no more.")
-        self.world.run_until(min(until, self.world.settings.steps))
-        if self._has_ended and self._check_name == "converges" and self.world.clients_go_on:
-            self.world.settle(self.world.settings.settle)
-        return self._collect_update()
-
-    def _inject_fault(self, name: str, **arguments: Any) -> CommandReply:
-        if "storage" in arguments:
-            arguments["storage"] = Storage(arguments["storage"])
-        getattr(self.world, name)(**arguments)
-        return self._collect_update()
+        return self._live_run
 
     @property
-    def _has_ended(self) -> bool:
-        return self.world.now >= self.world.settings.steps
+    def world(self) -> World:
+        return self.live_run.world
+
+    def close(self) -> None:
+        """End the open simulation, if there is one."""
+        if self._live_run is not None:
+            self.world.close()
+        self._live_run, self._sent_events, self._verdict, self._next_check = None, 0, None, 0.0
+        self.output.reset()
+
+    def _start_run(self, interventions: Sequence[Intervention] = ()) -> None:
+        self.close()
+
+        # The code is compiled anew, because the last run may have changed its global variables.
+        algorithm, settings = _load_run(*self._source)
+        self._live_run = LiveRun(settings, algorithm, interventions)
+
+    def _open(self, code: str, name: str, options: list[str]) -> CommandReply:
+        self._source = code, name, options
+        self._start_run()
+
+        self.output.is_muted = True
+        return {**self._collect_update(), "requests": list_request_kinds(self.world)}
+
+    def _run(self, until: float) -> CommandReply:
+        if self.live_run.recorder.count >= MAX_EVENTS:
+            raise click.UsageError(f"The run has {MAX_EVENTS:,} events, and the page keeps no more.")
+        self.live_run.advance(until)
+        return self._collect_update()
+
+    def _rewind(self, until: float) -> CommandReply:
+        earlier = self.live_run
+        self._start_run(earlier.interventions)
+        self.live_run.advance(until)
+
+        has_diverged = any(old != new for old, new in zip(earlier.events, self.live_run.events, strict=False))
+        return {**self._collect_update(), "diverged": has_diverged}
+
+    def _intervene(self, name: str, arguments: dict[str, Any]) -> CommandReply:
+        self.live_run.intervene(name, arguments)
+        return self._collect_update()
 
     @property
     def _is_unavailable(self) -> bool:
         return not run.check_responses(self.world)
 
-    @property
-    def _check_name(self) -> str:
-        return run.resolve_check(self.world.settings, self.world.algorithm)
-
     def _collect_update(self) -> CommandReply:
         """Return the events since the last reply and the current verdict."""
-        new_events = self._events[self._sent_events :]
-        self._sent_events = len(self._events)
-        if self._verdict is None or self._has_ended or any(event["e"] == "return" for event in new_events):
+        new_events = self.live_run.events[self._sent_events :]
+        self._sent_events = len(self.live_run.events)
+        if (
+            self._verdict is None
+            or self.live_run.has_ended
+            or any(event["e"] in VERDICT_EVENTS for event in new_events)
+        ):
             self._check()
         return {
             "events": new_events,
             "now": round(self.world.now, 6),  # The times of the events have this precision.
             "verdict": self._verdict,
-            "ended": self._has_ended,
+            "ended": self.live_run.has_ended,
         }
 
     def _check(self) -> None:
         """Check the history and update the verdict, unless the pause after the last check is not over."""
         started_at = time.monotonic()
-        if started_at < self._next_check and not self._has_ended:
+        if started_at < self._next_check and not self.live_run.has_ended:
             return
-        if self._check_name == "converges" and not self._has_ended and not self._is_unavailable:
+        if self.live_run.check == "converges" and not self.live_run.has_ended and not self._is_unavailable:
             result = run.CheckResult("converges", None, "convergence is checked at the end of the run")
         else:
-            result = run.check_world(self.world, self._check_name)
+            result = run.check_world(self.world, self.live_run.check)
         self._verdict = {**asdict(result), "operations": list(result.operations)}
         self._next_check = started_at + CHECK_BACKOFF_FACTOR * (time.monotonic() - started_at)
 
@@ -176,17 +199,10 @@ class SimulationPlayer:
         self._verdict, self._next_check = None, 0.0
         return self._collect_update()
 
-    def _replay(self) -> CommandReply:
-        self._next_check = 0.0
-        self._check()
-        last = {"t": self.world.now, "e": "verdict", **(self._verdict or {})}
-        return {"replay": replay.make(serialize_event(event) for event in [*self._events, last]).html}
-
     # Searches
 
     def _plan_trials(self, code: str, name: str, options: list[str]) -> CommandReply:
-        with suppress_stdout():
-            algorithm, settings = _load_run(code, name, options)
+        algorithm, settings = _load_run(code, name, options)
         if settings.exercise:
             planned = trials.exercise_trials(settings.exercise, name)
         else:
@@ -195,31 +211,34 @@ class SimulationPlayer:
         return {"trials": len(planned)}
 
     def _advance_trial(self, place: int) -> CommandReply:
-        with suppress_stdout():
-            return next(self._attempts[place])
+        return next(self._attempts[place])
 
     def _search_seeds(self, code: str, name: str, options: list[str], skip: int) -> CommandReply:
         """Run random seeds for one time slice, skipping the first `skip` seeds.
 
         The reply has the number of seeds `tried` so far and the `options` of a failing run, or None. A run
-        with errors and an inconclusive first run are returned too, so that the page can show the reason.
+        with errors is returned too, so that the page can show the reason, and so is an inconclusive run
+        before any has passed.
         """
         deadline = time.monotonic() + SEARCH_SLICE_SECONDS
-        tried = skip
-        with suppress_stdout():
-            algorithm, settings = _load_run(code, name, options)
-            while tried == skip or time.monotonic() < deadline:
-                chosen = replace(settings, seed=settings.seed + tried)
-                if tried >= FAULT_FREE_SEEDS:
-                    chosen = search.settings_for_seed(settings, chosen.seed, algorithm)
-                tried += 1
-                outcome = run.simulate(chosen, algorithm=algorithm, record=False, explain=False)
-                is_inconclusive = outcome.verdict.holds is None and tried == 1
-                if outcome.verdict.holds is False or outcome.errors or is_inconclusive:
-                    return {
-                        "tried": tried,
-                        "options": search.settings_to_args(search.materialize_faults(chosen, algorithm)),
-                    }
+        algorithm, settings = _load_run(code, name, options)
+
+        # The first slice lasts until a seed has passed.
+        tried, has_passed = skip, skip > 0
+        while tried == skip or not has_passed or time.monotonic() < deadline:
+            chosen = replace(settings, seed=settings.seed + tried)
+            if tried >= FAULT_FREE_SEEDS:
+                chosen = search.settings_for_seed(settings, chosen.seed, algorithm)
+            tried += 1
+
+            outcome = run.simulate(chosen, algorithm=algorithm, record=False, explain=False)
+            has_passed = has_passed or outcome.verdict.holds is True
+            may_pass_later = outcome.verdict.is_empty and tried < MAX_EMPTY_SEEDS
+            if outcome.verdict.holds is False or outcome.errors or not (has_passed or may_pass_later):
+                return {
+                    "tried": tried,
+                    "options": search.settings_to_args(search.materialize_faults(chosen, algorithm)),
+                }
         return {"tried": tried, "options": None}
 
     def _shrink(self) -> CommandReply:
@@ -253,12 +272,12 @@ def _summarize_findings(findings: list[dict[str, Any]]) -> CommandReply:
     return {"summary": trials.summarize_results(parsed)}
 
 
-def start(busy: Callable[[int], object]) -> Callable[[str], str]:
+def start(busy: Callable[[int, str], object]) -> Callable[[str], str]:
     """Create a player and return its command handler. Each web worker calls this once.
 
     Args:
-        busy: Called with the current line number while the algorithm runs for a long time. Only the page can
-            stop it then, because the browser has no threads for a watchdog.
+        busy: Called with the current line number and the new output while the algorithm runs for a long
+            time. Only the page can stop it then, because the browser has no threads for a watchdog.
     """
     player, iterations = SimulationPlayer(), 0
 
@@ -276,7 +295,8 @@ def start(busy: Callable[[int], object]) -> Callable[[str], str]:
                 return monitoring.DISABLE
             iterations += 1
             if iterations % BUSY_REPORT_ITERATIONS == 0:
-                busy(next(line for start, end, line in code.co_lines() if start <= offset < end) or 0)
+                line = next(line for start, end, line in code.co_lines() if start <= offset < end)
+                busy(line or 0, player.output.take())
             return None
 
         monitoring.use_tool_id(monitoring.PROFILER_ID, "endless loops")

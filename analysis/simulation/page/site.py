@@ -20,7 +20,7 @@ import click
 import analysis
 import server
 from analysis.simulation import algorithm as algorithms
-from analysis.simulation import exercises
+from analysis.simulation import exercises, replay
 from analysis.simulation.exercises import task
 from analysis.simulation.page import ace_editor, downloads, pyodide_runtime
 
@@ -82,6 +82,7 @@ def build(folder: Path, *, solutions: bool = True) -> None:
     offered = {starter["name"] for starter in starters}
     stories = [story for story in load_stories() if all(run["algorithm"] in offered for run in story["runs"])]
 
+    (folder / "replay.json").write_text(json.dumps(replay.build_template()), encoding="utf-8")
     (folder / "stories.json").write_text(json.dumps(stories), encoding="utf-8")
     (folder / "algorithms.json").write_text(json.dumps(starters), encoding="utf-8")
     (folder / "exercises.json").write_text(json.dumps(tasks), encoding="utf-8")
@@ -91,7 +92,7 @@ def build(folder: Path, *, solutions: bool = True) -> None:
             package_dir = Path(str(package.__file__)).parent
             top_level = {package_dir / "__init__.py", *package_dir.glob("renamed.toml")}
             for path in sorted({*top_level, *(package_dir / part).rglob("*")}):
-                if path.suffix in (".py", ".js", ".css", ".html", ".toml") and path not in hidden:
+                if path.suffix in (".py", ".toml") and path not in hidden:
                     archive.write(path, path.relative_to(package_dir.parent).as_posix())
 
 
@@ -118,8 +119,6 @@ class StaticFileHandler(SimpleHTTPRequestHandler):
     extensions_map = {  # noqa: RUF012 - the library's own form
         **SimpleHTTPRequestHandler.extensions_map,
         ".js": "text/javascript",
-        ".mjs": "text/javascript",
-        ".wasm": "application/wasm",
     }
 
     def end_headers(self) -> None:

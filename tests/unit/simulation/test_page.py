@@ -15,7 +15,6 @@ from dataclasses import replace
 from functools import partial
 from http.server import ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -23,6 +22,7 @@ from click.testing import CliRunner
 from analysis.__main__ import commands
 from analysis.simulation.page import ace_editor, downloads, pyodide_runtime, site
 from analysis.simulation.page.player import SimulationPlayer
+from tests.support.simulation.player import send_command, start
 
 READ = 'return self.storage.get("value")'
 
@@ -30,22 +30,10 @@ READ = 'return self.storage.get("value")'
 @pytest.fixture
 def player() -> Iterator[SimulationPlayer]:
     yield (player := SimulationPlayer())
-    if player._world is not None:
-        player._world.close()
+    player.close()
 
 
-def send_command(player: SimulationPlayer, do: str, **arguments: Any) -> dict[str, Any]:
-    reply: dict[str, Any] = json.loads(player.handle_command(json.dumps({"do": do, **arguments})))
-    return reply
-
-
-def start(
-    player: SimulationPlayer, *options: str, code: str = site.EXAMPLE_SOURCE, do: str = "open", **more: int
-) -> dict[str, Any]:
-    return send_command(player, do, code=code, name="mine", options=options, **more)
-
-
-def test_inject_faults_and_replay(player: SimulationPlayer) -> None:
+def test_inject_faults(player: SimulationPlayer) -> None:
     opened = start(player, "--nodes", "3")
     assert opened["events"][0]["nodes"] == ["n1", "n2", "n3"]
     events = send_command(player, "run", until=30)["events"]
@@ -62,9 +50,6 @@ def test_inject_faults_and_replay(player: SimulationPlayer) -> None:
         ("heal", {}),
     ):
         assert [event["e"] for event in send_command(player, name, **arguments)["events"]][:1] == [name]
-    replay = send_command(player, "replay")["replay"]
-    assert '"e":"heal"' in replay
-    assert '"e":"verdict","check":"linearizable"' in replay
 
 
 def test_page_run_matches_cli_run(player: SimulationPlayer) -> None:

@@ -28,6 +28,7 @@ export const showTime = (time) => String(Math.round(time * 100) / 100);
 export class Run {
   constructor() {
     this.header = { seed: null, algorithm: "", nodes: [], clients: [], settings: {} };
+    this.trace = []; // all events, including those that `events` does not list
     this.events = [];
     this.end = 0;
     this.gateway = false;
@@ -40,6 +41,7 @@ export class Run {
     this.states = new Map(); // node: [{t, state}], each until the next
     this.storages = new Map(); // node: [{t, storage}]
     this.skews = new Map(); // node: [{t, factor, offset}]
+    this.timeouts = new Map(); // node: [{t, kind, due}]
     this.variables = new Variables();
     this.types = []; // the types of messages, in the order of their first use
     this.errors = [];
@@ -57,7 +59,8 @@ export class Run {
 
   /** Take the next event of the trace. Events of an unknown kind only stand in the list. */
   add(event) {
-    if (event.e !== "run" && event.e !== "variables") this.events.push(event);
+    this.trace.push(event);
+    if (!["run", "variables", "timeout", "client"].includes(event.e)) this.events.push(event);
     if (event.t !== undefined) this.end = Math.max(this.end, event.t);
     const take = this["on_" + event.e];
     if (take) take.call(this, event);
@@ -125,6 +128,14 @@ export class Run {
 
   on_variables(event) {
     this.variables.apply(event);
+  }
+
+  on_timeout(event) {
+    this.listOf(this.timeouts, event.node).push(event);
+  }
+
+  on_client(event) {
+    this.header = { ...this.header, clients: [...this.header.clients, event.client] };
   }
 
   on_crash(event) {
@@ -198,6 +209,15 @@ export class Run {
 
   skew(node, time) {
     return lastAt(this.skews.get(node) ?? [], time);
+  }
+
+  /** Return the timeout that a running node waits for, or null. A leader ignores the deadline of its election. */
+  timeout(node, time) {
+    const timeout = lastAt(this.timeouts.get(node) ?? [], time);
+    if (!timeout?.kind || this.state(node, time) !== "up") return null;
+
+    const leads = this.variables.text("role", node, time)?.toLowerCase() === "leader";
+    return leads && timeout.kind === "deadline" ? null : timeout;
   }
 
   leader(time) {
@@ -314,7 +334,7 @@ const WHY = {
   crash: "its receiver has crashed",
   pause: "its receiver is paused",
   click: "you dropped it",
-  stopped: "its receiver has stopped",
+  stopped: "its receiver does not exist",
 };
 
 const MESSAGE_KINDS = { answer: "response", refusal: "error response", notice: "one-way message" };
@@ -387,6 +407,7 @@ export function describe(event, run) {
     case "store": return describeStore(event, run);
     case "leader": return `the gateway now sends clients to ${event.node}`;
     case "error": return `${event.node} raises an error: ${event.text}`;
+    case "warning": return `${event.node}, ${event.text}`;
     case "verdict": return event.sentence;
     default: return `${event.e}`;
   }

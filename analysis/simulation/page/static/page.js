@@ -7,15 +7,17 @@ import { byId, enableTips, make, makeTypeLegend, prose, setChildren } from "./dr
 import { Editor } from "./editor.js";
 import { EventList } from "./events.js";
 import { Ladder } from "./ladder.js";
-import { Simulation, pack, unpack } from "./link.js";
+import { pack, unpack } from "./link.js";
 import { NodesView } from "./nodes.js";
 import { fillOptions, readOptions } from "./options.js";
 import { load, save } from "./storage.js";
 import { Stories } from "./stories.js";
+import { Timeline } from "./timeline.js";
 import { Examiner } from "./trials.js";
+import { WorkerClient } from "./worker_client.js";
 import { World } from "./world.js";
 
-const KEPT_OUTPUT = 4000;
+const MAX_OUTPUT_LINES = 200;
 const AHEAD_SECONDS = 0.12;
 
 /** A long scene of a story plays faster than the chosen speed, so that it takes about this many seconds. */
@@ -30,8 +32,8 @@ const LEAP = 20;
 /** Pixels that stay free below the world for its legend. */
 const LEGEND_HEIGHT = 34;
 
-const [algorithms, exercises, storyData] = await Promise.all(
-  ["algorithms", "exercises", "stories"].map(async (name) => (await fetch(`${name}.json`)).json()),
+const [algorithms, exercises, storyData, replayTemplate] = await Promise.all(
+  ["algorithms", "exercises", "stories", "replay"].map(async (name) => (await fetch(`${name}.json`)).json()),
 );
 
 const page = {
@@ -57,19 +59,24 @@ const ladder = new Ladder(exercises, chooseExercise);
 const stories = new Stories(storyData, { begin: beginStory, play: playScene });
 const nodesView = new NodesView(makeNodeControls);
 const eventList = new EventList(byId("events"));
+const timeline = new Timeline(byId("timeline"), seek);
 
-const simulation = new Simulation({
+const simulation = new WorkerClient({
   ready(ready) {
     page.ready = ready;
     enter(page.state);
     byId("loading").hidden = ready;
   },
-  failed: (why) => { byId("loading").textContent = `Python cannot be loaded. Reload the page to try again. (${why})`; },
+  failed(reason) {
+    byId("loading").textContent = `Python cannot be loaded. ${reason}. Reload the page to try again.`;
+    byId("loading").classList.add("wrong");
+  },
   busy,
 });
 const examiner = new Examiner(simulation, (line) => page.state === "busy" && busy(line));
 
-function busy(line) {
+function busy(line, output) {
+  showOutput(output);
   note(`The algorithm is still running at line ${line}. If that is an infinite loop, press Stop.`, true);
   markLine(line, "The algorithm is still running here.");
 }
@@ -106,7 +113,7 @@ async function ask(command) {
 
 function hear(event) {
   page.run.add(event);
-  if (event.e !== "error") return;
+  if (event.e !== "error" && event.e !== "warning") return;
   note(describe(event, page.run), true);
   const line = /\bline (\d+)\b/.exec(event.text);
   if (line) markLine(Number(line[1]), event.text);
@@ -117,7 +124,7 @@ function take(reply) {
   for (const event of reply.events ?? []) hear(event);
   if (reply.now !== undefined) page.known = reply.now;
   if (reply.verdict) page.run.on_verdict(reply.verdict);
-  if (reply.output) byId("output").textContent = (byId("output").textContent + reply.output).slice(-KEPT_OUTPUT);
+  showOutput(reply.output);
   if (reply.refused) note(reply.refused, true);
   if (reply.line) markLine(reply.line, reply.refused);
   const violated = !page.scene && held && page.run.verdict?.holds === false;
@@ -146,6 +153,7 @@ function openDrafts(exercise) {
 /** Show the code and the options of the chosen exercise, or of the playground. */
 function chooseExercise() {
   stories.choose(null);
+  byId("layout").classList.toggle("exercise", Boolean(ladder.chosen));
   page.drafts = openDrafts(ladder.chosen);
   fillOptions(splitWords(page.drafts.options ?? ladder.chosen?.options ?? ""));
   stop();
@@ -255,10 +263,11 @@ async function playScene(scene, isAnimated) {
 
   page.shown = page.known;
   if (plays) enter("running");
-  else await endScene();
+  else await pause();
 }
 
-async function endScene() {
+/** Pause the run, and update its verdict, which may lag while time advances. */
+async function pause() {
   enter("paused");
   await ask({ do: "check" });
 }
@@ -276,6 +285,7 @@ async function open(found = null, scene = null) {
   if (!validateOptions()) return false;
   if (!scene) leaveScene();
   Object.assign(page, { run: new Run(), shown: 0, known: 0, opened: present(), result: null, scene });
+  timeline.truncate(0);
   offer(found);
   byId("output").textContent = "";
   note(null);
@@ -289,6 +299,7 @@ async function open(found = null, scene = null) {
     return false;
   }
   world.show(page.run);
+  offerRequests(reply.requests);
   if (!scene) enter("paused");
   return true;
 }
@@ -302,8 +313,8 @@ function validateOptions() {
 const ready = async () => (page.state === "paused" && page.opened === present()) || open();
 
 async function play() {
-  if (!page.ready || page.state === "busy") return;
-  if (page.state === "running") enter("paused");
+  if (!page.ready || page.state === "busy" || timeline.isSeeking) return;
+  if (page.state === "running") await pause();
   else if (await ready()) {
     if (page.known >= page.scene?.until) leaveScene();
     page.stamp = performance.now();
@@ -313,7 +324,7 @@ async function play() {
 
 async function step() {
   if (page.state === "running") enter("paused");
-  if (!page.ready || page.state === "busy" || !(await ready())) return;
+  if (!page.ready || page.state === "busy" || timeline.isSeeking || !(await ready())) return;
   if (page.known >= page.scene?.until) leaveScene();
   await ask({ do: "run", until: Math.floor(page.known + 1e-9) + 1 });
 }
@@ -349,10 +360,15 @@ async function showViolation(words, why) {
   revealVerdict();
 }
 
+function revealStage() {
+  const { top, bottom } = byId("world").getBoundingClientRect();
+  if (top < 0 || (top + bottom) / 2 > innerHeight) byId("stage").scrollIntoView();
+}
+
 /** Scroll to the verdict, and fit the world below it into the window. */
 function revealVerdict() {
   showAll();
-  const stage = byId("world").closest(".stage");
+  const stage = byId("stage");
   const above = byId("world").getBoundingClientRect().top - stage.getBoundingClientRect().top;
   world.fit(innerHeight - above - LEGEND_HEIGHT);
   page.changed = true;
@@ -426,6 +442,7 @@ function preview() {
   const names = (letter, id) => Array.from({ length: Math.min(10, Math.max(1, byId(id).value)) }, (_, index) => `${letter}${index + 1}`);
   page.run = Run.of([{ e: "run", seed: null, nodes: names("n", "set-nodes"), clients: names("c", "set-clients") }]);
   Object.assign(page, { shown: 0, known: 0, changed: true, result: null });
+  timeline.truncate(0);
   offer(null);
   byId("covered").hidden = true;
   byId("output").textContent = "";
@@ -433,16 +450,58 @@ function preview() {
 }
 
 async function meddle(command) {
-  if (!isOpen()) return;
+  if (!isOpen() || timeline.isSeeking) return;
   leaveScene();
   note(null);
-  await ask(command);
+
+  const reply = await ask(command);
+  if (reply.events) timeline.truncate(page.known);
+}
+
+/** Take the run to another step. The old drawing stays until Python has repeated the run up to there. */
+async function seek(until) {
+  leaveScene();
+  enter("paused");
+  byId("stage").setAttribute("aria-busy", true);
+
+  const { run } = page;
+  const reply = await simulation.ask({ do: "rewind", until });
+  byId("stage").removeAttribute("aria-busy");
+  if (run !== page.run || reply.stopped) return;
+
+  if (reply.refused) {
+    stop();
+    take(reply);
+    return;
+  }
+
+  page.run = new Run();
+  byId("output").textContent = "";
+  note(null);
+  editor.mark(null);
+  take(reply);
+  world.show(page.run);
+
+  if (reply.diverged) note("This run differs from the one that you rewound. Take time and random numbers only from `self.now()` and `self.rng`.", true);
+}
+
+/** Offer these kinds of requests, and the nodes to send them to. */
+function offerRequests(kinds) {
+  const nodes = page.run.header.nodes.filter((node) => page.run.isPeer(node));
+  setChildren(byId("request-kind"), kinds.map((kind) => make("option", kind)));
+  setChildren(byId("request-node"), nodes.map((node) => make("option", node)));
+  byId("request").hidden = !kinds.length;
 }
 
 /** Make the replay, and do something with its address. */
 async function replay(act) {
-  const { replay: text } = await ask({ do: "replay" });
-  if (!text) return;
+  const { verdict } = await ask({ do: "check" });
+  if (!verdict) return;
+
+  // The worker supplies only data. HTML from there would let an algorithm run scripts outside its sandbox.
+  const [header, ...events] = page.run.trace;
+  const trace = [{ ...header, live: true }, ...events, { t: page.known, e: "verdict", ...verdict }];
+  const text = replayTemplate.join(JSON.stringify(trace).replaceAll("<", "\\u003c"));
 
   const { theme } = document.documentElement.dataset;
   const themed = ["light", "dark"].includes(theme) ? text.replace("<html ", `<html data-theme="${theme}" `) : text;
@@ -458,7 +517,7 @@ function enter(state) {
   page.changed = true;
   nameRun();
   for (const id of ["run", "step", "find"]) byId(id).disabled = !page.ready || state === "busy";
-  for (const id of ["replay", "download", "cut", "heal", "shorten"]) byId(id).disabled = !isOpen();
+  for (const id of ["replay", "download", "cut", "heal", "shorten", "timeline", "request"]) byId(id).disabled = !isOpen();
   byId("stop").disabled = state === "empty";
 }
 
@@ -474,6 +533,16 @@ function note(text, wrong = false) {
   byId("note").hidden = !text;
   byId("note").replaceChildren(prose("span", text ?? ""));
   byId("note").classList.toggle("wrong", wrong);
+}
+
+/** Add printed lines, and scroll to them unless the user is reading earlier ones. */
+function showOutput(text) {
+  if (!text) return;
+
+  const output = byId("output");
+  const isAtEnd = output.scrollHeight - output.scrollTop - output.clientHeight < 5;
+  output.textContent = (output.textContent + text).split("\n").slice(-MAX_OUTPUT_LINES - 1).join("\n");
+  if (isAtEnd) output.scrollTop = output.scrollHeight;
 }
 
 function showVerdict() {
@@ -563,7 +632,7 @@ function frame(stamp) {
   if (page.state === "running") {
     page.shown = Math.min(page.known, page.shown + passed * speed());
     const end = page.scene?.until ?? Infinity;
-    if (page.shown >= end) endScene();
+    if (page.shown >= end) pause();
     else if (page.known < end && page.known - page.shown < AHEAD_SECONDS * speed() && !page.asking) {
       page.asking = true;
       ask({ do: "run", until: Math.min(end, page.known + AHEAD_SECONDS * speed()) }).then(() => { page.asking = false; });
@@ -574,6 +643,7 @@ function frame(stamp) {
   if (page.changed) showAll();
   page.changed = false;
   byId("time").textContent = `step ${showTime(Math.floor(page.shown * 10) / 10)}`;
+  timeline.show(page.shown);
   if (world.run === page.run) world.draw(page.shown);
 }
 
@@ -613,11 +683,15 @@ function listen() {
   press("share", share);
   press("replay", () => replay((address) => window.open(address)));
   press("download", () => replay((address) => make("a", "", { href: address, download: `replay-seed-${page.run.header.seed}.html` }).click()));
+  press("send", () => meddle({ do: "request", kind: byId("request-kind").value, node: byId("request-node").value }));
   press("cut", cutTicked);
   press("heal", () => meddle({ do: "heal" }));
   press("delete", deleteDraft);
   press("theme", switchTheme);
   press("toggle-code", () => showCode(byId("code-card").hidden));
+
+  // On a narrow screen, these buttons stay in view while their results may not be.
+  for (const id of ["run", "step", "find"]) press(id, revealStage);
 
   byId("algorithm").addEventListener("change", () => {
     page.drafts.select(byId("algorithm").value);

@@ -224,6 +224,15 @@ function onClick(event) {
   return undefined;
 }
 
+/** Open at the violation, or else at a message: the latest of a live run, and the first of any other. */
+function findOpeningTime() {
+  const violating = run.operations.get([...lanes.violating][0]);
+  if (violating) return violating.invoked;
+
+  const message = [...run.messages.values()].at(run.header.live ? -1 : 0);
+  return Math.min(last, Math.ceil(message?.due ?? 0));
+}
+
 function listen() {
   const press = (id, act) => byId(id).addEventListener("click", act);
   press("start", () => go(0));
@@ -254,7 +263,6 @@ byId("types").append(...makeTypeLegend(run));
 showVerdict();
 drawOverview();
 listen();
-const first = run.operations.get([...lanes.violating][0]);
-view.time = first ? first.invoked : 0;
+view.time = findOpeningTime();
 view.from = view.time - view.span * 0.3;
 render();

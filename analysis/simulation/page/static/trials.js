@@ -1,7 +1,7 @@
 // Shares the trials of an examination among workers, one on each core. The result is that of one worker alone: the findings in their
 // order, up to the first trial that the algorithm does not pass.
 
-import { Simulation } from "./link.js";
+import { WorkerClient } from "./worker_client.js";
 
 /** Each worker has a Python of its own, with some 100 MB. */
 const MOST_WORKERS = 4;
@@ -15,7 +15,7 @@ const PATIENCE = 10_000;
 const passes = (reply) => reply.finding?.grade === "RIGHT";
 
 export class Examiner {
-  /** @param {Simulation} first the worker of the page @param {function} busy gets the line at which an algorithm does not come back */
+  /** @param {WorkerClient} first the worker of the page @param {function} busy gets the line at which an algorithm does not come back */
   constructor(first, busy) {
     Object.assign(this, { first, busy, helpers: null, replies: [] });
   }
@@ -49,7 +49,7 @@ export class Examiner {
     const help = () => {
       if (replies !== this.replies) return;
       const count = Math.min(navigator.hardwareConcurrency ?? 1, MOST_WORKERS) - 1;
-      this.helpers ??= Array.from({ length: count }, () => new Simulation({ busy: (line) => this.busy(line) }));
+      this.helpers ??= Array.from({ length: count }, () => new WorkerClient({ busy: (line) => this.busy(line) }));
       for (const helper of this.helpers) helper.ask({ do: "examine", ...subject }).then(({ trials }) => trials === plan.trials && work(helper));
     };
     work(this.first);

@@ -1,28 +1,61 @@
-// Runs Python with one simulation. Each message is a command, and gets its reply; the page ends the worker when it
-// does not come back.
+// @ts-check
+// Runs Python with one simulation. The first message brings the files of Python, because `sandbox.js` keeps this worker
+// off the network. Each further message is a command, and gets one reply.
 
-import { loadPyodide } from "./python/pyodide.mjs";
+/** Pyodide needs a URL for its files. Nothing is ever requested from it. */
+const BASE_URL = "file:///";
 
-/** Load Python, and return the function that answers commands. */
-async function load() {
-  const python = await loadPyodide();
-  python.unpackArchive(await (await fetch("simulator.zip")).arrayBuffer(), "zip");
-  const answer = python.runPython("from analysis.simulation.page.player import start; start")((line) => postMessage({ busy: line }));
-  // An algorithm may come with a link from a stranger: it gets no way to the network, nor to what other pages of this host keep.
-  for (const name of ["fetch", "XMLHttpRequest", "WebSocket", "WebTransport", "EventSource", "Worker", "BroadcastChannel", "indexedDB", "caches", "importScripts"]) {
-    Object.defineProperty(globalThis, name, { value: undefined });
-  }
-  postMessage({ ready: true });
-  return answer;
+/** @param {unknown} error */
+function reportFailure(error) {
+  postMessage({ failed: error instanceof Error ? error.message.slice(0, 300) : "One of its files is damaged" });
 }
 
-const loaded = load();
-addEventListener("message", async ({ data }) => {
-  const answer = await loaded;
-  try {
-    postMessage(JSON.parse(answer(JSON.stringify(data))));
-  } catch (error) {
-    setTimeout(() => { throw error; }); // the page then starts Python anew
-  }
-});
-loaded.catch((error) => postMessage({ failed: error instanceof Error ? error.message.slice(0, 300) : "a file is missing" }));
+/**
+ * Import a module, whatever media type its host has given it.
+ * @param {ArrayBuffer} bytes
+ */
+function importModule(bytes) {
+  return import(URL.createObjectURL(new Blob([bytes], { type: "text/javascript" })));
+}
+
+/** Throw an error unless the content security policy applies here. It forbids even a URL that needs no network. */
+async function checkSandbox() {
+  const response = await fetch("data:,sandbox-check").catch(() => null);
+  if (response) throw new Error("This browser cannot keep an algorithm off the network. Use Firefox or Chrome");
+}
+
+/**
+ * Load Python, and return the function that executes commands.
+ * @param {Record<string, ArrayBuffer>} files
+ * @returns {Promise<(command: string) => string>}
+ */
+async function loadPython(files) {
+  await checkSandbox();
+
+  // Pyodide can only fetch its binary files. If its WebAssembly does not start, it logs that and waits forever.
+  globalThis.fetch = async (url) => new Response(files[String(url).slice(BASE_URL.length)]);
+  WebAssembly.instantiateStreaming = async (response, imports) => {
+    const started = WebAssembly.instantiate(await (await response).arrayBuffer(), imports);
+    started.catch(reportFailure);
+    return started;
+  };
+
+  const { loadPyodide } = await importModule(files["python/pyodide.mjs"]);
+  const { default: createPyodideModule } = await importModule(files["python/pyodide.asm.mjs"]);
+  const python = await loadPyodide({ indexURL: `${BASE_URL}python/`, createPyodideModule, stdin: () => null });
+  Reflect.deleteProperty(globalThis, "fetch");
+
+  python.unpackArchive(files["simulator.zip"], "zip");
+  const start = python.runPython("from analysis.simulation.page.player import start; start");
+  return start((/** @type {number} */ line, /** @type {string} */ output) => postMessage({ busy: line, output }));
+}
+
+/** @param {MessageEvent} message */
+async function serve({ data: files }) {
+  const execute = await loadPython(files);
+
+  addEventListener("message", ({ data }) => postMessage({ reply: JSON.parse(execute(JSON.stringify(data))) }));
+  postMessage({ ready: true });
+}
+
+addEventListener("message", (message) => serve(message).catch(reportFailure), { once: true });

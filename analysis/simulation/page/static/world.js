@@ -1,16 +1,17 @@
 // The world as it is now: clients, the gateway, nodes in a circle, and messages that move between them.
 
 import { GATEWAY, brief, describeCall, describeMessage, describeOperation, describeOutcome, known, listMessageDetails } from "./model.js";
+import { drawCountdowns } from "./countdowns.js";
 import { colorOfTerm, colorOfType, draw } from "./draw.js";
 
 const NODE = 25;
 
 /** Pixels above and below the ring, for the clients with the gateway, and for the captions of the nodes. */
-const TOP = 108;
-const BOTTOM = 26;
+const TOP = 122;
+const BOTTOM = 42;
 
 /** Pixels of the window that are left for what is above the world, unless `fit` has measured them. */
-const CONTROLS = 370;
+const CONTROLS = 390;
 
 /** More labels would hide each other, so further messages in flight are dots. */
 const MAX_LABELED_SIGNALS = 14;
@@ -52,7 +53,7 @@ export class World {
     this.act = act;
     this.run = null;
     this.time = 0;
-    this.layers = { back: draw("g"), sides: draw("g"), ways: draw("g"), signals: draw("g"), places: draw("g"), cut: draw("g") };
+    this.layers = { back: draw("g"), sides: draw("g"), ways: draw("g"), countdowns: draw("g"), signals: draw("g"), places: draw("g"), cut: draw("g") };
     svg.append(...Object.values(this.layers));
     this.signals = new Map(); // id of a message: its disc, and the line of its way
     this.drawn = new Map(); // client or node: its element, and what it shows
@@ -143,9 +144,12 @@ export class World {
   /** Draw the world at a time. Elements stay as long as they show the same, under the pointer and in the focus. */
   draw(time) {
     this.time = time;
+    if (this.run.header.clients.some((client) => !this.places.has(client))) this.layout();
+
     for (const client of this.run.header.clients) this.put(client, this.client(client));
     for (const node of this.run.header.nodes) this.put(node, this.node(node));
     this.drawSides();
+    this.layers.countdowns.replaceChildren(...drawCountdowns(this.listCountdowns(), time));
 
     const seen = new Set();
     for (const message of this.run.underWay(time, MOST_SIGNALS)) {
@@ -157,6 +161,19 @@ export class World {
       for (const part of [disc, line]) part.classList.toggle("blocked", Boolean(from && to) && from.index !== to.index);
     }
     for (const id of this.signals.keys()) if (!seen.has(id)) this.forget(id);
+  }
+
+  listCountdowns() {
+    return this.run.header.nodes.flatMap((node) => {
+      const timeout = this.run.timeout(node, this.time);
+      return timeout ? { ...timeout, place: this.places.get(node), labelY: this.captionY(node, 1) } : [];
+    });
+  }
+
+  /** Return the position of a line of a node's caption. It is outside the ring, where few messages pass. */
+  captionY(node, line) {
+    const isAbove = this.places.get(node)[1] < this.center[1] - 1;
+    return isAbove ? -NODE - 13 - 14 * line : NODE + 22 + 14 * line;
   }
 
   /** Shade the area of each side of a partition. */
@@ -265,9 +282,7 @@ export class World {
         group.append(draw("text", { class: "term", y: 12 }, `term ${term}`));
       }
 
-      // The caption is outside the ring, where few messages pass.
-      const y = this.places.get(node)[1] < this.center[1] - 1 ? -NODE - 7 : NODE + 16;
-      group.append(draw("text", { class: "caption", y }, (role === "leader" ? "★ " : "") + caption));
+      group.append(draw("text", { class: "caption", y: this.captionY(node, 0) }, (role === "leader" ? "★ " : "") + caption));
       return group;
     }];
   }
