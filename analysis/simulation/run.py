@@ -234,9 +234,11 @@ def _find_missing_success(world: World) -> str | None:
 
     reads = set(world.algorithm.client.reads)
     tried_reads = reads.intersection(world.calls)
-    failed_updates = {operation.kind for operation in world.unanswered} - reads
     if tried_reads and not completed & reads:
         return " or ".join(sorted(tried_reads))
+
+    # The history omits updates that certainly had no effect, so a read-only node need not handle any.
+    failed_updates = {operation.kind for _, operation in world.history if not operation.completed} - reads
     if failed_updates and not completed - reads:
         return " or ".join(sorted(failed_updates))
     return None

@@ -172,7 +172,7 @@ def test_accepts_utf_8_bom(file: Path) -> None:
         (NODE + "    client = int\n", "Mine.client"),
         (
             NODE + "    @endpoint(Read)\n    def other(self, message, sender): ...\n",
-            "mine.py, line 6: TypeError",
+            "mine.py, line 14: Mine",
         ),
         ("\0", "mine.py"),
         ("raise SystemExit(0)", "mine.py, line 1: SystemExit: 0"),
