@@ -22,6 +22,11 @@ RECOVERY_SUCCESSES, RECOVERY_SECONDS = 40, 120.0
 MAX_PERIODS = 16
 """The number of periods that are kept, so that hours of long polls cannot hide a new fault."""
 
+ASSUMED_SUCCESSES = 10
+"""A replica is credited with this many successes. Its quick requests have ended before the counts begin, and
+routing then avoids it, so even a healthy one may have nothing to show but abandoned long polls.
+"""
+
 ODDS_RATIO = 5
 """A replica stands out if the odds that it leaves a request unanswered are this many times as high."""
 
@@ -31,7 +36,7 @@ LIKELIHOOD_RATIO = 1000.0
 
 def count_answers(upstream: Upstream) -> RequestOutcomes:
     """Return the numbers of successful and unanswered requests over an upstream's whole lifetime."""
-    return RequestOutcomes(upstream.successes, upstream.work.stall.unanswered)
+    return RequestOutcomes(upstream.successes, upstream.work.stall.overdue)
 
 
 class UnansweredHistory:
@@ -65,7 +70,9 @@ class UnansweredHistory:
     @property
     def stands_out(self) -> bool:
         """Whether the instance keeps leaving requests unanswered, while the others answer theirs."""
-        return self.is_persistent and leaves_more_unanswered(self.own, self.others)
+        if not self.is_persistent:
+            return False
+        return leaves_more_unanswered(self.own + RequestOutcomes(ASSUMED_SUCCESSES), self.others)
 
     def record_sample(self, own: RequestOutcomes, others: RequestOutcomes, now: float) -> None:
         """Add the requests that have ended since the previous sample."""

@@ -34,7 +34,9 @@ def deploy(get_delay, **options):
 
 
 @pytest.mark.parametrize("every", [1, 3], ids=["all pages", "some pages"])
-@pytest.mark.parametrize("options", [{}, {"replicas": 1}, {"patience": 45}, {"hash_on": "path"}], ids=str)
+@pytest.mark.parametrize(
+    "options", [{}, {"replicas": 1}, {"patience": 45}, {"hash_on": "path"}, {"hedge_after": 0.5}], ids=str
+)
 def test_canary_that_hangs_is_rolled_back(options, every):
     def get_delay(upstream, page):
         return NEVER if upstream.version == 2 and page % every == 0 else QUICK
@@ -46,6 +48,11 @@ def test_canary_that_hangs_is_rolled_back(options, every):
     ("get_delay", "options"),
     [
         pytest.param(lambda _, page: 0.3 if page % 5 else QUICK, {"patience": 0.1}, id="type-ahead"),
+        pytest.param(
+            lambda upstream, page: 0.3 if upstream.version == 2 and page % 2 else QUICK,
+            {"patience": 0.1},
+            id="type-ahead with a slower version",
+        ),
         pytest.param(lambda _, page: NEVER if page % 5 else QUICK, {}, id="abandoned polls"),
         pytest.param(
             lambda _, page: NEVER if page % 5 else QUICK, {"replicas": 1}, id="polls on one replica"

@@ -42,12 +42,13 @@ async def test_replica_that_is_stuck_on_some_pages_is_named_until_it_recovers():
 @pytest.mark.parametrize(("every", "is_warned"), [(2, True), (40, False)])
 def test_pages_that_hang_everywhere_blame_no_single_replica(every, is_warned):
     async def body():
-        async with visited_service(lambda _, page: QUICK if page % every else NEVER) as (service, monitor):
+        async with visited_service(lambda _, page: QUICK if page % every else NEVER) as (service, _):
+            members = service.fleet.replica_set.members()
             for _ in range(60):
                 await advance_time(1)
-                assert monitor.get_diagnosis().state is ServiceStatus.SERVING
+                assert not any(replica.serving_instance.unanswered.stands_out for replica in members)
 
-            warning = find_unanswered_warning("shop", service.fleet.replica_set.members())
+            warning = find_unanswered_warning("shop", members)
             assert (warning is not None) is is_warned
             assert warning is None or "Server-1, Server-2, Server-3" in warning.trouble
 
