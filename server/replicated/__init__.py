@@ -6,6 +6,7 @@ The modules, in reading order:
 - `gossip`: the gossip protocol around a `LazyReplica`.
 - `joining`: state transfer to a new replica.
 - `fault_injection`: replica statuses that simulate failures.
+- `random_statuses`: changes the status at random, from a seed.
 - `progress`: compares the replicas' timestamps.
 - `gossip_log`: prints updates, queries and gossip, for watching the protocol.
 - `service`: the node's lifecycle and membership within a process.
