@@ -429,6 +429,14 @@ async def test_code_error_shows_line(simulator: Page) -> None:
     await expect(simulator.locator("#note")).to_contain_text(f"read: line {line}: KeyError: 'nothing'")
 
 
+async def test_output_stays_if_the_code_cannot_run(simulator):
+    await paste_code(simulator, "print('hello')")
+    await press(simulator, "run")
+
+    await expect(simulator.locator("#note.wrong")).to_be_visible()
+    await expect(simulator.locator("#output")).to_have_text("hello")
+
+
 async def test_student_types_a_solution_to_the_first_exercise(simulator: Page) -> None:
     await choose_exercise(simulator, "copies")
     await press(simulator, "code")

@@ -295,6 +295,7 @@ async function open(found = null, scene = null) {
   if (reply.stopped) return false;
   if (reply.refused) {
     preview();
+    showOutput(reply.output);
     conclude("The simulation cannot run.", null);
     return false;
   }
