@@ -6,6 +6,7 @@ The modules, in reading order:
 - `serving`: runs an ASGI app until SIGTERM or SIGINT.
 - `h2c`: passes HTTP/2 connections from Uvicorn to Hypercorn.
 - `app`: the default sample app, with `/home` and `/heartbeat`.
+- `faults`: lets the dashboard's playground break a replica of the default sample.
 - `inline_connection`: lets the default app handle a request without extra tasks.
 - `greeting`: display names and the greeting at `GET /`.
 - `background`: supervised background tasks.

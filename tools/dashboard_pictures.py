@@ -28,6 +28,7 @@ SECONDS_BEFORE_ADD, SECONDS_AFTER_ADD = 30, 12
 """How long requests are sent, so that the charts have something to show."""
 
 FRAME_SECONDS = 0.15
+MAX_RECOVERY_SECONDS = 20
 MAX_RECORDING_BYTES = 1_000_000
 
 
@@ -69,8 +70,13 @@ def record_crash(page: Page, lb: LoadBalancer) -> None:
     recording = Recording(page)
     recording.record(2)
     page.get_by_role("button", name="Crash Server-2").press("Enter")
-    recording.record(7)
-    expect(page.locator("#story-now")).to_have_attribute("data-kind", "up", timeout=500)
+    for _ in range(MAX_RECOVERY_SECONDS):
+        recording.record(1)
+        if page.get_attribute("#story-now", "data-kind") == "up":
+            break
+    else:
+        sys.exit("The replica was not replaced in time. Try again when the machine is less busy.")
+    recording.record(4)
 
     path = DOCS / "playground.gif"
     recording.save(path)

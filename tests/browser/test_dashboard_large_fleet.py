@@ -99,6 +99,11 @@ async def test_renders_100_replicas_within_cpu_budget(crowd: LargeFleet, page: P
     rate = page.locator('tr[data-hostname="Server-100"] td.rate')
     await expect(rate).not_to_have_text("0")
 
+    # The playground's lanes scroll, so that its controls and its figures stay together.
+    await expect(page.locator("#lanes > li")).to_have_count(REPLICA_COUNT)
+    await page.locator("[data-lane=Server-50] [data-fault=crash]").focus()
+    await expect(page.locator("#playground")).to_be_in_viewport(ratio=1)
+
     chromium = await page.context.new_cdp_session(page)
     await chromium.send("Performance.enable", {"timeDomain": "threadTicks"})
 

@@ -54,9 +54,14 @@ export function drawResponses(canvas, results, marks, now) {
     context.fillRect(toX(result.ended_at), height - barHeight, 2, barHeight);
   }
 
+  // Failures in quick succession share a cross, because overlapping ones would be illegible.
+  let lastCrossX = -Infinity;
   context.fillStyle = style.getPropertyValue("--bad");
   for (const result of results.filter(hasFailed)) {
     const x = toX(result.ended_at);
+    if (x < lastCrossX + 9) continue;
+
+    lastCrossX = x;
     context.clearRect(x - 4, height - 24, 10, 12);
     context.fillText("✕", x - 4, height - 23);
   }

@@ -27,8 +27,6 @@ const BUTTONS = { crash: "Crash", freeze: "Freeze", slow: "Slow", fail: "Fail", 
 /** @type {Record<string, string>} */
 const FAULT_NAMES = { freeze: "frozen", slow: "slow", fail: "failing" };
 
-const STATES_IN_ROTATION = new Set(["up", "overloaded", "unhealthy"]);
-
 /** More lanes than this scroll, and have no wires. */
 const MAX_WIRED_LANES = 6;
 
@@ -106,7 +104,7 @@ class Lane {
     const silence = scene.recent.length ? "no responses" : "no traffic";
     setText(this.share, recent.length ? summary : silence);
 
-    const isOut = !STATES_IN_ROTATION.has(state);
+    const isOut = replica.state !== "up" || replica.load === "busy";
     this.element.classList.toggle("out", isOut);
     this.wire.classList.toggle("out", isOut);
     this.wire.setAttribute("stroke-width", String(isOut ? 2 : Math.round(2 + 20 * share)));

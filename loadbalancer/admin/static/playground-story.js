@@ -68,7 +68,7 @@ export function describeSettings(before, { policy, hedging, sending, users }) {
     return step(
       "busy",
       "hedging",
-      "The load balancer now sends a slow request to a second replica too, as far as its budget allows.",
+      "The load balancer now sends a slow request to a second replica too, and uses the first good response.",
     );
   }
   if (!hedging && before.hedging) {
@@ -78,7 +78,7 @@ export function describeSettings(before, { policy, hedging, sending, users }) {
   if (before.sending && users === before.users) return null;
 
   const isKeyless = policy === "consistent-hash" && !users;
-  const effect = isKeyless ? "spreads the requests over the replicas" : POLICY_EFFECTS[policy];
+  const effect = isKeyless ? "spreads the requests, and prefers lightly loaded replicas" : POLICY_EFFECTS[policy];
   return step("busy", "", `The load balancer ${effect}. Now break a replica.`);
 }
 
@@ -101,13 +101,13 @@ export function describeFault(name, fault) {
         `You slowed ${name} down, but it still passes its heartbeats. Try the policy peak-ewma, or hedging.`,
       );
     case "fail":
-      return step(
-        "warn",
-        "failing",
-        `You made ${name} fail each request with a 500, but it still passes its heartbeats.`,
-      );
+      return step("warn", "failing", `You made ${name} fail each request with a 500. It still passes its heartbeats.`);
     default:
-      return step("good", "healed", `You healed ${name}.`);
+      return step(
+        "good",
+        "healed",
+        `You healed ${name}. If it did badly, the load balancer may avoid it a little longer.`,
+      );
   }
 }
 

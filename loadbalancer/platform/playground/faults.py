@@ -5,7 +5,7 @@ The fleet is told nothing, so it has to notice each fault as it would notice a r
 
 import asyncio
 from contextlib import suppress
-from enum import StrEnum
+from typing import Literal
 
 import aiohttp
 
@@ -17,15 +17,7 @@ from loadbalancer.fleet.model.shared_secret import FleetToken
 
 TIMEOUT_SECONDS = 5.0
 
-
-class Fault(StrEnum):
-    """A way in which a replica misbehaves."""
-
-    NONE = "none"
-    CRASH = "crash"
-    FREEZE = "freeze"
-    SLOW = "slow"
-    FAIL = "fail"
+Fault = Literal["none", "crash", "freeze", "slow", "fail"]
 
 
 class FaultClient:
@@ -44,12 +36,12 @@ class FaultClient:
         ]
 
     async def inject(self, replica: Replica, fault: Fault) -> None:
-        """Give a fault to the serving instance. `Fault.NONE` heals all instances, even a sidelined one.
+        """Give a fault to the serving instance. "none" heals all instances, even a sidelined one.
 
         Raises:
             ConflictError: The replica is not up, or has not accepted the fault.
         """
-        if fault is Fault.NONE:
+        if fault == "none":
             await self._heal([instance for instance in replica.instances if instance in self._faults])
             return
 
@@ -60,7 +52,7 @@ class FaultClient:
             )
 
         await self._send(instance, fault)
-        if fault is not Fault.CRASH:
+        if fault != "crash":
             self._faults[instance] = fault
 
     async def renew(self) -> None:
@@ -77,7 +69,7 @@ class FaultClient:
 
         # The address of an instance that has stopped may be another program's by now.
         running = [instance for instance in instances if instance.has_served]
-        await asyncio.gather(*(self._try_send(instance, Fault.NONE) for instance in running))
+        await asyncio.gather(*(self._try_send(instance, "none") for instance in running))
 
     async def _try_send(self, instance: Instance, fault: Fault) -> None:
         with suppress(ConflictError):

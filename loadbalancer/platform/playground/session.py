@@ -162,7 +162,7 @@ class Playground:
             **settings.model_dump(),
             "policy": options.policy,
             "policies": POLICIES,
-            "hedging": getattr(options, "hedge_after", 0) > 0,
+            "hedging": options.hedge_after > 0,
             "now": now,
             "session": session.describe(after if session.id == session_id else 0) if session else None,
         }
@@ -185,6 +185,10 @@ class Playground:
             fleet = self._require_sample().fleet
             await self._close_session()
             await _restore_replicas(fleet)
+
+            # Requests would otherwise go on avoiding a replica that has failed.
+            for upstream in fleet.snapshot.upstreams:
+                upstream.penalty = None
 
     def _require_sample(self) -> ServiceController:
         controller = find_sample(self._control)

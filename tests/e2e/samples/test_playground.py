@@ -8,7 +8,8 @@ from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually, replica_command, request
 
 PATH = "/lb/playground"
-ADMIN = {"Authorization": "Bearer a-token-for-the-playground"}
+TOKEN = "a-token-for-the-playground"
+ADMIN = {"Authorization": f"Bearer {TOKEN}"}
 CHANGES = [
     ("POST", PATH, {"sending": True}),
     ("POST", f"{PATH}/faults", {"hostname": "Server-1", "fault": "crash"}),
@@ -24,7 +25,7 @@ def make_sample(*options, replicas=2, idle_seconds=300):
 
 @pytest.fixture(scope="module")
 def shared_sample():
-    with make_sample(f"--admin-token={ADMIN['Authorization'].split()[1]}") as running:
+    with make_sample("--admin-token", TOKEN, "--eject-after", "0") as running:
         yield running
 
 
@@ -65,6 +66,16 @@ def test_traffic_shows_what_the_clients_of_a_failing_replica_see(lb):
 
     later = call(lb, "GET", f"{PATH}?session={session['id']}&after=20")["session"]["results"]
     assert later[0]["number"] == 21
+
+
+def test_hedging_lasts_until_the_reset(lb):
+    inject(lb, "Server-2", "slow")
+    inject(lb, "Server-1", "slow")
+    call(lb, "POST", sending=True, hedging=True)
+    eventually(lambda: get_session(lb)["hedges"] > 0, "a request is hedged")
+
+    call(lb, "DELETE")
+    assert not call(lb, "GET")["hedging"]
 
 
 def test_reset_restores_the_replicas(lb):
