@@ -177,7 +177,7 @@ class Ejector:
             if not may_eject_another(len(up), sum(not other.is_in_rotation for other in up)):
                 return False
 
-            replica.eject(reason, keeps_clients=not self._probation.is_overdue)
+            replica.eject(reason, keeps_clients=not self._probation.is_lasting_stall)
             self._replica_set.emit_event("ejected", replica, reason)
             self._replica_set.publish()
             return True

@@ -3,6 +3,7 @@ it. `Ejector` carries out the ejections.
 """
 
 import asyncio
+import math
 
 import structlog
 
@@ -51,6 +52,7 @@ class Probation:
         self._history = StallHistory()
         self._counts = count_unanswered(upstream)
         self._is_active = asyncio.Event()
+        self._unanswered_since = math.inf
         self._rescues = 0
         self._started_at = 0.0
         self._succeeded_at = instance.serving_since
@@ -75,8 +77,13 @@ class Probation:
         return self._seems_stuck and not self._is_excused
 
     @property
-    def is_overdue(self) -> bool:
-        """Whether the probation has lasted too long for a passing stall."""
+    def is_lasting_stall(self) -> bool:
+        """Whether requests have gone unanswered for `response-timeout`, without a success."""
+        seconds = self._clock() - self._unanswered_since
+        return not self._is_excused and seconds >= self._replica_set.options.timing.response
+
+    @property
+    def _is_overdue(self) -> bool:
         if not self._is_active.is_set() or self._is_excused:
             return False
 
@@ -103,6 +110,7 @@ class Probation:
         previous, self._counts = self._counts, count_unanswered(self._upstream)
         if self._counts == previous:
             return
+        self._unanswered_since = min(self._unanswered_since, self._clock())
 
         # Hedges are saving the requests, and an ejection would only interrupt the proof.
         previous_rescues, self._rescues = self._rescues, self._stall.rescued_stateless
@@ -146,7 +154,7 @@ class Probation:
         """Replace an instance that has stayed stuck, as `restart` does. Call this after each ejection."""
         replica, replica_set = self._replica, self._replica_set
 
-        if not self.is_overdue:
+        if not self._is_overdue:
             return
 
         # The load balancer does not run an external server, and a restart would discard replicated state.
@@ -192,6 +200,7 @@ class Probation:
             self._succeeded_at = self._clock()
 
         self._counts = count_unanswered(self._upstream)
+        self._unanswered_since = math.inf
         self._history.clear()
         self._has_warned = False
         self._is_active.clear()

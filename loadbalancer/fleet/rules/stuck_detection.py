@@ -63,12 +63,13 @@ def seems_stuck(own: RequestOutcomes, keys: int, others: Sequence[RequestOutcome
     if own.successes or own.failures < eject_after or keys < min(eject_after, MAX_STALL_KEYS):
         return False
 
-    # A second replica may be stuck too, so only those with a success serve for comparison.
     working = sum((outcomes for outcomes in others if outcomes.successes), RequestOutcomes())
     if working.successes < eject_after:
         return False
 
-    if own.failures > UNANSWERED_RATIO * working.failures:
+    # A second replica may be stuck too. Its requests are left out once the rest have shown that clients stay.
+    compared = working if working.successes >= MAX_STALL_KEYS else sum(others, RequestOutcomes())
+    if own.failures > UNANSWERED_RATIO * compared.failures:
         return True
 
     # On a large site, some clients always give up. Many keys without a success are no coincidence there.

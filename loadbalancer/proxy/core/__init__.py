@@ -10,6 +10,7 @@ The modules, in reading order:
 - `attempt`: sends the request to one upstream, and decides whether another attempt follows.
 - `attempt_state`: one attempt's upstream and hedge, and what its outcome says about the replica.
 - `hedge`: the copy of a slow read on a second replica.
+- `overtaken_request`: awaits a request that has lost to its hedge, to tell a slow replica from a stuck one.
 - `outcomes`: which outcomes give a replica a penalty.
 - `responses`: sends an upstream's response, a local response or an error to the client.
 - `slow_client`: detects a download that should be read ahead after all.

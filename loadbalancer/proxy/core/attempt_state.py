@@ -4,6 +4,7 @@ import asyncio
 
 from loadbalancer.proxy.core.hedge import Hedge
 from loadbalancer.proxy.core.outcomes import record_status
+from loadbalancer.proxy.core.overtaken_request import watch_overtaken
 from loadbalancer.proxy.core.session import DownstreamSession
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.proxy.middleware.headers import replace_configured_headers
@@ -32,6 +33,8 @@ class Attempt:
         self.upstream = upstream
         self.stats = stats
         self.started_at: float = service.accounting.clock()
+        self.has_stalled = False
+        """Whether the replica has responded with an error after a long wait."""
 
         self._route_table = session.context.route_table
         self._hedge: Hedge | None = None
@@ -54,7 +57,7 @@ class Attempt:
         session.waiting_attempt = self
         if session.limits.hedge_after:
             loop = asyncio.get_running_loop()
-            self._hedge_timer = loop.call_later(session.limits.hedge_after, self._hedge_unless_on_probation)
+            self._hedge_timer = loop.call_later(session.limits.hedge_after, self.start_hedge)
 
     def send_request(self, channel: UpstreamChannel) -> None:
         original = self._apply_configured_headers(self.upstream)
@@ -89,11 +92,6 @@ class Attempt:
     def has_hedge(self) -> bool:
         """Whether a copy of the request is under way on another replica."""
         return self._hedge is not None and self._hedge.channel is not None
-
-    def _hedge_unless_on_probation(self) -> None:
-        # Probation hedges later, so that a replica that is merely slow can have the success that ends it.
-        if not self.upstream.work.stall.timeout:
-            self.start_hedge()
 
     def start_hedge(self) -> None:
         """Send the request to a second replica too, if it is a read and the budget allows that."""
@@ -157,6 +155,7 @@ class Attempt:
 
         # An application whose connection pool is exhausted often gives up before its client does.
         if status >= 500 and seconds >= STALL_SECONDS:
+            self.has_stalled = True
             self._record_unanswered(is_overdue=False)
 
     def record_abandoned(self) -> None:
@@ -181,7 +180,12 @@ class Attempt:
         session, stall = self.session, self.upstream.work.stall
         session.dispatcher.hedge_budget.refund()
         session.mark_abandoned()
-        self._record_unanswered(is_overdue=True)
+        if stall.timeout or not self.upstream.work.is_merely_slow:
+            self._record_unanswered(is_overdue=True)
+
+        # A single loss raises no suspicion, so that request is simply cancelled.
+        if stall.timeout or self.upstream.penalty is not None:
+            watch_overtaken(session, self.upstream)
 
         # A replica on probation needs requests to show its state, and this one has not been lost.
         if not stall.timeout:

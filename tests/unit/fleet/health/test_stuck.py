@@ -158,6 +158,38 @@ def test_replica_that_loads_a_model_gets_more_time_after_each_restart(loading_se
     run(body())
 
 
+@pytest.mark.parametrize(("proxy", "stall_seconds"), [({"hedge_after": 0.5}, 0), ({}, 12)], ids=str)
+def test_replica_that_loses_every_hedge_is_merely_slow(proxy, stall_seconds):
+    def behave(is_suspect, _):
+        if not is_suspect:
+            return QUICK
+        return NEVER if now() < stall_seconds else (1.6, 200)
+
+    async def body():
+        async with running_site(behave, "round-robin", proxy=proxy) as site:
+            await site.visit(200, rate=3)
+            assert site.events("replaced") == []
+            assert stall_seconds or site.events("ejected") == []
+
+    run(body())
+
+
+@pytest.mark.parametrize(("delay", "max_errors"), [(0.01, 6), (1.2, 40)])
+def test_single_sticky_client_leaves_a_replica_that_only_fails(delay, max_errors):
+    async def body():
+        async with running_site(stuck, proxy={"sticky": "seat"}) as site:
+            await site.request(header=SEAT, patience=0.2)
+            site.behave = lambda is_suspect, _: (delay, 500) if is_suspect else QUICK
+
+            replies = b""
+            for _ in range(max_errors):
+                replies += await site.request(header=SEAT)
+                await advance_time(2)
+            assert b"set-cookie" in replies
+
+    run(body())
+
+
 def test_restart_that_has_helped_resets_the_wait():
     assert count_futile_restarts(3, working_seconds=1, response_timeout=60) == 3
     assert count_futile_restarts(3, working_seconds=600, response_timeout=60) == 0

@@ -90,6 +90,30 @@ async def test_hedge_does_not_extend_the_response_timeout():
         assert_idle(rig)
 
 
+@pytest.mark.parametrize("end", ["response", "timeout", "removal"])
+def test_second_loser_in_a_row_runs_on_for_a_limited_time(end):
+    async def body():
+        async with waiting_request(response_timeout=3) as (rig, client):
+            slow, wires = rig.upstreams[FIRST], rig.upstream_transports
+            slow.penalize(float, is_failure=False)
+            wires[HEDGE].send(response(200, b"hedge"))
+            await rig.settle()
+            assert wires[FIRST].open
+            assert_idle(rig)
+
+            if end == "response":
+                wires[FIRST].send(response(200, b"late"))
+            elif end == "removal":
+                slow.retire()
+            await advance_time(3.1 if end == "timeout" else 0.01)
+
+            assert wires[FIRST].closed
+            assert slow.successes == (end == "response")
+            assert client.written.endswith(b"hedge")
+
+    run(body())
+
+
 def start_response(rig):
     rig.upstream_transports[FIRST].send(response(200, b"body")[:-1])
 

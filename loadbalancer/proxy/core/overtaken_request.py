@@ -1,0 +1,74 @@
+"""Lets a request that has lost to its hedge run on, to tell a slow replica from a stuck one.
+
+If every loser were cancelled, a replica that is merely slow would never complete a request.
+"""
+
+import asyncio
+
+from loadbalancer.proxy.core.session import DownstreamSession
+from loadbalancer.proxy.message.response import ResponseChunk
+from loadbalancer.proxy.upstream.channel import HandlerRunner, UpstreamChannel
+from loadbalancer.routing.upstream import Upstream
+
+
+def watch_overtaken(session: DownstreamSession, upstream: Upstream) -> None:
+    """Take the channel from a session and await its response, unless another request is being watched."""
+    channel = session.channel
+    if channel is None or upstream.work.is_watched:
+        return
+
+    session.channel = None
+    _OvertakenRequest(channel, upstream).watch(session.limits.response_timeout)
+
+
+class _OvertakenRequest(HandlerRunner):
+    """Takes the place of the client's session. It does not count as in flight, so no removal waits for it."""
+
+    def __init__(self, channel: UpstreamChannel, upstream: Upstream) -> None:
+        super().__init__()
+        self._channel = channel
+        self._upstream = upstream
+        self._timer: asyncio.TimerHandle | None = None
+
+    def watch(self, timeout: float) -> None:
+        self._upstream.work.is_watched = True
+        self._upstream.on_retired.append(self._end)
+        self._timer = asyncio.get_running_loop().call_later(timeout, self._end)
+        self._channel.set_driver(self)
+        self._channel.set_read_paused(False)
+
+    def resume(self, value: object) -> None:
+        if not isinstance(value, ResponseChunk):
+            return
+
+        # The penalty stays, because the response was still too late for its client.
+        if value.head is not None:
+            self._upstream.record_answer(value.head.info.status)
+            self._end(has_succeeded=value.head.info.status < 500)
+        elif value.error is not None or value.body or value.is_complete:
+            self._end()
+
+    def fail(self, error: BaseException) -> None:
+        del error
+        self._end()
+
+    def _end(self, *, has_succeeded: bool = False) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._end in self._upstream.on_retired:
+            self._upstream.on_retired.remove(self._end)
+
+        self._channel.abort()
+        self._upstream.work.is_watched = False
+        self._upstream.work.is_merely_slow = has_succeeded
+
+    @property
+    def is_retryable(self) -> bool:
+        return True
+
+    def on_upstream_backpressure(self) -> None:
+        """Do nothing, because the request has no body."""
+
+    def pin_connection(self, connection: UpstreamChannel) -> bool:
+        del connection
+        return False
