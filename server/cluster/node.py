@@ -66,7 +66,7 @@ class PendingRequest:
     def __await__(self) -> Generator[Any, None, Any]:
         return self.future.__await__()
 
-    def __deepcopy__(self, memo: object) -> NoReturn:
+    def __deepcopy__(self, _memo: object) -> NoReturn:
         # The simulator copies each message, so it gets here if a node sends a request in place of its result.
         raise NodeCodeError(
             "ask() returns a request, which cannot be sent. Write `await self.ask(…)` to get its response",
