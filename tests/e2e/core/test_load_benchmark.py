@@ -44,7 +44,8 @@ def test_counts_add_up_without_the_optional_packages() -> None:
     assert list(counts) == ["Server-1", "Server-2"]
     assert sum(map(int, counts.values())) == 200
     assert f"{url}/home" in result.stdout.splitlines()[0]
-    assert re.search(r"load balancer \d+\.\d s", result.stdout)
+    # The load balancer reads its CPU time from /proc.
+    assert bool(re.search(r"load balancer \d+\.\d s", result.stdout)) == os.path.exists("/proc/self")
     assert failing.exit_code == 1
     assert "5 x status 400" in failing.output
     assert "/home" not in failing.output

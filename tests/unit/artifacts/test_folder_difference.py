@@ -65,6 +65,7 @@ def assert_private(folder: Path) -> None:
     assert {(folder / path).stat().st_nlink for path in FILES} == {1}
 
 
+@pytest.mark.linux("/proc, which shows that a file is not open")
 async def test_only_the_difference_is_written(service: Service) -> None:
     first, second = await deploy_twice(service)
     idle, running = read_inodes(first), read_inodes(second)
@@ -198,6 +199,7 @@ async def test_damaged_contents_never_replace_a_good_copy(service: Service) -> N
 
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.EACCES])
+@pytest.mark.linux("/proc, which shows that a file is not open")
 async def test_failure_half_way_leaves_no_file_in_two_folders(
     service: Service, monkeypatch: pytest.MonkeyPatch, code: int
 ) -> None:

@@ -158,7 +158,12 @@ def test_service_selects_among_web_services(docker: FakeDocker) -> None:
 @pytest.mark.parametrize(
     ("info", "endpoint", "path"),
     [
-        (f"{socket.gethostname()} [name=rootless]", "unix:///run/user/7/d.sock", "/run/user/7/d.sock"),
+        pytest.param(
+            f"{socket.gethostname()} [name=rootless]",
+            "unix:///run/user/7/d.sock",
+            "/run/user/7/d.sock",
+            marks=pytest.mark.linux("an engine outside a virtual machine"),
+        ),
         ("docker-desktop []", "unix:///home/me/.docker/desktop/docker.sock", "/var/run/docker.sock"),
         ("server [name=seccomp]", "ssh://me@server", "/var/run/docker.sock"),
         ("server [name=rootless]", "ssh://me@server/run/user/7/d.sock", "/run/user/7/d.sock"),
