@@ -20,19 +20,25 @@ TRIAL_INTERVAL_SECONDS: Final = 2.0
 class Penalty:
     """The failed and abandoned requests of one replica since its last success."""
 
-    __slots__ = ("_clock", "_failures", "_recorded_at", "_requests")
+    __slots__ = ("_began_at", "_clock", "_failures", "_recorded_at", "_requests")
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._requests = 0
         self._failures = 0
-        self._recorded_at = clock()
+        self._began_at = self._recorded_at = clock()
 
     def record(self, *, is_failure: bool) -> None:
         """Add a request. An abandoned one is no failure, because clients also leave healthy long polls."""
         self._requests += 1
         self._failures += is_failure
         self._recorded_at = self._clock()
+
+    def is_ended_by_success(self, seconds: float) -> bool:
+        """Return whether a success that took `seconds` shows a recovery. That of a request from before the
+        fault does not.
+        """
+        return self._clock() - seconds >= self._began_at
 
     @property
     def load(self) -> int:

@@ -1,8 +1,10 @@
 """Few requests are lost to replicas that fail at once, even if they cannot be ejected."""
 
+import asyncio
+
 import pytest
 
-from tests.support.fleet.fakes import run
+from tests.support.fleet.fakes import advance_time, now, run, scenario
 from tests.support.fleet.site import running_site
 
 
@@ -22,3 +24,25 @@ def test_the_only_working_replica_gets_the_requests_until_the_others_recover(sta
             assert [upstream.successes > 10 for upstream in site.fleet.snapshot.upstreams] == [True] * 3
 
     run(body())
+
+
+@scenario
+async def test_successes_from_before_the_fault_end_no_penalty():
+    def behave(is_working, _):
+        return (1, 200) if is_working or now() < 2 else (0.001, 500)
+
+    async with running_site(behave) as site:
+        assert await site.visit(4, rate=60) <= 14
+
+
+@scenario
+async def test_failing_page_leaves_the_load_of_slow_pages_even():
+    async with running_site(lambda _, path: (0.001, 429) if path == "/bad" else (2, 200)) as site:
+        visits = asyncio.gather(site.visit(10, rate=15), site.visit(10, ["/bad"], rate=10))
+        peak = 0
+        for _ in range(40):
+            await advance_time(0.25)
+            peak = max(peak, *[upstream.in_flight for upstream in site.fleet.snapshot.upstreams])
+
+        assert (await visits)[0] == 0
+        assert peak <= 20, "twice the mean"
