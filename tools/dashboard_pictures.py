@@ -5,11 +5,12 @@ playground in real time, while a replica crashes and is replaced.
 """
 
 import sys
-import time
+from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
 from io import BytesIO
 from itertools import pairwise
 from pathlib import Path
+from typing import Any
 
 from PIL import Image
 from playwright.sync_api import Page, expect, sync_playwright
@@ -27,39 +28,45 @@ REQUESTS_PER_SECOND = 20
 SECONDS_BEFORE_ADD, SECONDS_AFTER_ADD = 30, 12
 """How long requests are sent, so that the charts have something to show."""
 
-FRAME_SECONDS = 0.15
-MAX_RECOVERY_SECONDS = 20
+MIN_FRAME_SECONDS = 0.15
+LAST_FRAME_MS = 1500
 MAX_RECORDING_BYTES = 1_000_000
 
 
 class Recording:
-    """Collects screenshots of the playground, and saves them as a GIF."""
+    """Collects the frames that Chromium paints from now on, and saves them as a GIF."""
 
     def __init__(self, page: Page) -> None:
-        self._page = page
-        self._box = page.locator("#playground").bounding_box()
-        self._frames: list[Image.Image] = []
+        self._frames: list[bytes] = []
         self._times: list[float] = []
 
-    def record(self, seconds: float) -> None:
-        end = time.monotonic() + seconds
-        while (now := time.monotonic()) < end:
-            self._times.append(now)
-            self._frames.append(Image.open(BytesIO(self._page.screenshot(clip=self._box))).convert("RGB"))
-            time.sleep(max(0, now + FRAME_SECONDS - time.monotonic()))
+        self._chromium = page.context.new_cdp_session(page)
+        self._chromium.on("Page.screencastFrame", self._add_frame)
+        self._chromium.send("Page.startScreencast", {"format": "png"})
+
+    def _add_frame(self, frame: dict[str, Any]) -> None:
+        painted_at = frame["metadata"]["timestamp"]
+        if not self._times or painted_at - self._times[-1] >= MIN_FRAME_SECONDS:
+            self._times.append(painted_at)
+            self._frames.append(b64decode(frame["data"]))
+
+        self._chromium.send("Page.screencastFrameAck", {"sessionId": frame["sessionId"]})
 
     def save(self, path: Path) -> None:
-        # With one palette for all frames, each frame stores only the pixels that have changed.
-        samples = self._frames[::4]
-        width, height = samples[0].size
-        sheet = Image.new("RGB", (width, height * len(samples)))
-        for index, frame in enumerate(samples):
-            sheet.paste(frame, (0, index * height))
-        palette = sheet.quantize(255, Image.Quantize.MAXCOVERAGE)
+        self._chromium.remove_listener("Page.screencastFrame", self._add_frame)
+        self._chromium.send("Page.stopScreencast")
+        frames = [Image.open(BytesIO(frame)) for frame in self._frames]
 
-        first, *rest = [frame.quantize(palette=palette, dither=Image.Dither.NONE) for frame in self._frames]
+        # With one palette for all frames, each frame stores only the pixels that have changed.
+        width, height = frames[0].size
+        boxes = [(0, index * height, width, (index + 1) * height) for index in range(len(frames))]
+        sheet = Image.new("RGB", (width, height * len(frames)))
+        for frame, box in zip(frames, boxes, strict=True):
+            sheet.paste(frame, box)
+        first, *rest = map(sheet.quantize(255).crop, boxes)
+
         durations = [round(1000 * (after - before)) for before, after in pairwise(self._times)]
-        first.save(path, save_all=True, append_images=rest, duration=[*durations, 1500], loop=0)
+        first.save(path, save_all=True, append_images=rest, duration=[*durations, LAST_FRAME_MS], loop=0)
 
 
 def record_crash(page: Page, lb: LoadBalancer) -> None:
@@ -68,15 +75,10 @@ def record_crash(page: Page, lb: LoadBalancer) -> None:
     page.wait_for_timeout(25_000)  # The charts fill up.
 
     recording = Recording(page)
-    recording.record(2)
+    page.wait_for_timeout(2000)
     page.get_by_role("button", name="Crash Server-2").press("Enter")
-    for _ in range(MAX_RECOVERY_SECONDS):
-        recording.record(1)
-        if page.get_attribute("#story-now", "data-kind") == "up":
-            break
-    else:
-        sys.exit("The replica was not replaced in time. Try again when the machine is less busy.")
-    recording.record(4)
+    page.wait_for_selector("#story-now[data-kind=up]")
+    page.wait_for_timeout(4000)
 
     path = DOCS / "playground.gif"
     recording.save(path)
@@ -122,10 +124,10 @@ def main() -> None:
         arguments = [*CHROMIUM_ARGUMENTS, "--disable-lcd-text"]
         browser = playwright.chromium.launch(executable_path=chromium, args=arguments)
 
-        for take, width in ((record_crash, 1280), (take_pictures, 1366)):
+        for take, width, height in ((record_crash, 1280, 526), (take_pictures, 1440, 864)):
             lb = LoadBalancer("--backend", "process", "--port", str(PORT), *TOLERANT_HEARTBEATS)
             lb.port = PORT
-            with lb, browser.new_page(viewport={"width": width, "height": 850}) as page:
+            with lb, browser.new_page(viewport={"width": width, "height": height}) as page:
                 take(page, lb)
 
 
