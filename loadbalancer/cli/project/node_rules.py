@@ -38,8 +38,10 @@ _SERVER_FRAMEWORKS = {
 server starts depends on the project's settings, so the commands are only suggested.
 """
 
+_SERVER_PACKAGES = ("express", "fastify", "hono", "koa")
+
 _RUNS_PROGRAM = re.compile(r"(\w+=\S+ +)*(node|nodemon|tsx|bun) ")
-_RUNS_DEVELOPMENT_SERVER = re.compile(r"(\w+=\S+ +)*(npx )?[\w-]+ dev( |$)")
+_RUNS_DEVELOPMENT_SERVER = re.compile(r"(\w+=\S+ +)*(npx )?[\w-]+ (run )?dev( |$)")
 
 _PORT_STEP = "make sure that the program listens on process.env.PORT, at the address 127.0.0.1"
 
@@ -239,7 +241,7 @@ def _guess_generated_site(directory: Path, package: dict[str, Any], build: list[
             if match := re.search(r"""(?:\boutput["']?\s*:|setOutputDirectory\()\s*["']([\w./-]+)""", config):
                 output = match[1]
 
-        if server := _find_possible_server(directory, scripts, generator):
+        if server := _find_possible_server(directory, package, generator):
             keys = f'`static = "{output}"`' + (" and `spa = true`" if is_spa else "")
             step = f"if {server} is your server, {COMMAND_STEP}; if it is not, set {keys}"
             return Guess(f"{generator} and {server}", {}, [step], build)
@@ -251,12 +253,16 @@ def _guess_generated_site(directory: Path, package: dict[str, Any], build: list[
     return None
 
 
-def _find_possible_server(directory: Path, scripts: dict[str, Any], generator: str) -> str:
+def _find_possible_server(directory: Path, package: dict[str, Any], generator: str) -> str:
     """Return what suggests that a generated site has a server of its own, or ""."""
     if files := list_files(directory, ("server.*[jt]s", "server/*.*[jt]s")):
         return files[0].relative_to(directory).as_posix()
 
-    script = str(scripts.get("dev", ""))
+    # Among the `devDependencies`, such a package only serves previews or tests.
+    if servers := _get_table(package, "dependencies").keys() & _SERVER_PACKAGES:
+        return min(servers)
+
+    script = str(_get_table(package, "scripts").get("dev", ""))
     return "the script `dev`" if generator not in script and _RUNS_PROGRAM.match(script) else ""
 
 

@@ -341,6 +341,8 @@ def test_streamlit_script_need_not_end() -> None:
     [
         (package({"build": "vite build"}) | {"server.js": ""}, ["command", "static", "server.js"]),
         (package({"build": "vite build", "dev": "tsx api.ts"}), ["command", "static"]),
+        (package({"build": "vite build"}, dependencies={"express": "4"}), ["command", "static", "express"]),
+        (package({"start": "npm run dev", "dev": "next dev"}), ["command"]),
         (
             package({"build": "astro build", "start": "astro dev"}, dependencies={"@astrojs/node": "9"}),
             ["command"],
@@ -354,6 +356,12 @@ def test_mixed_evidence_leaves_the_key_to_the_user(files, keys):
     assert all(key in guess.steps[0] for key in keys)
 
 
+def test_static_site_may_use_a_server_package_in_development():
+    files = package({"build": "vite build"}, devDependencies={"express": "4"})
+
+    assert guess_for(files).options["static"] == "dist"
+
+
 def test_static_site_may_have_a_development_server():
     assert guess_for(package({"build": "astro build", "start": "astro dev"})).options["static"] == "dist"
 
@@ -363,6 +371,7 @@ def test_static_site_may_have_a_development_server():
     [
         ('root, os.getenv("DATABASE_FILE", "data.db")', "data.db"),
         ('os.environ.get("DATA", "var"), "data.db"', "var/data.db"),
+        ('root, config("DATABASE_FILE", "data.db", cast=str)', "data.db"),
         ('"DATA", "data.db"', "DATA/data.db"),
     ],
 )
