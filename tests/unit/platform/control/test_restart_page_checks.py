@@ -1,5 +1,6 @@
 """A restart with an edit compares failing pages with the old version, as a deployment does."""
 
+import signal
 from unittest import mock
 
 import pytest
@@ -97,6 +98,24 @@ async def test_edit_is_deployed_after_one_failed_start_of_the_old_version(world,
     await restart_with_edit(world, start_timeout=20, **LISTED, **keys)
 
     await wait_until(lambda: list_routed_versions(world) == {2}, within=30)
+    await world.settle()
+    assert set(world.running_images()["web"]) == {"web:2"}
+
+
+@layouts
+@scenario
+async def test_sighup_deploys_an_edit_that_could_not_start_without_the_database(world, keys):
+    await start(world, start_timeout=5, **keys)
+
+    world.engines["web"].never_ready = lambda _: True
+    await restart_with_edit(world, start_timeout=5, **keys)
+    await advance_time(75)
+
+    # The database is back, and refuses the old password.
+    world.engines["web"].never_ready = lambda container: container.version.number == 1
+    world.lb.signal(signal.SIGHUP)
+
+    await wait_until(lambda: list_routed_versions(world), within=30)
     await world.settle()
     assert set(world.running_images()["web"]) == {"web:2"}
 
