@@ -22,7 +22,7 @@ class UnresponsiveContainer:
 @scenario
 async def test_log_read_times_out() -> None:
     started_at = now()
-    with raises_code(EngineUnavailableError, ErrorCode.ENGINE_UNAVAILABLE, str(CALL_TIMEOUT_SECONDS)):
+    with raises_code(EngineUnavailableError, ErrorCode.ENGINE_UNAVAILABLE, f"{CALL_TIMEOUT_SECONDS:g}"):
         async for _ in make_container_output(cast(Any, UnresponsiveContainer()))(100, False):
             pass
     assert now() - started_at == CALL_TIMEOUT_SECONDS
