@@ -19,6 +19,8 @@ import sys
 import types
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from importlib.abc import Loader
+from importlib.machinery import ModuleSpec
 from pathlib import Path
 from typing import Any
 
@@ -141,6 +143,7 @@ def compile_algorithm(source: str, path: str, name: str) -> Algorithm:
     install_ordered_as_completed()  # The source may import the function by name.
     module = types.ModuleType(f"simulated_{name}")
     module.__file__ = path
+    module.__spec__ = ModuleSpec(module.__name__, Loader())  # Python 3.15 needs a loader for tracebacks.
     sys.modules[module.__name__] = module  # Dataclasses and annotations look up their module here.
     meter = WorkMeter()
     setattr(module, COUNTER_NAME, meter.count_iteration)
