@@ -119,7 +119,7 @@ class Lane {
     // A frozen instance keeps running for a while beside its replacement. Events abbreviate the ID.
     const faults = allFaults.filter(({ hostname }) => hostname === replica.hostname);
     const own = faults.find(({ id }) => replica.id && id.startsWith(replica.id))?.fault;
-    const earlier = faults.length ? `old one ${FAULT_NAMES[faults[0].fault]}` : "";
+    const earlier = faults.length ? "replaced" : "";
     setText(this.fault, own ? FAULT_NAMES[own] : earlier);
     this.element.classList.toggle("faulty", own !== undefined);
 

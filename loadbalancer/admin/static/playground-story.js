@@ -174,7 +174,7 @@ export class Narrator {
       return step(
         "bad",
         "taken out",
-        `${name} keeps missing heartbeats, so the load balancer stops using it and starts a replacement.`,
+        `${name} keeps missing heartbeats, so the load balancer sets it aside in case it recovers, and starts a replacement.`,
       );
     }
     if (load === "normal") {

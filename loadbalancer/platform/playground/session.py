@@ -38,7 +38,7 @@ class PlaygroundSettings(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True, strict=True)
 
     sending: bool = False
-    rate: int = Field(20, ge=1, le=MAX_RATE)
+    rate: int = Field(default=20, ge=1, le=MAX_RATE)
     users: bool = True
     policy: str | None = None
     hedging: bool | None = None
