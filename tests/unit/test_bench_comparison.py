@@ -18,6 +18,7 @@ def test_run_with_another_mix_is_an_error(size: float, share: float) -> None:
         check_response_mix([result], 0.2)
 
 
+@pytest.mark.linux("CPU affinity")
 def test_load_generator_that_never_stops_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (compared_proxies, turns):
         monkeypatch.setattr(module, "LOAD_CORE", min(os.sched_getaffinity(0)))
