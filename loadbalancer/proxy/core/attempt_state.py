@@ -83,7 +83,11 @@ class Attempt:
         # A channel that is still open has an unfinished response, so no other request can use it.
         if self.session.channel is not None:
             self.session.abort_channel()
-        self.upstream.work.held.pop(self.session, None)
+
+        # Compiled, this is faster than `pop`.
+        held = self.upstream.work.held
+        if self.session in held:
+            del held[self.session]
         self.upstream.release()
 
     # The hedge

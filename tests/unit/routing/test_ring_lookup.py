@@ -54,7 +54,7 @@ def test_matches_snapshot(
             if rng.random() < 0.4:
                 rng.choice(snapshot.upstreams).penalty = None
 
-        upstream = lookup.pick(key_type(number))
+        upstream = lookup.pick(key_type(number), key_type is RandomKey)
         assert upstream is snapshot.pick(key_type(number))
         if upstream is not None:
             upstream.acquire()
