@@ -9,12 +9,14 @@ import os
 
 from aiodocker import Docker
 
-from loadbalancer.backends.docker.compose_labels import LABEL_PROJECT
 from loadbalancer.backends.docker.images.resolver import inspect_image, parse_repository
 from loadbalancer.config.service_spec import ServiceSpec
 
 PROJECT_IMAGE_VARIABLE = "LOADBALANCER_PROJECT_IMAGE"
 """The name of this project's own build of the sample. Only `docker-compose.yml` sets it."""
+
+_COMPOSE_LABEL_PREFIX = "com.docker.compose."
+"""Which of these labels an image has depends on whether Compose has used BuildKit."""
 
 
 async def select_project_image(docker: Docker, spec: ServiceSpec) -> ServiceSpec:
@@ -26,7 +28,7 @@ async def select_project_image(docker: Docker, spec: ServiceSpec) -> ServiceSpec
     # Compose labels what it builds. Any other image has the tag because a user wants it to be served.
     if shared := await inspect_image(docker, spec.image):
         config = shared.get("Config") or {}
-        if LABEL_PROJECT not in (config.get("Labels") or {}):
+        if not any(label.startswith(_COMPOSE_LABEL_PREFIX) for label in config.get("Labels") or ()):
             return spec
 
     return spec.model_copy(update={"image": project_image})

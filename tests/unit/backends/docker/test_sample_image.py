@@ -10,12 +10,14 @@ from loadbalancer.config.service_spec import ServiceSpec
 
 SHARED, OWN = "loadbalancer-server:latest", "loadbalancer-server:mine"
 FROM_COMPOSE = {"Config": {"Labels": {LABEL_PROJECT: "other"}}}
+WITHOUT_BUILDKIT = {"Config": {"Labels": {"com.docker.compose.image.builder": "classic"}}}
 
 
 @pytest.mark.parametrize(
     ("variable", "configured", "details", "expected"),
     [
         pytest.param(OWN, SHARED, FROM_COMPOSE, OWN, id="built by another clone"),
+        pytest.param(OWN, SHARED, WITHOUT_BUILDKIT, OWN, id="built by another clone without BuildKit"),
         pytest.param(OWN, SHARED, None, OWN, id="removed"),
         pytest.param(OWN, SHARED, {"Config": {"Labels": None}}, SHARED, id="built by a script"),
         pytest.param(OWN, "shop:latest", FROM_COMPOSE, "shop:latest", id="an application"),
