@@ -100,7 +100,7 @@ async def _start_system(stack: AsyncExitStack, service: str, front_ends: int, re
     replica_urls: list[str] = []
     front_end_urls: list[str] = []
 
-    async with aiohttp.ClientSession() as session:
+    async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=None)) as session:
         # A replica gets its name when it joins, and a front end numbers them by position. They start in
         # turn, so that the page and the dashboard agree.
         for number, port in enumerate(ports[:replicas], start=1):
