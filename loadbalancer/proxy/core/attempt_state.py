@@ -32,7 +32,8 @@ class Attempt:
         self.retry_state = retry_state
         self.upstream = upstream
         self.stats = stats
-        self.started_at: float = service.accounting.clock()
+        self._clock = service.accounting.clock
+        self.started_at: float = self._clock()
         self.has_stalled = False
         """Whether the replica has responded with an error after a long wait."""
 
@@ -42,7 +43,7 @@ class Attempt:
 
     @property
     def seconds(self) -> float:
-        return self.service.accounting.clock() - self.started_at
+        return self._clock() - self.started_at
 
     def start(self) -> None:
         """Count the request as in flight on the upstream, and schedule its hedge."""
