@@ -363,6 +363,7 @@ def _summarize_service(
         level=get_severity(state),
         N=fleet.size,
         up=fleet.replica_set.count_by_state()["up"],
+        busy=fleet.replica_set.count_busy(),
         version=fleet.version.number if fleet.version else 0,
         traffic=sampler.rates.get_traffic(),
         retries=attempts.retries,
