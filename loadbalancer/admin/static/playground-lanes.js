@@ -7,7 +7,7 @@ import { showBadge, showHeartbeats } from "./replica-health.js";
 
 /** @typedef {import("./playground-chart.js").Result} Result */
 /** @typedef {import("./replica-health.js").Replica} Replica */
-/** @typedef {{hostname: string, id: string, fault: string}} Fault */
+/** @typedef {{hostname: string, id: string, fault: string, has_penalty: boolean}} Fault */
 
 /**
  * @typedef {object} Scene
@@ -41,6 +41,18 @@ const reducedMotion = matchMedia("(prefers-reduced-motion: reduce)");
 export function formatMean(results) {
   const seconds = results.reduce((sum, result) => sum + result.seconds, 0);
   return milliseconds(results.length ? (1000 * seconds) / results.length : null);
+}
+
+/**
+ * Say why a replica has no recent responses. No event announces a penalty.
+ * @param {string} hostname
+ * @param {Scene} scene
+ */
+function explainSilence(hostname, { recent, faults }) {
+  if (!recent.length) return "no traffic from the playground";
+
+  const isAvoided = faults.some((entry) => entry.hostname === hostname && entry.fault === "fail" && entry.has_penalty);
+  return isAvoided ? "avoided, because its last request failed" : "no responses";
 }
 
 class Lane {
@@ -101,8 +113,7 @@ class Lane {
     const recent = scene.recent.filter((result) => result.replica === hostname);
     const share = recent.length / (scene.recent.length || 1);
     const summary = `${Math.round(100 * share)} % of responses, in ${formatMean(recent)}`;
-    const silence = scene.recent.length ? "no responses" : "no traffic";
-    setText(this.share, recent.length ? summary : silence);
+    setText(this.share, recent.length ? summary : explainSilence(hostname, scene));
 
     const isOut = replica.state !== "up" || replica.load === "busy";
     this.element.classList.toggle("out", isOut);

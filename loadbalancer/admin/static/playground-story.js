@@ -106,7 +106,7 @@ export function describeFault(name, fault) {
       return step(
         "good",
         "healed",
-        `You healed ${name}. If it did badly, the load balancer may avoid it a little longer.`,
+        `You healed ${name}. If it was ejected or slow, the load balancer may avoid it a little longer.`,
       );
   }
 }

@@ -1,6 +1,6 @@
 """Tells replicas of the default sample to misbehave. `server/faults.py` is the other side.
 
-The fleet is told nothing, so it has to notice each fault as it would notice a real one.
+The fleet is not told of a fault, so it has to notice each as it would notice a real one.
 """
 
 import asyncio
@@ -20,6 +20,11 @@ TIMEOUT_SECONDS = 5.0
 Fault = Literal["none", "crash", "freeze", "slow", "fail"]
 
 
+def _has_penalty(instance: Instance) -> bool:
+    penalty = instance.upstream.penalty if instance.upstream else None
+    return penalty is not None and penalty.load > 0
+
+
 class FaultClient:
     """Starts, renews and ends faults. A fault belongs to one instance, so a replacement is healthy."""
 
@@ -30,7 +35,12 @@ class FaultClient:
 
     def describe(self) -> list[dict[str, object]]:
         return [
-            {"hostname": instance.identity.hostname, "id": instance.id, "fault": fault}
+            {
+                "hostname": instance.identity.hostname,
+                "id": instance.id,
+                "fault": fault,
+                "has_penalty": _has_penalty(instance),
+            }
             for instance, fault in self._faults.items()
             if instance.has_served
         ]
@@ -70,6 +80,11 @@ class FaultClient:
         # The address of an instance that has stopped may be another program's by now.
         running = [instance for instance in instances if instance.has_served]
         await asyncio.gather(*(self._try_send(instance, "none") for instance in running))
+
+        # Light traffic avoids a replica until its penalty expires, so healing would seem to have no effect.
+        for instance in running:
+            if instance.upstream is not None:
+                instance.upstream.penalty = None
 
     async def _try_send(self, instance: Instance, fault: Fault) -> None:
         with suppress(ConflictError):

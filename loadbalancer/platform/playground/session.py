@@ -186,7 +186,7 @@ class Playground:
             await self._close_session()
             await _restore_replicas(fleet)
 
-            # Requests would otherwise go on avoiding a replica that has failed.
+            # Even a replica without a fault has a penalty if it has lost to a hedge.
             for upstream in fleet.snapshot.upstreams:
                 upstream.penalty = None
 

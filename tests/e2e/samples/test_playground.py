@@ -68,6 +68,18 @@ def test_traffic_shows_what_the_clients_of_a_failing_replica_see(lb):
     assert later[0]["number"] == 21
 
 
+def test_healing_ends_the_penalty(lb):
+    def send_requests():
+        return {lb.call("GET", "/home").body for _ in range(40)}
+
+    inject(lb, "Server-1", "fail")
+    send_requests()
+    assert [fault["has_penalty"] for fault in get_session(lb)["faults"]] == [True]
+
+    inject(lb, "Server-1", "none")
+    assert len(send_requests()) == 2
+
+
 def test_hedging_lasts_until_the_reset(lb):
     inject(lb, "Server-2", "slow")
     inject(lb, "Server-1", "slow")
