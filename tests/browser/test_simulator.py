@@ -742,6 +742,18 @@ async def test_rewinds_to_the_same_run_or_to_a_new_one(simulator, tmp_path):
         await expect(replay.locator("#lanes [data-message]").first).to_be_attached()
 
 
+async def test_warning_does_not_replace_an_error(simulator):
+    await choose_exercise(simulator, "copies")
+    await simulator.locator("#set-nodes").fill("1")
+    first_read = 'if not hasattr(self, "seen"): self.seen = True; input()'
+    await change_code(simulator, READ, f'{first_read}\n        self.send("n0", 1); print("sent")')
+    await simulator.locator("#speed").fill("100")
+    await press(simulator, "run")
+
+    await expect(simulator.locator("#output")).to_contain_text("sent")
+    await expect(simulator.locator("#note")).to_contain_text("input()")
+
+
 async def test_student_sees_state_output_and_mistakes_without_scrolling(simulator, tmp_path):
     await simulator.set_viewport_size({"width": 1366, "height": 768})
     await choose_exercise(simulator, "copies")

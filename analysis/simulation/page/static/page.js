@@ -113,7 +113,11 @@ async function ask(command) {
 
 function hear(event) {
   page.run.add(event);
-  if (event.e !== "error" && event.e !== "warning") return;
+
+  // A warning must not replace an error, because the verdict refers to the error.
+  const isShown = event.e === "error" || (event.e === "warning" && !page.run.errors.length);
+  if (!isShown) return;
+
   note(describe(event, page.run), true);
   const line = /\bline (\d+)\b/.exec(event.text);
   if (line) markLine(Number(line[1]), event.text);
