@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from server.cluster.endpoints import NodeCodeError
+from server.cluster.endpoints import NodeCodeError, is_endpoint
 
 
 def describe_error(error: BaseException, path: str | None, node_class: type | None = None) -> str:
@@ -32,7 +32,11 @@ def describe_error(error: BaseException, path: str | None, node_class: type | No
     if node_class is not None and f"{node_class.__name__}.__init__() " in text:
         text += ". Define __init__(self, surroundings), and start it with super().__init__(surroundings)"
     if not lines and call_match:
-        code = getattr(getattr(node_class, call_match[1], None), "__code__", None)
+        method = getattr(node_class, call_match[1], None)
+        if is_endpoint(method):
+            text += f". Define it as {call_match[1]}(self, message, sender)"
+
+        code = getattr(method, "__code__", None)
         lines = [code.co_firstlineno] if code is not None and code.co_filename == path else []
     return f"line {lines[-1]}: {text}" if lines else text
 

@@ -76,6 +76,10 @@ def endpoint(message: type) -> Callable[[Method], Method]:
     return declare
 
 
+def is_endpoint(method: object) -> bool:
+    return hasattr(method, _ENDPOINT_MARKER)
+
+
 def timer(every: float | str) -> Callable[[Method], Method]:
     """Declare a method as a periodic timer. The interval is measured from the end of the previous run.
 

@@ -85,6 +85,7 @@ def test_harmless_message_to_a_missing_node_only_warns(simulate, recipient, warn
         (READ, 'return [self.ask("n1", Get())]', 14, "await"),
         (READ, 'return self.ask("n1", Get()) + 1', 14, "await"),
         (READ, 'value = self.ask("n1", Get())\n        await self.ask("n1", Put(value))', 14, "await"),
+        ("put(self, message, sender)", "put(self, message)", 23, "put(self, message, sender)"),
         ("Put", "Write", 23, "another name"),
         (READ, "return input()", 14, "replace input()"),
     ],
