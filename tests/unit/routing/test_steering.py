@@ -97,6 +97,13 @@ def test_key_keeps_its_owner(key_type, load_factor):
     assert rotation.route(make_keys(key_type)) == rotation.list_owners()
 
 
+def test_the_others_share_the_requests_of_an_avoided_replica():
+    rotation = Rotation()
+    rotation.penalize(2, times=1)
+    numbers = rotation.route(map(RandomKey, range(1000)))
+    assert [numbers.count(1), numbers.count(3)] == pytest.approx([500, 500], abs=50)
+
+
 def test_hot_key_spills_only_onto_working_replicas():
     rotation, key = Rotation(), ClientKey("alice")
     owner, failing, working = rotation.snapshot.ring.walk(key)
