@@ -250,6 +250,15 @@ def run_trials(planned: list[trials.Trial], echo: Printer) -> tuple[SimulationOu
         if finding.grade is trials.TrialGrade.RIGHT:
             echo(f"  {finding.sentence}")
     last, summary = findings[-1], trials.summarize_results(findings)
+
+    # As in a search of seeds, one trial with something to check is enough.
+    if all(finding.missing_success for finding in findings):
+        last = replace(last, grade=trials.TrialGrade.FAILS)
+        summary = (
+            f"no {findings[0].missing_success} has completed in any run, so the search is inconclusive. "
+            "Look at one run without --complete, or raise --effort if the search has stopped early"
+        )
+
     echo(f"fails: {summary}" if last.grade is trials.TrialGrade.FAILS else summary)
     result = {
         "grade": last.grade.name.lower(),

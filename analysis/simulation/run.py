@@ -224,21 +224,31 @@ def _count_successes(world: World) -> Counter[str]:
 
 
 def _find_missing_success(world: World) -> str | None:
+    return name_missing_success(
+        called=set(world.calls),
+        completed=set(_count_successes(world)),
+        unknown={operation.kind for _, operation in world.history if not operation.completed},
+        reads=set(world.algorithm.client.reads),
+    )
+
+
+def name_missing_success(
+    *, called: set[str], completed: set[str], unknown: set[str], reads: set[str]
+) -> str | None:
     """Name the operations whose failure leaves nothing to check, or return None.
 
-    A history without reads is always consistent, and so is one in which nothing is ever written.
+    A history without reads is always consistent, and so is one in which nothing is ever written. Each
+    argument is a set of operation kinds, and `unknown` has those with an unknown outcome.
     """
-    completed = set(_count_successes(world))
     if not completed:
         return "operation"
 
-    reads = set(world.algorithm.client.reads)
-    tried_reads = reads.intersection(world.calls)
+    tried_reads = reads & called
     if tried_reads and not completed & reads:
         return " or ".join(sorted(tried_reads))
 
     # The history omits updates that certainly had no effect, so a read-only node need not handle any.
-    failed_updates = {operation.kind for _, operation in world.history if not operation.completed} - reads
+    failed_updates = unknown - reads
     if failed_updates and not completed - reads:
         return " or ".join(sorted(failed_updates))
     return None

@@ -124,6 +124,7 @@ class TrialResult:
         operations: The largest number of operations in a random run that passed.
         cost: The fields of the measured `cost.Cost`, or None.
         events: Number of events that the trial has simulated.
+        missing_success: See `ExhaustiveSearch.missing_success`. It does not affect the grade.
     """
 
     grade: TrialGrade
@@ -136,6 +137,7 @@ class TrialResult:
     operations: int = 0
     cost: dict[str, Any] | None = None
     events: int = 0
+    missing_success: str | None = None
 
 
 def exercise_trials(name: str, file: str, extra_seeds: int = 0) -> list[Trial]:
@@ -323,6 +325,7 @@ def _run_exhaustive_trial(trial: Trial, algorithm: Algorithm) -> Iterator[TrialR
             runs=exhaustive.runs,
             complete=is_complete and exhaustive.has_answered_all,
             nodes=trial.settings.nodes,
+            missing_success=exhaustive.missing_success,
         )
 
     with closing(exhaustive.transitions):

@@ -110,6 +110,8 @@ class ExhaustiveSearch:
         self._bits: dict[tuple[InternedMessage, int], int] = {}
         self._settled: set[Hashable] = set()
         self._effort = 0
+        self._operation_kinds: defaultdict[str, set[str]] = defaultdict(set)
+        """The kinds of operations that any run has seen, by event: `called`, `ok` or `failed`."""
 
     def explore(self) -> Iterator[int]:
         """Search until all states are explored or `counterexample` is set.
@@ -143,6 +145,20 @@ class ExhaustiveSearch:
             default=0,
         )
         return max_completed >= sum(map(len, self._clients.values()))
+
+    @property
+    def missing_success(self) -> str | None:
+        """The operations that the check needs but that no explored run has completed, or None."""
+        if self._check in ("none", "converges"):
+            return None
+
+        kinds = self._operation_kinds
+        return run.name_missing_success(
+            called=kinds["called"],
+            completed=kinds["ok"],
+            unknown=kinds["called"] - kinds["failed"],
+            reads=set(self._algorithm.client.reads),
+        )
 
     def _initial_state(self) -> GlobalState:
         """Start all nodes and clients, run them for `warmup_seconds`, and return the resulting state."""
@@ -270,6 +286,7 @@ class ExhaustiveSearch:
     ) -> ObservedHistory:
         """Append a call or return to the history `parent`. Check the new history and return it."""
         kind, number, operation = operation_event
+        self._operation_kinds[kind].add(operation.kind)
         operations, name, time = dict(parent.operations), (operation.client, number), parent.time + 1
         if kind == "called":
             operations[name] = replace(operation, called=time, returned=UNKNOWN)

@@ -157,9 +157,15 @@ def test_verdict_describes_coverage(words: str, ending: str) -> None:
 
 @pytest.mark.wording
 def test_truncated_search_reports_depth() -> None:
-    result = json.loads(simulate("abd --script n1:write/n2:read --complete --effort 100 --json").output)
+    words = "abd --nodes 3 --script n1:write/n2:read,n3:read --complete --effort 1500 --json"
+    result = json.loads(simulate(words).output)
     assert result["summary"].startswith("right in the first")
     assert "events only" in result["trials"][0]
+
+
+def test_search_that_stops_before_any_response_is_inconclusive() -> None:
+    result = simulate("abd --script n1:write/n2:read --complete --effort 100 --json")
+    assert (result.exit_code, json.loads(result.stdout)["holds"]) == (2, None)
 
 
 def test_exhaustive_search_precedes_seeds() -> None:

@@ -56,6 +56,21 @@ def test_check_is_inconclusive_if_all_reads_or_all_writes_fail(simulate, message
     assert result.output.count(f"line {line}:") == result.output.count("'n0'") == 1
 
 
+@pytest.mark.parametrize("script", [[], ["--script=n2:write/n2:read"]])
+@pytest.mark.parametrize("message", ["Get", "Put"])
+def test_exhaustive_search_is_inconclusive_if_all_reads_or_all_writes_fail(simulate, message, script):
+    code = PRIMARY.replace(f'"n1", {message}', f'"n0", {message}')
+    result = simulate(code, "--complete", "--nodes=2", "--json", *script)
+
+    assert result.exit_code == 2
+    assert json.loads(result.stdout)["holds"] is None
+
+
+@pytest.mark.parametrize("options", [["--script=n2:write"], ["--script=n2:read", "--check=none"]])
+def test_exhaustive_search_needs_no_read_that_is_untried_or_unchecked(simulate, options):
+    assert simulate(PRIMARY.replace('"n1", Get', '"n0", Get'), "--complete", *options).exit_code == 0
+
+
 @pytest.mark.parametrize("role", ["reader", "writer"])
 def test_operation_that_nobody_tries_need_not_succeed(simulate, role):
     assert simulate(PRIMARY, "--roles", role).exit_code == 0
