@@ -63,10 +63,12 @@ def test_up_accepts_the_settings_of_the_guides(tmp_path: Path) -> None:
     assert len(overrides) >= 3
 
     project = UserProject(tmp_path)
-    project.write("compose.yaml", PROJECT_OF_THE_GUIDE)
     for override in overrides:
+        # One example gives its web service another name.
+        web = "api" if "api:" in override else "web"
+        project.write("compose.yaml", PROJECT_OF_THE_GUIDE.replace("web:", f"{web}:"))
         project.write("compose.override.yaml", override)
-        assert "celery" in project.loadbalancer("up", "web", "--worker", "celery", "--dry-run")
+        assert "celery" in project.loadbalancer("up", web, "--worker", "celery", "--dry-run")
 
 
 @pytest.mark.long
