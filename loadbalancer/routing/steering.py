@@ -6,6 +6,7 @@ last. This needs no verdict: a replica is only compared with the others, and sti
 """
 
 from collections.abc import Callable, Collection, Sequence
+from operator import attrgetter
 
 from loadbalancer.routing.upstream import Upstream
 
@@ -20,7 +21,7 @@ class Steering:
 
     def __init__(self, upstreams: Sequence[Upstream]) -> None:
         self._upstreams = tuple(upstreams)
-        self.is_enabled = len({upstream.version for upstream in upstreams}) == 1
+        self.is_enabled = len(set(map(attrgetter("version"), upstreams))) == 1
         """False while versions differ. A bad canary must get its share, or it would pass unnoticed."""
 
     def get_load(self, upstream: Upstream) -> int:
