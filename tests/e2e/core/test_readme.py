@@ -162,7 +162,9 @@ def test_examples_work_in_order(tmp_path: Path) -> None:
         deploy_and_roll_back(tmp_path / "shop", port)
 
     commands = find_examples("sh", SAMPLES_PAGE)[0].splitlines()
-    examples = find_examples("console", SAMPLES_PAGE)
+
+    # `demo` starts its own servers and waits for input, so `tests/e2e/samples` runs it.
+    examples = [text for text in find_examples("console", SAMPLES_PAGE) if "analysis demo" not in text]
     for command, example, replicas in zip(commands, examples, (3, 3, 5), strict=True):
         with checkout.serve(command, replicas):
             run_sample_example(example, port)
