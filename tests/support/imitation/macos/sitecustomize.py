@@ -6,6 +6,7 @@ import fcntl
 import os
 import resource
 import select
+import selectors
 import signal
 import socket
 import sys
@@ -78,6 +79,9 @@ if sys.version_info < (3, 13):
     del os.waitid
 else:
     os.process_cpu_count = os.cpu_count  # That of Linux calls `sched_getaffinity`.
+
+# `socket` has imported this module while epoll still existed.
+selectors.DefaultSelector = selectors.PollSelector
 
 resource.RLIM_INFINITY = 2**63 - 1
 resource.getrlimit, resource.setrlimit = getrlimit, setrlimit
