@@ -105,7 +105,7 @@ export class Playground {
   /** @param {import("./playground-story.js").ReplicaEvent} event */
   addEvent(event) {
     const step = this.#poll && this.#narrator.describe(event);
-    if (step) this.#tell({ ...step, hostname: event.replica, kind: event.event });
+    if (step) this.#addStep({ ...step, hostname: event.replica, kind: event.event });
   }
 
   show() {
@@ -151,9 +151,8 @@ export class Playground {
    * @param {string} fault
    */
   #inject(hostname, fault) {
-    // The step is told first, because the load balancer's events may arrive before the response.
-    const step = { ...describeFault(hostname, fault), hostname, kind: fault };
-    this.#tell(step);
+    // The step is added first, because the load balancer's events may arrive before the response.
+    const step = this.#addStep({ ...describeFault(hostname, fault), hostname, kind: fault });
     this.#command("POST", "/lb/playground/faults", { hostname, fault }, step);
   }
 
@@ -161,15 +160,15 @@ export class Playground {
    * @param {string} method
    * @param {string} path
    * @param {object} [body]
-   * @param {Step} [step] - is taken back if the command fails
+   * @param {Step} [step] - is removed if the command fails
    */
   #command(method, path, body, step) {
     this.#queuedCommands++;
     this.#queue = this.#queue.then(async () => {
       await call(method, path, body).catch((/** @type {Error} */ error) => {
-        this.#steps = this.#steps.filter((other) => other.text !== step?.text);
-        this.#marks = this.#marks.filter((mark) => mark.text !== step?.text);
-        this.#tell({ level: "bad", text: toSentence(error.message) });
+        this.#steps = this.#steps.filter((other) => other !== step);
+        this.#marks = this.#marks.filter((mark) => mark !== step);
+        this.#addStep({ level: "bad", text: toSentence(error.message) });
       });
       this.#queuedCommands--;
       this.refresh();
@@ -192,7 +191,7 @@ export class Playground {
 
     if (poll?.session) {
       const step = describeSettings(before ?? { ...poll, sending: false }, poll);
-      if (step) this.#tell(step);
+      if (step) this.#addStep(step);
       this.#addResults(poll.session.results);
     }
 
@@ -217,16 +216,22 @@ export class Playground {
     if (!this.#poll?.users) this.#users.clear();
   }
 
-  /** @param {Step} step */
-  #tell(step) {
+  /**
+   * Add a step to the list and to the charts, and return the entry that they share.
+   * @param {Step} step
+   */
+  #addStep(step) {
+    const now = this.#now();
+    const entry = { ...step, time: time(new Date()), at: now };
+
     // The count of missed heartbeats grows in place, so that their cause stays in view.
     const [latest] = this.#steps;
     if (step.kind === "missed" && latest?.kind === "missed" && latest.hostname === step.hostname) this.#steps.shift();
-    this.#steps = [{ ...step, time: time(new Date()) }, ...this.#steps].slice(0, MAX_STEPS);
+    this.#steps = [entry, ...this.#steps].slice(0, MAX_STEPS);
 
-    const now = this.#now();
     this.#marks = this.#marks.filter((mark) => mark.at > now - CHART_SECONDS);
-    if (step.label) this.#marks.push({ ...step, at: now });
+    if (step.label) this.#marks.push(entry);
+    return entry;
   }
 }
 
