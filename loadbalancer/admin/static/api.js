@@ -20,6 +20,8 @@ export function toServicePath(path) {
 const MAX_RETRIES = 2;
 const RETRY_DELAY_MS = 300;
 
+export const sleep = (delay) => new Promise((resolve) => setTimeout(resolve, delay));
+
 let signIn = async () => {};
 
 /** Register the function that prompts for the token and resolves once there is a session. */
@@ -72,7 +74,7 @@ async function send(method, path, body, signal) {
       return await fetch(toServicePath(path), options);
     } catch {
       if (retriesLeft === 0 || signal?.aborted) throw new RequestError(0, "the load balancer is not responding");
-      await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
+      await sleep(RETRY_DELAY_MS);
     }
   }
 }

@@ -1,6 +1,6 @@
 // The status summary and problems from /lb/status, and the overview table if there are several services.
 
-import { call, service } from "./api.js";
+import { call, service, sleep } from "./api.js";
 import { element, number, toSentence, setChildren, setText, shortCommit } from "./format.js";
 import { renderProblem, withCode } from "./problem.js";
 
@@ -8,7 +8,6 @@ import { renderProblem, withCode } from "./problem.js";
 const POLL_INTERVAL_MS = 2000;
 const EARLY_POLL_MS = 300;
 
-const sleep = (delay) => new Promise((resolve) => setTimeout(resolve, delay));
 let wake = () => {};
 
 /** The columns of the overview. A column is left out if its function returns an empty string for every service. */
