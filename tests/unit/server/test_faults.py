@@ -1,5 +1,7 @@
 """The default sample's side of the playground."""
 
+import time
+
 import pytest
 from quart import Quart
 
@@ -37,5 +39,8 @@ async def test_failing_replica_passes_heartbeats_and_heals(client):
 
 async def test_freeze_ends_unless_it_is_renewed(client, monkeypatch):
     monkeypatch.setattr(faults, "FAULT_SECONDS", 0.05)
+    started_at = time.monotonic()
+
     assert (await client.put("/fault/freeze", headers=TOKEN)).status_code == 200
     assert (await client.get("/heartbeat")).status_code == 200
+    assert time.monotonic() - started_at > 0.04, "the heartbeat has waited"
