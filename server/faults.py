@@ -61,7 +61,7 @@ class FaultInjector:
         if scope["query_string"] == PLAYGROUND_QUERY:
             send = self._add_name_header(send)
 
-        # A slow or failing replica passes its heartbeats, so only its requests can give it away.
+        # A slow or failing replica passes its heartbeats, so only its requests reveal the fault.
         is_heartbeat = scope["path"] == "/heartbeat"
         if self._fault == "freeze":
             await self._wait_until_thawed()

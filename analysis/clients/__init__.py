@@ -35,7 +35,7 @@ def check_user(service: str, user: str | None) -> None:
 @click.argument("name", type=click.Choice(CLIENTS))
 @click.option("--url", default="http://127.0.0.1:5000", show_default=True, help="URL of the load balancer.")
 @click.option("--user", help="Act as this user of ratings, so that commands name no user.")
-@click.option("--verbose", is_flag=True, help="Show who has responded, even if the output is no terminal.")
+@click.option("--verbose", is_flag=True, help="Show which replica responded, even without a terminal.")
 def client(name: str, url: str, user: str | None, verbose: bool) -> None:
     """Start an interactive client for the sample service NAME."""
     check_user(name, user)

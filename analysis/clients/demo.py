@@ -102,7 +102,7 @@ async def _start_system(stack: AsyncExitStack, service: str, front_ends: int, re
 
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=None)) as session:
         # A replica gets its name when it joins, and a front end numbers them by position. They start in
-        # turn, so that the page and the dashboard agree.
+        # order, so that the page and the dashboard agree.
         for number, port in enumerate(ports[:replicas], start=1):
             name, url = f"Server-{number}", f"http://127.0.0.1:{port}"
             arguments = ["loadbalancer.bundled", "server", service]

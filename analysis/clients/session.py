@@ -35,7 +35,7 @@ class InteractiveSession:
     Args:
         url: The load balancer's URL.
         service: The service name, which appears in the prompt and in error messages.
-        fallback_urls: Further load balancers of the same replicas, which take over in turn if one fails.
+        fallback_urls: Other load balancers of the same replicas, which take over in turn if one fails.
         is_verbose: Whether to print the replica and the timestamp of each response to standard error.
     """
 

@@ -223,7 +223,7 @@ class World:
         return list(self.network.under_way.values())
 
     def run_client(self, client: Client) -> None:
-        """Start a further client, or one that has finished, while the simulation runs."""
+        """Start a new client, or one that has finished, while the simulation runs."""
         if client.id not in self.clients:
             self.clients[client.id] = self.network.parties[client.id] = client
             self.network.steady.add(client.id)

@@ -86,7 +86,7 @@ def _add_like_routes(app: Quart, sessions: CausalSessions) -> None:
         try:
             update = await sessions.update(topic, lambda node: _build_update(node, kind, topic))
         except UnderReplicatedError:
-            # The load balancer takes every DELETE for idempotent, but each one removes another like.
+            # The load balancer treats every DELETE as idempotent, but each one removes another like.
             if IDEMPOTENCY_KEY_HEADER not in request.headers:
                 raise UnrepeatableUpdateError from None
             raise

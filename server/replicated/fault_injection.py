@@ -19,7 +19,7 @@ An `overloaded` replica gets half its share of requests, an `offline` one leaves
 
 
 def is_last_serving(hostname: str, rows: Iterable[Mapping[str, str | None]]) -> bool:
-    """Whether all other replicas are offline or silent. `rows` are those of `GET /replicas`."""
+    """Whether all other replicas are offline or unreachable. `rows` are those of `GET /replicas`."""
     return all(row["status"] in (OFFLINE, None) for row in rows if row["replica"] != hostname)
 
 

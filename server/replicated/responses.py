@@ -51,6 +51,7 @@ def error_response(error: Exception, copies: int) -> Response:
         case InvalidLabelError():
             return rejection_response(f"{LABEL_HEADER}: {error}", 400, "invalid_label")
         case UnrepeatableUpdateError():
+            # This response keeps its `Retry-After`, so the load balancer does not try another replica.
             message = (
                 f"fewer than {copies} replicas have the update yet, but it may still take effect; it has no "
                 "Idempotency-Key, so do not repeat it"

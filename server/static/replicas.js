@@ -103,7 +103,7 @@ function summarize() {
   const subject = (some) => (some.length === 1 ? `${some[0].replica} is` : `${some.length} replicas are`);
   const remedy = cutOff.length ? "Press Heal, and watch gossip close the gap." : "Gossip is on its way.";
 
-  if (silent.length) return ["bad", `${subject(silent)} not responding`, "The others carry on. A new replica copies their data before it serves."];
+  if (silent.length) return ["bad", `${subject(silent)} not responding`, "The others keep serving. A new replica copies their data before it serves."];
   if (behind.length) return ["warn", `${subject(behind)} behind`, remedy];
   if (pending.length) return ["warn", `${subject(pending)} waiting for copies`, remedy];
   if (cutOff.length) return ["warn", `${subject(cutOff)} cut off`, "Now make a few updates, and watch the gap."];

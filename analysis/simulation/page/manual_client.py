@@ -33,7 +33,7 @@ class ManualClient(ScriptedClient):
             self.is_busy = False
 
     async def call(self, name: str, message: Any, **kwargs: Any) -> Any:
-        """Call an operation without retries, which would go to other nodes than the chosen one."""
+        """Call an operation without retries, which would go to nodes other than the chosen one."""
         return await super().call(name, message, **{**kwargs, "tries": 1})
 
     async def wait_for_turn(self) -> None:
@@ -71,7 +71,7 @@ class _ProbingClient(Client):
 
 def list_request_kinds(world: World) -> list[str]:
     """Return the operations that a manual client can call, such as `read`, the most common first."""
-    # A script fixes its values in advance, so a further client could write one of them a second time.
+    # A script fixes its values in advance, so another client could write one of them a second time.
     if world.settings.script:
         return []
 

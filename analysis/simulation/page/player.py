@@ -133,7 +133,7 @@ class SimulationPlayer:
     def _start_run(self, interventions: Sequence[Intervention] = ()) -> None:
         self.close()
 
-        # The code is compiled anew, because the last run may have changed its global variables.
+        # The code is compiled again, because the last run may have changed its global variables.
         algorithm, settings = _load_run(*self._source)
         self._live_run = LiveRun(settings, algorithm, interventions)
 
@@ -141,6 +141,7 @@ class SimulationPlayer:
         self._source = code, name, options
         self._start_run()
 
+        # Listing the requests runs the client's code, whose output is not part of this run.
         self.output.is_muted = True
         return {**self._collect_update(), "requests": list_request_kinds(self.world)}
 

@@ -19,7 +19,7 @@ import { showBadge, showHeartbeats } from "./replica-health.js";
  * @property {Result[]} recent - the results of the last few seconds
  * @property {import("./playground-chart.js").Mark[]} marks
  * @property {number} now
- * @property {boolean} isMoveRare - whether the policy keeps users in place, so that a move deserves an animation
+ * @property {boolean} hasAffinity - whether the policy keeps users in place, so that a move deserves an animation
  */
 
 const BUTTONS = { crash: "Crash", freeze: "Freeze", slow: "Slow", fail: "Fail", none: "Heal" };
@@ -48,7 +48,7 @@ export function formatMean(results) {
  * @param {string} hostname
  * @param {Scene} scene
  */
-function explainSilence(hostname, { recent, faults }) {
+function explainNoResponses(hostname, { recent, faults }) {
   if (!recent.length) return "no traffic from the playground";
 
   const isAvoided = faults.some((entry) => entry.hostname === hostname && entry.fault === "fail" && entry.has_penalty);
@@ -113,7 +113,7 @@ class Lane {
     const recent = scene.recent.filter((result) => result.replica === hostname);
     const share = recent.length / (scene.recent.length || 1);
     const summary = `${Math.round(100 * share)} % of responses, in ${formatMean(recent)}`;
-    setText(this.share, recent.length ? summary : explainSilence(hostname, scene));
+    setText(this.share, recent.length ? summary : explainNoResponses(hostname, scene));
 
     const isOut = replica.state !== "up" || replica.load === "busy";
     this.element.classList.toggle("out", isOut);
@@ -212,7 +212,7 @@ export class Lanes {
   }
 
   /** @param {Scene} scene */
-  #placeUsers({ users, isMoveRare }) {
+  #placeUsers({ users, hasAffinity }) {
     for (const [name, tag] of this.#users) {
       if (users.has(name)) continue;
       tag.remove();
@@ -230,14 +230,14 @@ export class Lanes {
       this.#users.set(name, tag);
       if (tag.parentElement === lane.users) continue;
 
-      if (isMoveRare) move(tag, lane.users);
+      if (hasAffinity) move(tag, lane.users);
       else lane.users.append(tag);
     }
   }
 }
 
 /**
- * Move an element to another parent, and let it glide there.
+ * Move an element to another parent, with an animation.
  * @param {HTMLElement} tag
  * @param {HTMLElement} parent
  */

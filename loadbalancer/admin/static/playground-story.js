@@ -28,7 +28,7 @@ const POLICY_EFFECTS = {
   random: "picks any replica, however slow it is",
   "least-connections": "picks the replica with the fewest open requests",
   "power-of-two": "picks the less busy of two random replicas",
-  "peak-ewma": "prefers the replicas that have lately responded fastest",
+  "peak-ewma": "prefers the replicas that have recently responded fastest",
   prequal: "prefers a fast replica among those that are not busy",
 };
 
@@ -114,7 +114,7 @@ export function describeFault(name, fault) {
 /** Turns the load balancer's events into sentences. What an `up` means depends on the events before it. */
 export class Narrator {
   /** @type {Map<string, "down" | "busy" | "sidelined">} */
-  #troubles = new Map();
+  #conditions = new Map();
 
   /**
    * @param {ReplicaEvent} event
@@ -130,7 +130,7 @@ export class Narrator {
         return step("warn", "", `The load balancer noticed that ${name} missed ${heartbeats}.`);
       }
       case "down":
-        this.#troubles.set(name, "down");
+        this.#conditions.set(name, "down");
         return step(
           "bad",
           "down",
@@ -139,11 +139,11 @@ export class Narrator {
       case "load":
         return this.#describeLoad(name, load, cause);
       case "starting":
-        return this.#troubles.has(name) ? null : step("busy", "", `The load balancer is starting ${name}.`);
+        return this.#conditions.has(name) ? null : step("busy", "", `The load balancer is starting ${name}.`);
       case "up":
         return this.#describeUp(name);
       case "hung":
-        this.#troubles.delete(name);
+        this.#conditions.delete(name);
         return step(
           "good",
           "",
@@ -156,7 +156,7 @@ export class Narrator {
       case "replaced":
         return step("good", "replaced", `A new ${name} is ready, so the load balancer switched to it.`);
       case "gone":
-        this.#troubles.delete(name);
+        this.#conditions.delete(name);
         return step("busy", "", `The load balancer let ${name} finish its requests, and removed it.`);
       default:
         return null;
@@ -170,7 +170,7 @@ export class Narrator {
    */
   #describeLoad(name, load, cause) {
     if (load === "busy") {
-      this.#troubles.set(name, "busy");
+      this.#conditions.set(name, "busy");
       return step(
         "bad",
         "taken out",
@@ -178,7 +178,7 @@ export class Narrator {
       );
     }
     if (load === "normal") {
-      this.#troubles.delete(name);
+      this.#conditions.delete(name);
       return step("good", "back", `${name} passes its heartbeats again, so the load balancer gives its requests back.`);
     }
     return step("warn", "", `The load balancer sends ${name} fewer requests or none: ${cause}.`);
@@ -186,17 +186,17 @@ export class Narrator {
 
   /** @param {string} name */
   #describeUp(name) {
-    const trouble = this.#troubles.get(name);
-    this.#troubles.delete(name);
+    const condition = this.#conditions.get(name);
+    this.#conditions.delete(name);
 
-    if (trouble === undefined) {
+    if (condition === undefined) {
       return step(
         "good",
         "joined",
         `${name} passed a heartbeat, so the load balancer gives it a share of the requests.`,
       );
     }
-    if (trouble === "sidelined") {
+    if (condition === "sidelined") {
       return step(
         "good",
         "back",
@@ -205,7 +205,7 @@ export class Narrator {
     }
 
     // A busy instance keeps running beside its replacement, in case it recovers.
-    if (trouble === "busy") this.#troubles.set(name, "sidelined");
+    if (condition === "busy") this.#conditions.set(name, "sidelined");
     return step(
       "good",
       "replaced",

@@ -124,7 +124,7 @@ export class Playground {
       marks: this.#marks,
       recent,
       now,
-      isMoveRare: poll.policy === "consistent-hash",
+      hasAffinity: poll.policy === "consistent-hash",
     });
 
     const settingMarks = this.#marks.filter((mark) => !mark.hostname);

@@ -106,6 +106,6 @@ class FaultClient:
 
         if status != 200:
             raise ConflictError(
-                f"{hostname} has refused the fault with the status {status}. It may run an earlier release "
-                "of the sample; restart it, or build its image again"
+                f"{hostname} refused the fault with status {status}. It may run an earlier release "
+                "of the sample; restart it, or rebuild its image"
             )

@@ -132,7 +132,7 @@ class PlaygroundSession:
 
 
 class Playground:
-    """Carries out the page's commands. Each raises `ConflictError` unless only the default sample runs."""
+    """Executes the page's commands. Each raises `ConflictError` unless only the default sample runs."""
 
     def __init__(self, control: Control) -> None:
         self._control = control

@@ -1,4 +1,4 @@
-"""A beginner's mistake never gets a passing verdict, and its message names the line and the cure."""
+"""A beginner's mistake never gets a passing verdict, and its message names the line and the fix."""
 
 import json
 
@@ -94,7 +94,7 @@ def test_harmless_message_to_a_missing_node_only_warns(simulate, recipient, warn
 
 @pytest.mark.wording
 @pytest.mark.parametrize(
-    ("old", "new", "line", "cure"),
+    ("old", "new", "line", "fix"),
     [
         ("return await", "return", 14, "await"),
         (READ, 'return [self.ask("n1", Get())]', 14, "await"),
@@ -105,11 +105,11 @@ def test_harmless_message_to_a_missing_node_only_warns(simulate, recipient, warn
         (READ, "return input()", 14, "replace input()"),
     ],
 )
-def test_error_names_line_and_cure(simulate, old, new, line, cure):
+def test_error_names_line_and_fix(simulate, old, new, line, fix):
     result = simulate(PRIMARY.replace(old, new))
 
     assert result.exit_code == 2
-    assert cure in result.output.partition(f"line {line}: ")[2].partition("\n")[0]
+    assert fix in result.output.partition(f"line {line}: ")[2].partition("\n")[0]
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,5 @@
 // @ts-check
-// Starts workers that cannot reach the network, because an algorithm may come from a stranger's link.
+// Starts workers that cannot reach the network, because an algorithm may come from an untrusted link.
 //
 // A static host sends no content security policy with a worker's script. A worker from a `data:` URL, however, inherits
 // the policy of the document that starts it, here an empty frame. It also has an opaque origin, so it cannot read what
@@ -29,8 +29,8 @@ let prepared;
  */
 async function download(name) {
   const response = await fetch(name).catch(() => null);
-  if (!response) throw new Error(`The server has not responded to the request for ${name}`);
-  if (!response.ok) throw new Error(`The server has responded to the request for ${name} with ${response.status}`);
+  if (!response) throw new Error(`The server did not respond to the request for ${name}`);
+  if (!response.ok) throw new Error(`The server responded to the request for ${name} with ${response.status}`);
 
   return [name, await response.arrayBuffer()];
 }

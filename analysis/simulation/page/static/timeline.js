@@ -1,5 +1,5 @@
 // @ts-check
-// The slider that rewinds a live run. It reaches as far as the run has ever come, so it can also move forward again.
+// The slider that rewinds a live run. It ends at the latest step reached, so it can also move forward again.
 
 export class Timeline {
   /** @type {number | null} The step that the user has chosen, until the run is there. */
@@ -31,7 +31,7 @@ export class Timeline {
   }
 
   /**
-   * Forget the steps after a time, because the run goes another way from there.
+   * Forget the steps after a time, because the run diverges there.
    * @param {number} time
    */
   truncate(time) {

@@ -15,7 +15,7 @@ const PATIENCE = 10_000;
 const passes = (reply) => reply.finding?.grade === "RIGHT";
 
 export class Examiner {
-  /** @param {WorkerClient} first the worker of the page @param {function} busy gets the line at which an algorithm does not come back */
+  /** @param {WorkerClient} first the worker of the page @param {function} busy gets the line at which an algorithm is still running */
   constructor(first, busy) {
     Object.assign(this, { first, busy, helpers: null, replies: [] });
   }

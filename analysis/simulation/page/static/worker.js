@@ -1,6 +1,6 @@
 // @ts-check
-// Runs Python with one simulation. The first message brings the files of Python, because `sandbox.js` keeps this worker
-// off the network. Each further message is a command, and gets one reply.
+// Runs Python with one simulation. The first message contains Python's files, because `sandbox.js` keeps this worker
+// off the network. Each later message is a command, and gets one reply.
 
 /** Pyodide needs a URL for its files. Nothing is ever requested from it. */
 const BASE_URL = "file:///";

@@ -4,8 +4,8 @@
 
 import { startWorker } from "./sandbox.js";
 
-/** Milliseconds for which a command may go on after Stop. */
-const STOP_TIMEOUT = 1000;
+/** Milliseconds for which a command may keep running after Stop. */
+const STOP_TIMEOUT_MS = 1000;
 
 /** @typedef {Record<string, unknown>} Reply */
 
@@ -47,7 +47,7 @@ export class WorkerClient {
   }
 
   /** Stop the running command. If it does not return in time, restart the worker. */
-  stop(timeout = STOP_TIMEOUT) {
+  stop(timeout = STOP_TIMEOUT_MS) {
     const [running] = this.#queue;
 
     if (this.#state === "stuck") {
@@ -75,8 +75,8 @@ export class WorkerClient {
       event.preventDefault();
 
       // Another attempt to load would fail in the same way.
-      if (this.#state === "loading") this.#fail(event.message || "The browser has refused to start a worker");
-      else this.#restart({ refused: `Python has ended: ${event.message}.` });
+      if (this.#state === "loading") this.#fail(event.message || "The browser refused to start a worker");
+      else this.#restart({ refused: `Python crashed: ${event.message}.` });
     };
   }
 
