@@ -7,15 +7,6 @@ from loadbalancer.routing.latency import Clock
 PENALTY_SECONDS: Final = 30.0
 """How long a penalty applies after its last request, unless the replica has a success before."""
 
-MAX_PENALTY: Final = 8
-"""At most this many requests count. After an outage, the first replica to recover would else be flooded."""
-
-FAILING_STREAK: Final = 5
-"""A replica is failing once it has had this many failures without a success."""
-
-TRIAL_INTERVAL_SECONDS: Final = 2.0
-"""How long a failing replica comes last. It may then get a request, which shows whether it has recovered."""
-
 
 class Penalty:
     """The failed and abandoned requests of one replica since its last success."""
@@ -42,17 +33,15 @@ class Penalty:
 
     @property
     def load(self) -> int:
-        """The number of requests that still count as if they were in flight."""
-        return min(self._requests, MAX_PENALTY) if self._age < PENALTY_SECONDS else 0
+        """The number of requests, or 0 once the penalty has expired."""
+        return self._requests if self.age < PENALTY_SECONDS else 0
 
     @property
-    def is_failing(self) -> bool:
-        return self._failures >= FAILING_STREAK and self._age < PENALTY_SECONDS
+    def failures(self) -> int:
+        """The number of failures among them."""
+        return self._failures if self.age < PENALTY_SECONDS else 0
 
     @property
-    def comes_last(self) -> bool:
-        return self._failures >= FAILING_STREAK and self._age < TRIAL_INTERVAL_SECONDS
-
-    @property
-    def _age(self) -> float:
+    def age(self) -> float:
+        """The seconds since the last request."""
         return self._clock() - self._recorded_at

@@ -1,14 +1,33 @@
 """Steers requests away from a replica that does badly. Every policy that looks at the load asks here.
 
 Requests in flight are a misleading measure of load, because a replica that fails at once always looks idle.
-So a request that has ended badly goes on counting for a while, and a replica that fails everything comes
+So a request that has ended badly still counts for a while, and a replica that fails everything comes
 last. This needs no verdict: a replica is only compared with the others, and still serves if none does better.
+
+A rate-limited client or a broken page causes failures on all replicas. The *baseline* is the longest run of
+failures from which every replica has lately recovered, and only failures beyond it count.
 """
 
 from collections.abc import Callable, Collection, Sequence
 from operator import attrgetter
+from typing import Final
 
 from loadbalancer.routing.upstream import Upstream
+
+MAX_PENALTY: Final = 8
+"""At most this many requests count. After an outage, the first replica to recover would else be flooded."""
+
+FAILING_STREAK: Final = 5
+"""A replica is failing once it has had this many failures without a success."""
+
+TRIAL_INTERVAL_SECONDS: Final = 2.0
+"""How long a failing replica comes last. It may then get a request, which shows whether it has recovered."""
+
+MAX_BASELINE: Final = 32
+"""The highest baseline. Without a limit, a shared outage would turn steering off until it is forgotten."""
+
+BASELINE_SAMPLE: Final = 8
+"""The baseline comes from this many replicas, so that its cost does not grow with the fleet."""
 
 Choose = Callable[[str, Collection[Upstream]], Upstream | None]
 """A policy's own choice, with the arguments of `Policy.pick`."""
@@ -28,10 +47,14 @@ class Steering:
         """Return the number of requests that are in flight on an upstream, or count as if they were."""
         if upstream.penalty is None or not self.is_enabled:
             return upstream.in_flight
-        return upstream.in_flight + upstream.penalty.load
+
+        excused = min(upstream.penalty.failures, self._compute_baseline())
+        return upstream.in_flight + min(max(0, upstream.penalty.load - excused), MAX_PENALTY)
 
     def is_failing(self, upstream: Upstream) -> bool:
-        return upstream.penalty is not None and self.is_enabled and upstream.penalty.is_failing
+        if upstream.penalty is None or not self.is_enabled:
+            return False
+        return upstream.penalty.failures >= self._compute_baseline() + FAILING_STREAK
 
     def pick(self, choose: Choose, key: str, tried: Collection[Upstream]) -> Upstream | None:
         """Return what a policy chooses, but an upstream that comes last only if there is no other."""
@@ -45,4 +68,13 @@ class Steering:
         return choose(key, avoided)
 
     def _comes_last(self, upstream: Upstream) -> bool:
-        return upstream.penalty is not None and self.is_enabled and upstream.penalty.comes_last
+        is_recent = upstream.penalty is not None and upstream.penalty.age < TRIAL_INTERVAL_SECONDS
+        return is_recent and self.is_failing(upstream)
+
+    def _compute_baseline(self) -> int:
+        baseline = MAX_BASELINE
+        for upstream in self._upstreams[:BASELINE_SAMPLE]:
+            if upstream.past_penalty is None:
+                return 0
+            baseline = min(baseline, upstream.past_penalty.failures)
+        return baseline

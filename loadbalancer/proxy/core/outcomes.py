@@ -32,7 +32,7 @@ def record_status(upstream: Upstream, status: int, seconds: float, clock: Clock)
     if status >= 500 or status == TOO_MANY_REQUESTS:
         upstream.penalize(clock, is_failure=True)
     elif upstream.penalty is not None and upstream.penalty.is_ended_by_success(seconds):
-        upstream.penalty = None
+        upstream.end_penalty()
 
 
 def penalize_error(upstream: Upstream, error: UpstreamError, clock: Clock) -> None:

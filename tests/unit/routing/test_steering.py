@@ -6,8 +6,9 @@ from collections import Counter
 import pytest
 
 from loadbalancer.routing.keys import ClientKey, RandomKey
-from loadbalancer.routing.penalty import FAILING_STREAK, PENALTY_SECONDS, TRIAL_INTERVAL_SECONDS
+from loadbalancer.routing.penalty import PENALTY_SECONDS
 from loadbalancer.routing.snapshot import snapshot_maker
+from loadbalancer.routing.steering import FAILING_STREAK, MAX_BASELINE, TRIAL_INTERVAL_SECONDS
 from loadbalancer.routing.upstream import Upstream
 
 LOAD_AWARE = ["consistent-hash", "least-connections", "power-of-two", "peak-ewma", "prequal"]
@@ -26,6 +27,11 @@ class Rotation:
     def penalize(self, *numbers, times=FAILING_STREAK, is_failure=True):
         for number in numbers * times:
             self.upstreams[number].penalize(lambda: self.now, is_failure=is_failure)
+
+    def fail_and_recover(self, *numbers, times):
+        self.penalize(*numbers, times=times)
+        for number in numbers:
+            self.upstreams[number].end_penalty()
 
     def route(self, keys, *, overlap=False):
         numbers = []
@@ -80,6 +86,32 @@ def test_abandoned_request_counts_as_load_for_a_while(policy):
 
     rotation.now += PENALTY_SECONDS
     assert rotation.route(make_keys()).count(2) > 20
+
+
+@pytest.mark.parametrize("policy", LOAD_AWARE)
+@pytest.mark.parametrize("streak", [6, 1000])
+def test_only_failures_beyond_the_baseline_count(policy, streak):
+    rotation = Rotation(policy)
+    rotation.fail_and_recover(1, 2, 3, times=streak)
+    rotation.penalize(2, times=min(streak, MAX_BASELINE))
+    assert rotation.route(make_keys()).count(2) > 20
+
+    rotation.penalize(2)
+    assert 2 not in rotation.route(make_keys(), overlap=True)
+
+
+@pytest.mark.parametrize(
+    ("recovered", "seconds", "is_failure"),
+    [((2, 3), 0, True), ((1, 2, 3), PENALTY_SECONDS, True), ((1, 2, 3), 0, False)],
+    ids=["one replica never fails", "long ago", "abandoned"],
+)
+def test_baseline_excuses_only_recent_failures_that_all_replicas_share(recovered, seconds, is_failure):
+    rotation = Rotation()
+    rotation.fail_and_recover(*recovered, times=6)
+    rotation.now += seconds
+
+    rotation.penalize(2, times=1, is_failure=is_failure)
+    assert 2 not in rotation.route(make_keys())
 
 
 @pytest.mark.parametrize("policy", LOAD_AWARE)
