@@ -154,6 +154,6 @@ class Heartbeat:
 
     def _awaits_reconciler(self) -> bool:
         """Return whether the reconciler must be woken after every heartbeat. This is the case while the
-        instance is too busy to answer heartbeats, or is out of rotation in the `SIDELINED` phase.
+        instance is too busy to respond to heartbeats, or is out of rotation in the `SIDELINED` phase.
         """
         return self.instance.is_busy or self.instance.phase is InstancePhase.SIDELINED

@@ -5,7 +5,7 @@ from enum import StrEnum
 
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
-from loadbalancer.fleet.rules.unanswered_requests import count_answers, has_far_higher_odds
+from loadbalancer.fleet.rules.unanswered_requests import count_outcomes, has_far_higher_odds
 
 
 class ReplicaCondition(StrEnum):
@@ -23,7 +23,7 @@ class ReplicaCondition(StrEnum):
 def sample_unanswered(replicas: Iterable[Replica], now: float) -> None:
     """Bring `Instance.unanswered` up to date for all serving instances of a fleet."""
     samples = {
-        instance: count_answers(instance.upstream) - instance.unanswered.lifetime
+        instance: count_outcomes(instance.upstream) - instance.unanswered.lifetime
         for replica in replicas
         if (instance := replica.serving_instance) is not None and instance.upstream is not None
     }

@@ -196,7 +196,7 @@ def _may_extend_to(lines: Sequence[str], error: int, end: int) -> bool:
     """Return whether the line `error` starts an exception whose message may continue up to the line `end`."""
     has_trace = _list_python_frames(lines, error) or any(map(_STACK_TRACE_PATTERN.match, lines[end:]))
 
-    # A server logs its own shutdown as noise. Any other record shows that the program has gone on.
+    # A server logs its own shutdown as noise. Any other record shows that the program has continued.
     between = [line for line in lines[error + 1 : end + 1] if not _NOISE_PATTERN.search(line)]
     return bool(has_trace) and not any(map(_LOG_RECORD_PATTERN.match, between))
 

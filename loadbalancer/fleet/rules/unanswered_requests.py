@@ -34,7 +34,7 @@ LIKELIHOOD_RATIO = 1000.0
 """The likelihood ratio that is required to rule out chance."""
 
 
-def count_answers(upstream: Upstream) -> RequestOutcomes:
+def count_outcomes(upstream: Upstream) -> RequestOutcomes:
     """Return the numbers of successful and unanswered requests over an upstream's whole lifetime."""
     return RequestOutcomes(upstream.successes, upstream.work.stall.overdue)
 
@@ -69,7 +69,7 @@ class UnansweredHistory:
 
     @property
     def stands_out(self) -> bool:
-        """Whether the instance keeps leaving requests unanswered, while the others answer theirs."""
+        """Whether the instance keeps leaving requests unanswered, while the others complete theirs."""
         if not self.is_persistent:
             return False
         return leaves_more_unanswered(self.own + RequestOutcomes(ASSUMED_SUCCESSES), self.others)

@@ -34,7 +34,7 @@ class Attempt:
         self.stats = stats
         self._clock = service.accounting.clock
         self.started_at: float = self._clock()
-        self.has_stalled = False
+        self.has_failed_late = False
         """Whether the replica has responded with an error after a long wait."""
 
         self._route_table = session.context.route_table
@@ -160,7 +160,7 @@ class Attempt:
 
         # An application whose connection pool is exhausted often gives up before its client does.
         if status >= 500 and seconds >= STALL_SECONDS:
-            self.has_stalled = True
+            self.has_failed_late = True
             self._record_unanswered(is_overdue=False)
 
     def record_abandoned(self) -> None:

@@ -1,6 +1,6 @@
 """Hedged requests: a read that has waited too long is also sent to a second replica.
 
-The first attempt goes on unchanged. If the hedge gets a good response first, or the first attempt fails, that
+The first attempt keeps running. If the hedge gets a good response first, or the first attempt fails, that
 attempt ends, and the next one takes over the hedge's connection. So only one response ever reaches the
 client. See Dean and Barroso, "The Tail at Scale", 2013.
 """

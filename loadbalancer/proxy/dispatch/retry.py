@@ -11,7 +11,12 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from loadbalancer.errors import UpstreamClosedError, UpstreamError, UpstreamRefusedError
+from loadbalancer.errors import (
+    UpstreamClosedError,
+    UpstreamError,
+    UpstreamRefusedError,
+    UpstreamUnreachableError,
+)
 
 HEDGE_RATIO: Final = 0.02
 """Hedges that do not win may add this fraction to the requests."""
@@ -20,15 +25,20 @@ HEDGE_BURST: Final = 10.0
 """The number of hedges that can be saved up."""
 
 
-def can_retry(error: UpstreamError, *, idempotent: bool, is_body_replayable: bool) -> bool:
+def can_retry(
+    error: UpstreamError, *, idempotent: bool, is_body_replayable: bool, may_run_late: bool = False
+) -> bool:
     """Whether it is safe to resend a request after `error`.
 
     `is_body_replayable` says whether the part of the body that was already sent can be sent again.
+    `may_run_late` says whether it is harmless if the first replica still runs the request afterwards.
     """
     if not is_body_replayable:
         return False
     if isinstance(error, UpstreamRefusedError):
         return True
+    if isinstance(error, UpstreamUnreachableError) and not may_run_late:
+        return False
     return idempotent and isinstance(error, UpstreamClosedError)
 
 
@@ -114,5 +124,5 @@ class HedgeBudget:
         return True
 
     def refund(self) -> None:
-        """Give back a hedge that has won."""
+        """Give back a hedge that has won, or was not sent."""
         self._tokens += 1
