@@ -130,6 +130,11 @@ def succeed(project: Project, file: File, *, force: bool) -> Project:
     replaced = {}
     for name, old in project.services.items():
         table = merge(old, file[name], force=force)
+
+        # Removing a process type does not scale it, so a rollback brings it back with its last count.
+        has_workers = "process" in file[name] or "procfile" in file[name]
+        table = _copy_keys(table, file[name] if has_workers else old.table, [WORKER_COUNT])
+
         if any(map(is_part_of_version, list_edits(old.table, table) - PASSIVE_KEYS)):
             services[name] = Service(table, file[name])
             replaced[name] = old

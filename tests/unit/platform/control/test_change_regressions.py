@@ -285,3 +285,21 @@ async def test_deploy_has_the_pace_of_its_service_unless_it_names_one(world, bod
 
     record = world.lb.active.services["web"].desired.latest
     assert (record.bake, record.canary, record.batch) == (bake, 50, 2)
+
+
+@pytest.mark.parametrize("count", [0, 2])
+@scenario
+async def test_rollback_brings_a_removed_process_type_back_with_its_count(world, count):
+    async with run_machine(world, "image", ["web"], is_project=True) as machine:
+        without_workers = machine.file["web"]
+        with_workers = {**without_workers, "process": {"worker": {"command": "work"}}}
+        for table in ({**with_workers, "workers": count}, without_workers):
+            machine.set_table("web", table)
+            await machine.change("up")
+
+        await machine.roll_back("web")
+        assert len(world.controllers["web"].fleet.replica_set.workers) == count
+
+        machine.set_table("web", with_workers)
+        await machine.change("up")
+        assert len(world.controllers["web"].fleet.replica_set.workers) == 1
