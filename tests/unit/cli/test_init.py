@@ -379,6 +379,19 @@ def test_name_of_a_variable_is_no_part_of_a_path(arguments, path):
     assert guess_for(FLASK | {"db.py": f"connect(os.path.join({arguments}))"}).options["persist"] == [path]
 
 
+@pytest.mark.parametrize(
+    ("directory", "path"),
+    [
+        ('root / os.getenv("DATA")', "data.db"),
+        ('root / os.environ["DATA"]', "data.db"),
+        ('root / os.getenv("DATA", "var")', "var/data.db"),
+        ('Path("DATA")', "DATA/data.db"),
+    ],
+)
+def test_name_of_a_variable_is_no_directory_before_a_slash(directory, path):
+    assert guess_for(FLASK | {"db.py": f'connect({directory} / "data.db")'}).options["persist"] == [path]
+
+
 def test_unused_dockerfile_names_the_other_backend() -> None:
     guess = guess_service(write_files(Path.cwd(), {"Dockerfile": "FROM a"}), "process")
     assert_mentions(guess.notes[0], "--backend docker")
