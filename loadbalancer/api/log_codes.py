@@ -92,6 +92,7 @@ class LogCode(StrEnum):
     FOLDER_CLEANUP_FAILED = "folder_cleanup_failed"
     FOLDER_COPY_WARNING = "folder_copy_warning"
     FOLDER_CREATED = "folder_created"
+    START_COMPARING = "start_comparing"
     PAGE_CHECK_COMPARING = "page_check_comparing"
     PAGE_CHECK_WARNING = "page_check_warning"
     PERSISTENT_DATA_KEPT = "persistent_data_kept"

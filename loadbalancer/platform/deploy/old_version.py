@@ -1,8 +1,9 @@
-"""Starts the old version of a deployment if a page check needs it after a restart of the load balancer.
+"""Starts the old version of a deployment if the new one fails after a restart of the load balancer.
 
 A restart starts the new version first. That is quick, and the old options may be the reason for the restart.
-But if a page fails, only the old version can tell a broken edit from an outage. The web replicas then return
-to that version once, and the rollout continues from there like any other.
+But if a start or a page fails, only the old version can tell a broken edit from an outage. The replicas then
+return to that version. If it starts, the rollout continues from there like any other. If it does not, they
+try the new version again, so they alternate for as long as neither starts.
 """
 
 import asyncio
@@ -11,67 +12,121 @@ import structlog
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceVersion
+from loadbalancer.fleet.model.instance import InstancePhase
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
+
+MAX_RETRY_SECONDS = 5.0
+"""The longest backoff after both versions have failed. The usual one grows twice in each round."""
 
 log = structlog.get_logger(__name__)
 
 
 class OldVersionStarter:
-    """Gives the old version of one deployment a single attempt to start."""
+    """Lets the old version of one deployment show whether it does any better than the new one."""
 
     def __init__(self, replica_set: ReplicaSet, old: ServiceVersion, new: ServiceVersion) -> None:
         self._replica_set = replica_set
         self._old = old
         self._new = new
 
+        self._served = {replica for replica in replica_set.all_members() if replica.serving_instance}
+        """The replicas that have been up since the restart, in either version."""
+        self._returned: set[Replica] = set()
+        """The replicas that are trying the old version."""
+
         self._is_requested = False
-        self._returned: list[Replica] | None = None
+        self._has_started_for_check = False
         self._finished = asyncio.Event()
 
+    async def step(self) -> bool:
+        """Start the old version if the page check has asked for it. Return whether the rollout must wait."""
+        if self.is_check_waiting and not self._has_started_for_check:
+            await self._start_for_check()
+
+        # Beside a serving version with other request settings, an instance gets no further than being ready.
+        is_serving = any(replica.serving_instance for replica in self._replica_set.members())
+        for replica in list(self._returned):
+            is_ready = any(instance.phase is InstancePhase.READY for instance in replica.instances)
+            if replica.serving_instance or (is_serving and is_ready):
+                self.record_up(replica)
+
+        return any(replica.should_run for replica in self._returned)
+
+    # Failed starts
+
+    def record_up(self, replica: Replica) -> None:
+        self._served.add(replica)
+        self._returned.discard(replica)
+
+    def excuse_failure(self, replica: Replica) -> bool:
+        """Choose the next version of a replica that has gone down. Return False if the rollout has to judge
+        the failure instead. The caller must hold the replica set's lock.
+        """
+        if replica in self._returned:
+            retry_at = min(replica.next_start_at, asyncio.get_running_loop().time() + MAX_RETRY_SECONDS)
+            self._returned.remove(replica)
+            self._replica_set.set_target(replica, self._new)
+            replica.delay_start(retry_at)
+            return True
+
+        # A worker may count as up before it finds its database missing, so the web replicas decide first.
+        web = self._replica_set.members()
+        if replica.is_worker and web and self._served.isdisjoint(web):
+            self._served.discard(replica)
+            return True
+
+        # An old version that was up only briefly has proved nothing.
+        if replica.failed_version.number != self._new.number:
+            self._served.discard(replica)
+            return False
+
+        if replica in self._served or replica.identity.process not in self._old.spec.process_types:
+            return False
+
+        log.info(
+            "the new version does not start; starting the old version to compare",
+            code=LogCode.START_COMPARING,
+            replica=replica.hostname,
+            version=self._old.number,
+        )
+        self._return_to_old(replica)
+        return True
+
+    def _return_to_old(self, replica: Replica) -> None:
+        self._returned.add(replica)
+        self._replica_set.set_target(replica, self._old)
+
+    # Failed pages
+
     @property
-    def is_pending(self) -> bool:
-        """Whether the rollout must wait for the old version."""
+    def is_check_waiting(self) -> bool:
+        """Whether the page check has asked for the old version, and waits for `finish`."""
         return self._is_requested and not self._finished.is_set()
 
     async def request(self) -> bool:
-        """Ask for the attempt, and wait for its end. Return False if it had already ended.
+        """Give the old version a single attempt, and wait for its end. Return False if it had already ended.
 
         The instance that is being checked normally makes way for the old version, which cancels this call.
         """
-        if self._finished.is_set():
+        if self._finished.is_set() or not self._old.spec.has_web:
             return False
 
         self._is_requested = True
         await self._finished.wait()
         return True
 
-    async def step(self) -> bool:
-        """Advance the attempt, and return whether the old version serves or has failed on every replica."""
+    async def _start_for_check(self) -> None:
+        log.info(
+            "a page of the new version fails; starting the old version to compare",
+            code=LogCode.PAGE_CHECK_COMPARING,
+            version=self._old.number,
+        )
         async with self._replica_set.lock.write():
-            if self._returned is None:
-                log.info(
-                    "a page of the new version fails; starting the old version to compare",
-                    code=LogCode.PAGE_CHECK_COMPARING,
-                    version=self._old.number,
-                )
-                self._returned = self._replica_set.members()
-                self._set_targets(self._returned, self._old)
-
-            replicas = [replica for replica in self._returned if replica.should_run]
-            if any(replica.serving_instance for replica in replicas):
-                return True
-            if not all(replica.failure for replica in replicas):
-                return False
-
-            # The rollout would wait for a second failure, while nothing serves.
-            self._set_targets(replicas, self._new)
-            return True
+            self._has_started_for_check = True
+            for replica in self._replica_set.members():
+                self._return_to_old(replica)
 
     def finish(self) -> None:
-        """Let the page check and the rollout continue."""
+        """Let the page check continue."""
         self._finished.set()
-
-    def _set_targets(self, replicas: list[Replica], version: ServiceVersion) -> None:
-        for replica in replicas:
-            self._replica_set.set_target(replica, version)

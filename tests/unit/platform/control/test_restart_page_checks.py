@@ -1,6 +1,5 @@
 """A restart with an edit compares failing pages with the old version, as a deployment does."""
 
-import signal
 from unittest import mock
 
 import pytest
@@ -104,7 +103,7 @@ async def test_edit_is_deployed_after_one_failed_start_of_the_old_version(world,
 
 @layouts
 @scenario
-async def test_sighup_deploys_an_edit_that_could_not_start_without_the_database(world, keys):
+async def test_edit_stays_while_no_version_passes_a_heartbeat(world, keys):
     await start(world, start_timeout=5, **keys)
 
     world.engines["web"].never_ready = lambda _: True
@@ -113,9 +112,8 @@ async def test_sighup_deploys_an_edit_that_could_not_start_without_the_database(
 
     # The database is back, and refuses the old password.
     world.engines["web"].never_ready = lambda container: container.version.number == 1
-    world.lb.signal(signal.SIGHUP)
 
-    await wait_until(lambda: list_routed_versions(world), within=30)
+    await wait_until(lambda: list_routed_versions(world), within=50)
     await world.settle()
     assert set(world.running_images()["web"]) == {"web:2"}
 
