@@ -25,7 +25,9 @@ DATA_PATH_TESTS += $(wildcard $(patsubst %,tests/e2e/*/test_%.py,$(DATA_PATH_TOP
 # The tests of the compiled build run beside it, so that they do not import the sources.
 FILES_FOR_TESTS := server analysis tests tools pyproject.toml
 # uv installs much faster than pip. If it is not on the PATH, it is installed into the virtual environment first.
-UV     := $(or $(shell command -v uv),$(BIN)/uv)
+# Its absolute path would not do, because make splits a path at spaces.
+LOCAL_UV := $(shell uv=$$(command -v uv) && [ ! "$$uv" -ef $(BIN)/uv ] || echo $(BIN)/uv)
+UV     := $(or $(LOCAL_UV),uv)
 INSTALL := $(UV) pip install --quiet --python $(BIN)/python
 # The lock files are complete, so no dependencies are resolved.
 SYNC   := $(INSTALL) --no-deps
@@ -107,7 +109,7 @@ test-unlocked: test-newest test-lowest ## install without the lock files, and te
 # The newest installation is compiled, as pip does by default, unless LOADBALANCER_COMPILE is 0.
 test-newest: UNLOCKED = LOADBALANCER_COMPILE=$(or $(LOADBALANCER_COMPILE),1) UV_PYTHON="$(NEWEST_PYTHON)" UV_RESOLUTION=highest
 test-lowest: UNLOCKED = LOADBALANCER_COMPILE=0 UV_PYTHON="$(OLDEST_PYTHON)" UV_RESOLUTION=lowest-direct
-test-newest test-lowest: | $(UV)
+test-newest test-lowest: | $(LOCAL_UV)
 	$(UNLOCKED) UV="$(UV)" sh tools/test-unlocked.sh build/$@ $(ARGS)
 
 compiled: compile test-compiled ## compile the data path and run its tests (needs a C compiler)
@@ -204,7 +206,7 @@ $(BIN)/uv: $(VENV)/.created
 	@[ -x $@ ] || $(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes -r requirements/uv.lock
 	@touch $@
 
-$(VENV)/.installed: requirements/build.lock requirements/runtime.lock server/requirements.txt pyproject.toml $(VENV)/.created | $(UV)
+$(VENV)/.installed: requirements/build.lock requirements/runtime.lock server/requirements.txt pyproject.toml $(VENV)/.created | $(LOCAL_UV)
 	@$(SYNC) --require-hashes -r requirements/build.lock -r requirements/runtime.lock
 	@$(SYNC) --no-build-isolation --editable .
 	@$(INSTALL) --constraint requirements/server.lock -r server/requirements.txt
@@ -219,7 +221,7 @@ $(VENV)/.installed-dev: requirements/dev.lock $(VENV)/.installed-server
 	@$(SYNC) --require-hashes -r requirements/dev.lock
 	@touch $@
 
-$(DOCS_VENV)/.installed: requirements/docs.lock $(VENV)/.created | $(UV)
+$(DOCS_VENV)/.installed: requirements/docs.lock $(VENV)/.created | $(LOCAL_UV)
 	@rm -rf $(DOCS_VENV)
 	@$(UV) venv --quiet --no-project --python $(BIN)/python $(DOCS_VENV)
 	@$(UV) pip install --quiet --python $(DOCS_VENV) --no-deps --require-hashes -r requirements/docs.lock

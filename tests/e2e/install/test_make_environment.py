@@ -152,3 +152,19 @@ def test_failure_names_the_command_that_helps(
     assert result.returncode != 0
     assert command in result.stderr
     assert not (machine.home / ".venv").exists()
+
+
+@pytest.mark.parametrize("folder", ["my tools", "my clone/.venv/bin"])
+def test_path_of_uv_may_have_a_space(tmp_path, folder):
+    clone = tmp_path / "my clone"
+    clone.mkdir()
+    for name in ("Makefile", "pyproject.toml", "requirements", "server", "tests"):
+        (clone / name).symlink_to(ROOT / name)
+
+    (tmp_path / folder).mkdir(parents=True)
+    (tmp_path / folder / "uv").touch(0o755)
+    env = {"PATH": f"{tmp_path / folder}:{os.environ['PATH']}"}
+    result = subprocess.run(["make", "--dry-run", "run"], cwd=clone, env=env, capture_output=True, text=True)
+
+    assert result.returncode == 0, result.stderr
+    assert f"{folder}/uv" not in result.stdout
