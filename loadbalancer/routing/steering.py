@@ -5,13 +5,14 @@ So a request that has ended badly still counts for a while, and a replica that f
 last. This needs no verdict: a replica is only compared with the others, and still serves if none does better.
 
 A rate-limited client or a broken page causes failures on all replicas. The *baseline* is the longest run of
-failures from which every replica has lately recovered, and only failures beyond it count.
+failures from which every working replica has lately recovered, and only failures beyond it count.
 """
 
 from collections.abc import Callable, Collection, Sequence
 from operator import attrgetter
 from typing import Final
 
+from loadbalancer.routing.penalty import Penalty
 from loadbalancer.routing.upstream import Upstream
 
 MAX_PENALTY: Final = 8
@@ -48,8 +49,8 @@ class Steering:
         if upstream.penalty is None or not self.is_enabled:
             return upstream.in_flight
 
-        excused = min(upstream.penalty.failures, self._compute_baseline())
-        return upstream.in_flight + min(max(0, upstream.penalty.load - excused), MAX_PENALTY)
+        load = upstream.penalty.load - self._count_excused(upstream.penalty)
+        return upstream.in_flight + min(max(0, load), MAX_PENALTY)
 
     def is_failing(self, upstream: Upstream) -> bool:
         if upstream.penalty is None or not self.is_enabled:
@@ -71,10 +72,21 @@ class Steering:
         is_recent = upstream.penalty is not None and upstream.penalty.age < TRIAL_INTERVAL_SECONDS
         return is_recent and self.is_failing(upstream)
 
+    def _count_excused(self, penalty: Penalty) -> int:
+        """Return how many failures of a penalty do not count as load."""
+        baseline = self._compute_baseline()
+
+        # Where all replicas fail now and then, a longer run may be bad luck, so the replica gets another try.
+        if baseline and penalty.age >= TRIAL_INTERVAL_SECONDS:
+            return penalty.failures
+        return min(penalty.failures, baseline)
+
     def _compute_baseline(self) -> int:
-        baseline = MAX_BASELINE
+        runs = []
         for upstream in self._upstreams[:BASELINE_SAMPLE]:
-            if upstream.past_penalty is None:
+            # A replica that still has its penalty may have had no chance to recover, and is left out.
+            if upstream.past_penalty is not None and (failures := upstream.past_penalty.failures):
+                runs.append(min(failures, MAX_BASELINE))
+            elif upstream.penalty is None:
                 return 0
-            baseline = min(baseline, upstream.past_penalty.failures)
-        return baseline
+        return min(runs, default=0)

@@ -155,6 +155,9 @@ class Attempt:
     # Evidence about the replica
 
     def record_response(self, status: int) -> None:
+        if status >= 500 and self.retry_state.may_cause_failures:
+            return
+
         seconds = self.seconds
         record_status(self.upstream, status, seconds, self.session.context.time)
 

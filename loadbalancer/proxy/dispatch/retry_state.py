@@ -6,7 +6,7 @@ import asyncio
 import zlib
 from collections.abc import Collection, Sequence
 
-from loadbalancer.errors import UpstreamError
+from loadbalancer.errors import UpstreamClosedError, UpstreamError
 from loadbalancer.proxy.message.raw_head import get_header_values
 from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.routing.keys import ClientKey, RandomKey
@@ -94,6 +94,19 @@ class RetryState:
     def has_affinity(self) -> bool:
         """Whether a session or a key ties the request to a replica, which may hold state for it."""
         return bool(self.cookies) or isinstance(self.key, ClientKey)
+
+    @property
+    def may_cause_failures(self) -> bool:
+        """Whether a replica has accepted the request and failed, so that the request itself may be at fault.
+
+        A second such failure does not count against its replica. A replica that steering avoids gets little
+        but retries, so one broken page would keep up its penalty and get it ejected.
+        """
+        return self.held_response is not None or self.saw_close
+
+    def explains(self, error: UpstreamError) -> bool:
+        """Return whether the request itself may have caused `error`. See `may_cause_failures`."""
+        return self.may_cause_failures and isinstance(error, UpstreamClosedError)
 
     def compute_stall_key(self, head: bytes) -> int:
         """Return the request's key for `Stall`, which is the same in every proxy process."""

@@ -18,7 +18,7 @@ QUICK = (0.02, 200)
 
 
 class Site:
-    """`behave(is_suspect, path)` returns the delay and the status of a replica's response."""
+    """`behave(is_suspect, path)` returns the delay and the status of a response. None closes instead."""
 
     def __init__(self, fleet, recorder, rig, behave):
         self.fleet, self.rig, self.behave = fleet, rig, behave
@@ -40,7 +40,9 @@ class Site:
 
     def respond(self, upstream, wire, request):
         delay, status = self.behave(upstream is self.suspect, request.split()[1].decode())
-        if delay < math.inf:
+        if status is None:
+            asyncio.get_running_loop().call_later(delay, wire.disconnect)
+        elif delay < math.inf:
             reply = response(status, upstream.hostname.encode())
             asyncio.get_running_loop().call_later(delay, lambda: wire.open and wire.send(reply))
 

@@ -46,3 +46,32 @@ async def test_failing_page_leaves_the_load_of_slow_pages_even():
 
         assert (await visits)[0] == 0
         assert peak <= 20, "twice the mean"
+
+
+@pytest.mark.parametrize("status", [500, None], ids=["error", "closed connection"])
+def test_retries_of_a_broken_page_eject_and_starve_no_replica(status):
+    def behave(_, path):
+        return (0.001, status) if path == "/bad" else (0.01, 200)
+
+    async def body():
+        async with running_site(behave, proxy={"retry_on": (500,)}) as site:
+            await asyncio.gather(site.visit(40, rate=4), site.visit(40, ["/bad"], rate=2))
+
+            assert site.events("ejected") == []
+            assert sum(upstream.failures for upstream in site.fleet.snapshot.upstreams) == 80
+            assert min(upstream.successes for upstream in site.fleet.snapshot.upstreams) >= 20
+
+    run(body())
+
+
+@pytest.mark.parametrize("status", [500, 429])
+def test_broken_page_does_not_hide_a_failing_replica(status):
+    def behave(is_suspect, path):
+        return (0.001, status) if is_suspect or path == "/bad" else (0.3, 200)
+
+    async def body():
+        async with running_site(behave) as site:
+            failed, _ = await asyncio.gather(site.visit(20, rate=15), site.visit(20, ["/bad"], rate=3))
+            assert failed <= 20, "without steering, it would fail at least 100"
+
+    run(body())

@@ -139,7 +139,7 @@ async def test_failures_after_stale_connection_count() -> None:
         await dispatch_with_outcomes(
             FakePublisher(one), UpstreamStaleError, UpstreamStaleError, UpstreamClosedError
         )
-    assert one.consecutive_failures == 2
+    assert one.consecutive_failures == 1, "the second close may be the fault of the request"
     source = FakePublisher(make_upstream(1), make_upstream(2), make_upstream(3))
     with pytest.raises(UpstreamClosedError):
         await dispatch_with_outcomes(source, UpstreamStaleError, UpstreamClosedError, UpstreamClosedError)

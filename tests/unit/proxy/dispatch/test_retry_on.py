@@ -33,7 +33,7 @@ async def test_request_tries_one_more_replica(lane, status):
         await respond(rig, response(status, b"other"))
         assert client.written.startswith(b"HTTP/1.1 %d" % status)
         assert client.written.endswith(b"\r\n\r\nother")
-        assert [upstream.failures for upstream in rig.upstreams] == [1, status == 503, 0]
+        assert [upstream.failures for upstream in rig.upstreams] == [1, 0, 0]
         assert rig.server.accounting.metrics.counters.retries == {"status": 1}
         client.disconnect()
 
