@@ -224,6 +224,13 @@ def plan_exhaustive_trials(
         )
     if algorithm.is_seed_only and not settings.exercise:
         raise click.UsageError(f"{algorithm.name} controls its own world, so it needs a search of seeds")
+
+    if settings.exercise:
+        advice = "--complete does not grade an exercise; leave it out to run the exercise's own trials"
+        if not settings.script:
+            raise click.UsageError(advice)
+        click.echo(f"warning: {advice}", err=True)
+
     if settings.script:
         return [trials.Trial(settings, allow=allow, effort=effort)]
     if worlds := trials.small_world_trials(settings, algorithm, effort):

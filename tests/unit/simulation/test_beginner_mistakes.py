@@ -71,6 +71,15 @@ def test_exhaustive_search_needs_no_read_that_is_untried_or_unchecked(simulate, 
     assert simulate(PRIMARY.replace('"n1", Get', '"n0", Get'), "--complete", *options).exit_code == 0
 
 
+@pytest.mark.wording
+@pytest.mark.parametrize(("script", "exit_code"), [([], 2), (["--script=n1:write,n1:read"], 0)])
+def test_exhaustive_search_says_that_it_grades_no_exercise(simulate, script, exit_code):
+    result = simulate(PRIMARY, "--exercise=copies", "--complete", *script)
+
+    assert result.exit_code == exit_code
+    assert "does not grade" in result.stderr
+
+
 @pytest.mark.parametrize("role", ["reader", "writer"])
 def test_operation_that_nobody_tries_need_not_succeed(simulate, role):
     assert simulate(PRIMARY, "--roles", role).exit_code == 0
