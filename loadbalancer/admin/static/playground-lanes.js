@@ -19,6 +19,7 @@ import { showBadge, showHeartbeats } from "./replica-health.js";
  * @property {Result[]} recent - the results of the last few seconds
  * @property {import("./playground-chart.js").Mark[]} marks
  * @property {number} now
+ * @property {boolean} isSending
  * @property {boolean} hasAffinity - whether the policy keeps users in place, so that a move deserves an animation
  */
 
@@ -48,11 +49,11 @@ export function formatMean(results) {
  * @param {string} hostname
  * @param {Scene} scene
  */
-function explainNoResponses(hostname, { recent, faults }) {
-  if (!recent.length) return "no traffic from the playground";
+function explainNoResponses(hostname, { recent, faults, isSending }) {
+  if (!isSending) return "no traffic from the playground";
 
   const isAvoided = faults.some((entry) => entry.hostname === hostname && entry.fault === "fail" && entry.has_penalty);
-  return isAvoided ? "avoided, because its last request failed" : "no responses";
+  return isAvoided && recent.length ? "avoided, because its last request failed" : "no responses";
 }
 
 class Lane {

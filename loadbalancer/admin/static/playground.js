@@ -124,6 +124,7 @@ export class Playground {
       marks: this.#marks,
       recent,
       now,
+      isSending: poll.sending,
       hasAffinity: poll.policy === "consistent-hash",
     });
 
