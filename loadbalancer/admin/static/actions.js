@@ -14,7 +14,7 @@ const names = (hint) => ({ name: "hostnames", label: "Hostnames", hint });
 
 /** Build the body of an add or remove request. The count is at least the number of hostnames. */
 function toMembershipRequest({ n, hostnames }) {
-  const list = hostnames.split(/[\s,]+/).filter(Boolean);
+  const list = hostnames.split(",").map((name) => name.trim()).filter(Boolean);
   return { n: Math.max(Number(n), list.length), hostnames: list };
 }
 
