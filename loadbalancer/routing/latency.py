@@ -74,6 +74,11 @@ class PeakEwma:
         """The estimated latency in seconds, or 0 before the first response."""
         return self._cost * math.exp((self._updated_at - self._clock()) / DECAY)
 
+    @property
+    def undecayed_seconds(self) -> float:
+        """The estimate as it was after the last response."""
+        return self._cost
+
     def observe(self, seconds: float, in_flight: int, *, failed: bool) -> None:
         now = self._clock()
         weight = math.exp((self._updated_at - now) / SETTLING)

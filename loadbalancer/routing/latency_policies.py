@@ -84,13 +84,21 @@ class PeakEwmaChoice:
         first, second = draw_two(self._upstreams, tried, self._rng)
         if first is None or second is None:
             return first
-        return first if self._cost(first) <= self._cost(second) else second
+        return first if self._cost(first, second) <= self._cost(second, first) else second
 
-    def _cost(self, upstream: Upstream) -> float:
-        seconds = self._latencies[upstream].seconds
+    def _cost(self, upstream: Upstream, other: Upstream) -> float:
         load = self._steering.get_load(upstream)
-        if seconds == 0 and load:
+        if not load:
+            return self._latencies[upstream].seconds
+
+        # The decay gives an idle upstream another try. It would make a stuck one look ever faster.
+        seconds = self._latencies[upstream].undecayed_seconds
+        if seconds == 0:
             return UNKNOWN + load
+
+        # An upstream with a penalty gains nothing from the speed that it had before.
+        if load > upstream.in_flight:
+            seconds = max(seconds, self._latencies[other].seconds)
         return seconds * (load + 1)
 
 

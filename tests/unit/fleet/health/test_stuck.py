@@ -11,7 +11,10 @@ from loadbalancer.fleet.health.probe import HeartbeatNotReady
 from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from loadbalancer.fleet.rules.stuck_detection import count_futile_restarts, seems_stuck
+from loadbalancer.platform.service.event_recorder import EventRecorder
 from loadbalancer.proxy.dispatch.sticky import compute_cookie_value
+from loadbalancer.telemetry.event_stream import EventStream
+from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.fleet.fakes import FakeBackend, advance_time, now, run, scenario
 from tests.support.fleet.site import NEVER, QUICK, running_site
 
@@ -37,10 +40,15 @@ def stuck(is_suspect, path):
 def test_stuck_replica_is_restarted(options):
     async def body():
         async with running_site(stuck, **options) as site:
+            metrics = ServiceMetrics()
+            site.fleet.replica_set.observers.append(EventRecorder(EventStream(), metrics))
+
             assert await site.visit(300, rate=2) <= 12
             assert set(site.events("ejected")) == {"Server-2"}
             assert site.events("replaced") == ["Server-2"]
             assert site.fleet.replica_set.get_member("Server-2").reason.code is ReasonCode.STUCK
+            assert site.fleet.replica_set.get_member("Server-2").restarts == 1
+            assert metrics.registry.get_sample_value("lb_replacements_total") == 1
             assert await site.visit(5) == 0
 
     run(body())
@@ -274,3 +282,14 @@ async def test_eject_after_0_turns_the_detection_off():
 def test_suspicion(own, keys, others, expected):
     rest = [RequestOutcomes(*counts) for counts in others]
     assert seems_stuck(RequestOutcomes(*own), keys, rest, 5) is expected
+
+
+@pytest.mark.parametrize("patience", [3, 50])
+def test_peak_ewma_does_not_take_silence_for_speed(patience):
+    async def body():
+        async with running_site(lambda *_: QUICK, "peak-ewma") as site:
+            await site.visit(5, patience=0.1)
+            site.behave = stuck
+            assert await site.visit(30, method="POST", patience=patience) <= 2
+
+    run(body())

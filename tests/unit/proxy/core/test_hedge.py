@@ -158,3 +158,17 @@ def test_budget_limits_only_hedges_that_lose(wins, expected):
         if wins:
             budget.refund()
     assert hedges == pytest.approx(expected, abs=1)
+
+
+@pytest.mark.parametrize("is_on_probation", [False, True])
+def test_only_probation_hedges_without_a_budget(is_on_probation):
+    def spend_budget(rig):
+        rig.upstreams[FIRST].work.stall.set_timeout(float(is_on_probation))
+        for _ in range(int(HEDGE_BURST)):
+            rig.service.dispatcher.hedge_budget.withdraw()
+
+    async def body():
+        async with waiting_request(prepare=spend_budget) as (rig, _):
+            assert len(rig.upstream_transports) == 1 + is_on_probation
+
+    run(body())
