@@ -96,7 +96,7 @@ class PeakEwmaChoice:
         if seconds == 0:
             return UNKNOWN + load
 
-        # An upstream with a penalty gains nothing from the speed that it had before.
+        # Load beyond the requests in flight is a penalty. Such an upstream never counts as the faster one.
         if load > upstream.in_flight:
             seconds = max(seconds, self._latencies[other].seconds)
         return seconds * (load + 1)

@@ -33,15 +33,15 @@ class Penalty:
 
     @property
     def load(self) -> int:
-        """The number of requests, or 0 once the penalty has expired."""
+        """The number of recorded requests, or 0 once the penalty has expired."""
         return self._requests if self.age < PENALTY_SECONDS else 0
 
     @property
     def failures(self) -> int:
-        """The number of failures among them."""
+        """The number of recorded failures, or 0 once the penalty has expired."""
         return self._failures if self.age < PENALTY_SECONDS else 0
 
     @property
     def age(self) -> float:
-        """The seconds since the last request."""
+        """The seconds since a request was last recorded."""
         return self._clock() - self._recorded_at

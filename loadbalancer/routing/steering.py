@@ -19,7 +19,7 @@ MAX_PENALTY: Final = 8
 """At most this many requests count. After an outage, the first replica to recover would else be flooded."""
 
 FAILING_STREAK: Final = 5
-"""A replica is failing once it has had this many failures without a success."""
+"""A replica is failing once it has had this many failures beyond the baseline, without a success."""
 
 TRIAL_INTERVAL_SECONDS: Final = 2.0
 """How long a failing replica comes last. It may then get a request, which shows whether it has recovered."""

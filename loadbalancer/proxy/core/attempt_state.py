@@ -155,7 +155,7 @@ class Attempt:
     # Evidence about the replica
 
     def record_response(self, status: int) -> None:
-        if status >= 500 and self.retry_state.may_cause_failures:
+        if status >= 500 and self.retry_state.has_failed_on_replica:
             return
 
         seconds = self.seconds

@@ -96,17 +96,17 @@ class RetryState:
         return bool(self.cookies) or isinstance(self.key, ClientKey)
 
     @property
-    def may_cause_failures(self) -> bool:
+    def has_failed_on_replica(self) -> bool:
         """Whether a replica has accepted the request and failed, so that the request itself may be at fault.
 
-        A second such failure does not count against its replica. A replica that steering avoids gets little
-        but retries, so one broken page would keep up its penalty and get it ejected.
+        A second such failure does not count against its replica. If steering avoids a replica, most of its
+        requests are retries, so one broken page would renew that replica's penalty and get it ejected.
         """
         return self.held_response is not None or self.saw_close
 
-    def explains(self, error: UpstreamError) -> bool:
-        """Return whether the request itself may have caused `error`. See `may_cause_failures`."""
-        return self.may_cause_failures and isinstance(error, UpstreamClosedError)
+    def may_have_caused(self, error: UpstreamError) -> bool:
+        """Return whether the request itself may have caused `error`. See `has_failed_on_replica`."""
+        return self.has_failed_on_replica and isinstance(error, UpstreamClosedError)
 
     def compute_stall_key(self, head: bytes) -> int:
         """Return the request's key for `Stall`, which is the same in every proxy process."""
