@@ -15,6 +15,7 @@ from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.instance import InstancePhase
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.rules.reason_codes import Reason
 
 MAX_RETRY_SECONDS = 5.0
 """The longest backoff after both versions have failed. The usual one grows twice in each round."""
@@ -34,6 +35,8 @@ class OldVersionStarter:
         """The replicas that have been up since the restart, in either version."""
         self._returned: set[Replica] = set()
         """The replicas that are trying the old version."""
+        self._new_failures: dict[Replica, Reason] = {}
+        """Why each of them could not start the new version."""
 
         self._is_requested = False
         self._has_started_for_check = False
@@ -68,6 +71,10 @@ class OldVersionStarter:
             self._returned.remove(replica)
             self._replica_set.set_target(replica, self._new)
             replica.delay_start(retry_at)
+
+            # The replica shows the new version's number again, so it must not show the old version's error.
+            if failure := self._new_failures.pop(replica, None):
+                replica.explain(failure.wrap(suffix=f"; version {self._old.number} did not start either"))
             return True
 
         # A worker may count as up before it finds its database missing, so the web replicas decide first.
@@ -90,6 +97,7 @@ class OldVersionStarter:
             replica=replica.hostname,
             version=self._old.number,
         )
+        self._new_failures[replica] = Reason.from_source(replica.reason or "")
         self._return_to_old(replica)
         return True
 

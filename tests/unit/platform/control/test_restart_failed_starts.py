@@ -32,7 +32,7 @@ def require_database(world):
 
     def connect(container):
         if container.id in engine.running and container.version.number not in accepted:
-            engine.terminate(container, "exited with code 1")
+            engine.terminate(container, f"exited with code {container.version.number}")
 
     def create_and_connect(*args, **options):
         container = create(*args, **options)
@@ -102,6 +102,17 @@ async def test_user_can_abort_while_no_version_starts(world):
     await world.call("DELETE", "/shop/deploy")
     accepted.update({1, 2})
     await expect_version(world, 1)
+    assert "apply --force FILE" in str(await world.admin_request("GET", "/lb/status"))
+
+
+@scenario
+async def test_replica_shows_the_error_of_the_edit(world):
+    await restart_without_database(world, LAYOUTS["one"])
+    (replica,) = world.controllers["shop"].fleet.replica_set.members()
+
+    await wait_until(lambda: replica.down_count == 6, within=30)
+    assert replica.version.number == 2
+    assert "code 2; version 1 did not start either" in replica.display_reason
 
 
 @scenario
