@@ -113,7 +113,8 @@ export class Playground {
     panel.hidden = poll === null;
     if (poll === null || document.hidden || panel.classList.contains("folded")) return;
 
-    const now = this.#now();
+    // The results are known only up to the last poll. With a later time, a delayed poll would look like an outage.
+    const now = poll.session ? poll.now : this.#now();
     const recent = this.#results.filter((result) => result.ended_at > now - RECENT_SECONDS);
     this.#lanes.show({
       replicas: [...this.fleet.replicas.values()].sort((a, b) => a.number - b.number),
