@@ -15,6 +15,7 @@ The modules, in reading order:
 - `report`: generates the report page from experiment results.
 - `bounded_loads`: the section of the report that compares hashing with and without bounded loads.
 - `coursework_results`: the request distributions that the coursework published.
+- `deprecated`: released names that nothing uses any more.
 """
 
 import shlex

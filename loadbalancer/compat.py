@@ -14,7 +14,7 @@ import os
 import sys
 import warnings
 from importlib import import_module
-from importlib.machinery import ModuleSpec, PathFinder
+from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder
 
 TYPE_CHECKING = False  # Importing `typing` would delay the early bind of the listening port.
 if TYPE_CHECKING:
@@ -58,6 +58,12 @@ class RenamedModuleFinder:
     def add_old_names(self, module: ModuleType) -> None:
         """Give a module a `__getattr__` (PEP 562) that resolves the names that it used to have."""
         vars(module).setdefault("__getattr__", lambda name: self._resolve(module, name))
+
+    def add_old_names_to_loaded_modules(self) -> None:
+        """Call `add_old_names` for every module of the package that has been imported."""
+        for name, module in list(sys.modules.items()):
+            if name.startswith(self._prefix) and module is not None:
+                self.add_old_names(module)
 
     def new_module_name(self, name: str) -> str:
         """Return the current name of a module."""
@@ -106,6 +112,10 @@ class _Loader:
         else:
             _warn(module.__name__, self._finder.new_module_name(module.__name__), stacklevel=3)
         self._finder.add_old_names(module)
+
+        # The modules that mypyc has compiled load each other directly, without asking any finder.
+        if isinstance(self._loader, ExtensionFileLoader):
+            self._finder.add_old_names_to_loaded_modules()
 
 
 def _has_submodule(module: ModuleType, name: str) -> bool:

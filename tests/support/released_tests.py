@@ -14,6 +14,7 @@ from tests.support.releases import (
     BEFORE_GLOBAL_STATE,
     WITH_BACKUPS,
     WITH_DATA_BACKUPS,
+    WITH_HEDGING,
     WITH_LIVE_BACKUPS,
     WITH_MIDDLEWARE,
     WITH_PROBATION,
@@ -34,6 +35,7 @@ TUTORIAL_TESTS = {
         WITH_DATA_BACKUPS: "tests/docker/test_django_tutorial.py",
         WITH_LIVE_BACKUPS: "tests/docker/test_django_tutorial.py",
         WITH_PROBATION: "tests/docker/test_django_tutorial.py",
+        WITH_HEDGING: "tests/docker/test_django_tutorial.py",
     },
     "without Docker": {
         WITH_PROCESS_TYPES: "tests/extended/test_django_tutorial.py",
@@ -43,6 +45,7 @@ TUTORIAL_TESTS = {
         WITH_DATA_BACKUPS: "tests/e2e/guides/test_django_tutorial.py",
         WITH_LIVE_BACKUPS: "tests/e2e/guides/test_django_tutorial.py",
         WITH_PROBATION: "tests/e2e/guides/test_django_tutorial.py",
+        WITH_HEDGING: "tests/e2e/guides/test_django_tutorial.py",
     },
 }
 """For each variant of the Django tutorial, the test file of each release that has that variant."""

@@ -49,6 +49,9 @@ WITH_LIVE_BACKUPS = "c8a0b595"
 WITH_PROBATION = "5a082d78"
 """1.6.0, the first release that restarts stuck replicas."""
 
+WITH_HEDGING = "b4bce98e"
+"""1.7.0, the first release with `hedge-after`."""
+
 WITH_HOT_RESTART = (
     WITH_PROJECTS,
     WITH_BACKUPS,
@@ -56,6 +59,7 @@ WITH_HOT_RESTART = (
     WITH_DATA_BACKUPS,
     WITH_LIVE_BACKUPS,
     WITH_PROBATION,
+    WITH_HEDGING,
 )
 """The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
 

@@ -3,19 +3,23 @@
 import ast
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from importlib import import_module
-from pathlib import Path
 
 import pytest
 
 from loadbalancer.errors import UnknownReplicaError
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from tests.support.releases import ROOT, WITH_IMPORT_ALIASES, extract_release
+from tests.support.releases import (
+    PACKAGES,
+    ROOT,
+    WITH_IMPORT_ALIASES,
+    WITH_PROBATION,
+    list_releases_since,
+    read_release,
+)
 
 REMOVED = {
-    "loadbalancer.fleet.rules.stuck_detection.should_double_timeout",
-    "loadbalancer.fleet.rules.stuck_detection.should_restart",
     "loadbalancer.platform.plan.data_notes.format_move_commands",
     *(f"loadbalancer.config.access_controls.{name}" for name in ("hold_dropped_access", "refresh_access")),
     *(f"loadbalancer.config.access_controls.{name}" for name in ("is_stricter", "merge_access")),
@@ -114,7 +118,7 @@ REMOVED = {
     "loadbalancer.fleet.model.container_data.format_kept_volume",
     "server.ratings.table.number",
 }
-"""Internal modules, classes and functions of a release that no longer exist under any name."""
+"""Internal modules, classes and functions that were removed before 1.6.0. This list must not grow."""
 
 
 def run_python(program: str) -> str:
@@ -142,25 +146,48 @@ def find_offered_names(parent: ast.AST) -> Iterator[str]:
                 yield from find_offered_names(node)
 
 
+def find_names_and_constants(module: ast.Module) -> Iterator[str]:
+    """Yield the offered names of a module, and also its constants and type aliases."""
+    yield from find_offered_names(module)
+
+    for statement in module.body:
+        if isinstance(statement, ast.Assign | ast.AnnAssign):
+            for node in ast.walk(statement):
+                if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store) and node.id[0].isupper():
+                    yield node.id
+
+
+def find_missing_names(commit: str, find_names: Callable[[ast.Module], Iterable[str]]) -> Iterator[str]:
+    """Yield the modules of a release, and the names in them, that cannot be imported today."""
+    for path, source in read_release(commit, *(f"{package}/*.py" for package in PACKAGES)).items():
+        if path.endswith("/__main__.py"):
+            continue
+
+        module_name = path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+        try:
+            module = import_module(module_name)
+        except ModuleNotFoundError:
+            yield module_name
+            continue
+
+        for name in find_names(ast.parse(source)):
+            if not name.startswith("_") and not hasattr(module, name):
+                yield f"{module_name}.{name}"
+
+
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
-def test_every_released_name_is_importable(tmp_path: Path) -> None:
-    missing = set()
-    for commit in WITH_IMPORT_ALIASES:
-        release = extract_release(commit, tmp_path / commit, ("loadbalancer", "server", "analysis"))
-        for path in release.rglob("*.py"):
-            if path.name == "__main__.py":
-                continue
-            module_name = ".".join(path.relative_to(release).with_suffix("").parts).removesuffix(".__init__")
-            try:
-                module = import_module(module_name)
-            except ModuleNotFoundError:
-                missing.add(module_name)
-                continue
+@pytest.mark.parametrize("commit", list_releases_since(WITH_PROBATION))
+def test_every_released_name_is_importable(commit: str) -> None:
+    assert list(find_missing_names(commit, find_names_and_constants)) == []
 
-            for name in find_offered_names(ast.parse(path.read_text())):
-                if not name.startswith("_") and not hasattr(module, name):
-                    missing.add(f"{module_name}.{name}")
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_older_releases_lose_no_further_name() -> None:
+    missing = set()
+    for commit in WITH_IMPORT_ALIASES[: WITH_IMPORT_ALIASES.index(WITH_PROBATION)]:
+        missing.update(find_missing_names(commit, find_offered_names))
     assert missing == REMOVED
 
 

@@ -4,4 +4,5 @@
 - `contenders`: configures and starts the load balancers.
 - `measurement`: runs scenarios.
 - `report`: the tables and the chart.
+- `deprecated`: released names that the benchmark no longer uses.
 """

@@ -1,0 +1,19 @@
+"""Released rules that the fleet no longer applies. `renamed.toml` directs their old names here."""
+
+from loadbalancer.routing.work import Stall
+
+__all__ = ["should_double_timeout", "should_restart"]
+
+PROOFS_BEFORE_RESTART = 2
+TIMEOUT_TRIAL_FACTOR = 3
+
+
+def should_restart(stall: Stall, proofs: int, eject_after: int) -> bool:
+    """Return whether to restart a replica that has been proven stuck `proofs` times."""
+    return proofs >= PROOFS_BEFORE_RESTART and stall.rescued_stateless >= eject_after
+
+
+def should_double_timeout(stall: Stall, age: float, eject_after: int) -> bool:
+    """Return whether a probation timeout that was set `age` seconds ago is too short."""
+    is_tried = age >= TIMEOUT_TRIAL_FACTOR * stall.timeout and stall.moved >= eject_after
+    return is_tried and 2 * stall.rescued < stall.moved

@@ -1,0 +1,15 @@
+"""The data path keeps its old names in the compiled build too, which runs the tests of this folder."""
+
+import subprocess
+import sys
+
+import pytest
+
+
+@pytest.mark.slow
+def test_old_name_resolves_in_a_module_that_another_has_loaded():
+    program = (
+        "import loadbalancer.proxy.core.handler\n"
+        "from loadbalancer.proxy.core.attempt import ensure_timeline\n"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True)
