@@ -136,6 +136,15 @@ def test_the_others_share_the_requests_of_an_avoided_replica():
     assert [numbers.count(1), numbers.count(3)] == pytest.approx([500, 500], abs=50)
 
 
+@pytest.mark.parametrize("policy", ["consistent-hash", "least-connections"])
+def test_first_replica_to_recover_from_an_outage_is_not_flooded(policy):
+    rotation = Rotation(policy)
+    rotation.penalize(2, 3, times=500, is_failure=False)
+
+    loads = Counter(rotation.route(make_keys(), overlap=True))
+    assert loads[2] < loads[1] < loads.total() / 2
+
+
 def test_hot_key_spills_only_onto_working_replicas():
     rotation, key = Rotation(), ClientKey("alice")
     owner, failing, working = rotation.snapshot.ring.walk(key)

@@ -160,6 +160,12 @@ def test_budget_limits_only_hedges_that_lose(wins, expected):
     assert hedges == pytest.approx(expected, abs=1)
 
 
+def test_budget_saves_up_no_more_than_a_burst():
+    budget = HedgeBudget()
+    budget.requests += 100_000
+    assert sum(budget.withdraw() for _ in range(1000)) == HEDGE_BURST
+
+
 @pytest.mark.parametrize("is_on_probation", [False, True])
 def test_only_probation_hedges_without_a_budget(is_on_probation):
     def spend_budget(rig):
