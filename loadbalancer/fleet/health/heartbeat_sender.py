@@ -45,10 +45,12 @@ class HeartbeatSender:
         self._clock = asyncio.get_running_loop().time
         self._had_work = False
         """Whether the replica was handling a request during the last heartbeat."""
+        self._last_response: HeartbeatOutcome = None
+        """What the replica last said about its readiness and its load."""
 
     async def send(self) -> HeartbeatOutcome:
-        """Send a heartbeat and return its outcome. A timeout counts as a success if the replica completed
-        requests in the meantime and has more in flight.
+        """Send a heartbeat and return its outcome. If it times out, but the replica completed requests in
+        the meantime and has more in flight, return the replica's last response again.
 
         Under heavy load, a heartbeat waits in the same queues as requests. A replica that keeps responding is
         alive, and replacing it would only shift its load to the others.
@@ -67,10 +69,11 @@ class HeartbeatSender:
 
         if not isinstance(outcome, HeartbeatMiss | HeartbeatUnsent):
             self._instance.confirm_abandoned(abandoned)
+            self._last_response = outcome
         elif isinstance(outcome, HeartbeatMiss) and outcome.timed_out and upstream.successes > successes:
             self._had_work = True
             if upstream.in_flight:
-                return None
+                return self._last_response
         return outcome
 
     async def build_history(self, miss: HeartbeatMiss, timing: FleetTiming) -> ProbeHistory:
