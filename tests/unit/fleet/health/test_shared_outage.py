@@ -1,7 +1,7 @@
 """While all heartbeats fail, one replica is replaced, unless the others serve nobody for too long."""
 
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -144,6 +144,37 @@ def test_fail_open_keeps_every_external_server(outcome, servers):
             outcomes.append(outcome)
             await send_requests(fleet, 500, 2 * LIMIT)
             assert len(upstream_names(fleet)) == servers
+
+    run(body())
+
+
+@pytest.mark.parametrize(
+    ("outcome", "fails_open", "expected"),
+    [
+        (HeartbeatMiss(BAD_STATUS), True, ["Server-1"]),
+        (HeartbeatNotReady(BAD_STATUS), True, ["Server-1"]),
+        (HeartbeatNotReady(BAD_STATUS), False, []),
+        (HeartbeatMiss("refused", refused=True), True, []),
+    ],
+    ids=["500", "503", "503 without fail-open", "refused"],
+)
+def test_next_load_balancer_fails_open_to_the_external_servers_that_were_up(outcome, fails_open, expected):
+    async def body():
+        spec = ServiceSpec(upstream=("http://127.0.0.1:1", "http://127.0.0.1:2"))
+        first = FakeBackend()
+        first.probe = AsyncMock(return_value=None)
+        async with running_fleet(first, replicas=2, spec=spec):
+            await advance_time(5)
+
+        second = FakeBackend(engine=first.engine)
+        second.probe = AsyncMock(return_value=outcome)
+        service, _ = make_service(second, replicas=2, spec=spec, fail_open=fails_open)
+        await service.open(["127.0.0.1:1"])
+
+        for seconds in (0.5, 100):
+            await advance_time(seconds)
+            assert upstream_names(service.fleet) == expected
+        await service.close()
 
     run(body())
 
