@@ -626,7 +626,7 @@ class ServiceOptions(
     eject_time: Annotated[Seconds, Operation(), Guide("reference/health.md#ejection")] = Field(
         5.0,
         description="A replica's first ejection lasts this many seconds. Each further one lasts twice as "
-        "long, up to 300 seconds.",
+        "long, up to 300 seconds or this value, whichever is higher.",
         examples=["eject-time = 30"],
     )
 

@@ -30,7 +30,6 @@ from loadbalancer.fleet.rules.outlier_detection import (
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.fleet.rules.timing import FleetTiming
 from loadbalancer.routing.upstream import Upstream
-from loadbalancer.util.backoff import backoff_delay
 
 EJECTION_RESET_FACTOR = 10
 """Each repeated ejection of a replica lasts longer. The duration is reset once the replica has stayed in
@@ -151,7 +150,7 @@ class Ejector:
     async def _eject_for_a_while(self, reason: Reason) -> None:
         if self._clock() - self._readmitted_at >= EJECTION_RESET_FACTOR * self._timing.eject:
             self._ejections = 0
-        seconds = backoff_delay(self._timing.eject, self._ejections, self._timing.eject_max)
+        seconds = self._timing.compute_ejection_seconds(self._ejections)
         if not await self._eject(reason.wrap(f"ejected for {seconds:g} s after ")):
             return
 

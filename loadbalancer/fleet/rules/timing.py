@@ -3,7 +3,7 @@
 import random
 from dataclasses import dataclass
 
-from loadbalancer.util.backoff import jittered_backoff
+from loadbalancer.util.backoff import backoff_delay, jittered_backoff
 from loadbalancer.util.clock_and_random import new_rng
 
 
@@ -22,7 +22,7 @@ class FleetTiming:
         stable: Uptime after which the restart backoff resets.
         eject_after: Consecutive failed requests after which a replica is ejected. 0 disables ejection.
         eject: Duration of the first ejection. It doubles with each further ejection.
-        eject_max: Maximum duration of an ejection.
+        eject_max: Duration at which the doubling ends. It does not shorten `eject`.
         slow_start: Time over which an added or recovered replica's share rises to 1. 0 disables slow start.
         response: Timeout for the response to a request.
         stand_in: Time that a busy instance may be unresponsive before a temporary replacement starts.
@@ -47,6 +47,10 @@ class FleetTiming:
     stand_in: float = 10.0
     min_uptime: float = 5.0
     skew: float = 0.0
+
+    def compute_ejection_seconds(self, earlier_ejections: int) -> float:
+        """Return how long a replica's next ejection lasts."""
+        return max(self.eject, backoff_delay(self.eject, earlier_ejections, self.eject_max))
 
 
 class RestartBackoff:
