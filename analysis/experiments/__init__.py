@@ -6,8 +6,7 @@ The experiments of the report also provide `format_conclusion`, which derives a 
 Those of its summary name the `QUESTION` that the conclusion answers.
 """
 
-POLICIES = (
-    *("round-robin", "weighted-round-robin", "random", "least-connections", "power-of-two"),
-    *("peak-ewma", "prequal"),
-)
+from loadbalancer.routing import policy_table
+
+POLICIES = tuple(name for name, policy in policy_table.POLICIES.items() if not policy.uses_ring)
 """The load-balancing policies that do not use a hash ring, in the order in which result tables list them."""

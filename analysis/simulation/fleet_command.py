@@ -7,7 +7,7 @@ import time
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any
 
 import click
 
@@ -22,7 +22,7 @@ from analysis.simulation.fleet_requests import (
 from analysis.simulation.fleet_simulation import FleetSimulation, FleetSimulationSettings, MembershipChange
 from analysis.simulation.fleet_stats import FleetStats
 from analysis.simulation.parallel import parallel_map
-from loadbalancer.config.settings import Settings
+from loadbalancer.config.settings import Settings, list_choices
 from loadbalancer.routing.ring import PRESETS
 
 MAX_REQUESTS = 100_000_000
@@ -30,8 +30,10 @@ MAX_REQUESTS = 100_000_000
 
 
 def _option_choices(option: str) -> click.Choice[str]:
-    """Return a Click choice of the values that the named load balancer setting accepts."""
-    return click.Choice(list(get_args(Settings.model_fields[option].annotation)))
+    """Return a Click choice of the built-in values that the named load balancer setting accepts."""
+    return click.Choice(
+        [name for name in list_choices(Settings.model_fields[option]) if not name.endswith(".py")]
+    )
 
 
 def _parse_service_time(_: click.Context, __: click.Parameter, text: str) -> ServiceTimeDistribution:

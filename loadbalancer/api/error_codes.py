@@ -81,6 +81,7 @@ class ErrorCode(StrEnum):
     IMAGE_NOT_FOUND = "image_not_found"
     IMAGE_PULL_FAILED = "image_pull_failed"
     INTERNAL_ERROR = "internal_error"
+    ROUTING_FILE_FAILED = "routing_file_failed"
     INVALID_BODY = "invalid_body"
     INVALID_CERTIFICATE = "invalid_certificate"
     INVALID_CONFIG_FILE = "invalid_config_file"

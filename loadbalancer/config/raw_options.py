@@ -109,6 +109,7 @@ class RawOptions:
     forward_auth = _verbatim()
     host = _repeatable()
     path = _repeatable()
+    policy = _verbatim()
     private = _repeatable()
     redirect_host = _repeatable()
     request_header = _repeatable()

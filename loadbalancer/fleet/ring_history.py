@@ -53,7 +53,7 @@ class RingHistory:
             return
 
         old_ring, before = self._ring, self._hostnames
-        ring, after = snapshot.ring, {upstream.number: upstream.hostname for upstream in snapshot.upstreams}
+        ring, after = snapshot.ring, {upstream.number: upstream.hostname for upstream in snapshot.candidates}
         self._ring, self._hostnames = ring, after
 
         # Keys can only move between two rings of one kind that both have members.

@@ -15,9 +15,12 @@ The modules, in reading order:
 - `ring`: the consistent hash ring.
 - `weighted_ring`: the default ring with members of different weights.
 - `arcs`: the arcs of a ring, and the keys that move between two rings.
+- `routing_file`: runs a user's ring file or policy file, and locates its mistakes.
 - `own_ring`: custom hash functions from a ring file.
 - `placement`: assigns virtual servers to slots.
 - `policies`: the load balancing policies.
+- `policy_table`: the names and properties of the policies.
+- `policy_file`: a custom policy from a user's function.
 - `ring_lookup`: a compiled shortcut for consistent hashing.
 - `draws`: random sampling of upstreams.
 - `latency_policies`: peak EWMA and Prequal.

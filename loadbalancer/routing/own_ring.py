@@ -1,43 +1,72 @@
 """Loads a ring file, which is a user's Python file with custom hash functions for the consistent hash ring.
 
-The file defines `hash_key(r)`, `hash_point(i, j)` or both, and optionally `SLOTS` and `VIRTUAL_SERVERS`.
-Anything that it omits defaults to the `classic` preset. The settings store the file's source, so that all
-proxy processes build the same ring even if the file changes.
+The file defines `hash_key(r)`, `hash_point(i, j)` or both, and optionally `SLOTS`, `VIRTUAL_SERVERS` and
+`PROBING`. Anything that it omits defaults to the `classic` preset.
 """
 
 import operator
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 from loadbalancer.routing import hashing
+from loadbalancer.routing.placement import Probing, linear, quadratic
+from loadbalancer.routing.routing_file import RoutingFile
 
 MOST_SLOTS = 2**28
 """Maximum value of `SLOTS` in a ring file. Each slot takes a few bytes of memory."""
 FUNCTIONS = ("hash_key", "hash_point")
 
+_PROBINGS: dict[str, Probing] = {"linear": linear, "quadratic": quadratic}
+
+_TEXTBOOK_NAMES = {
+    "H": "hash_key",
+    "Phi": "hash_point",
+    "phi": "hash_point",
+    "PHI": "hash_point",
+    "Φ": "hash_point",
+    "M": "SLOTS",
+    "K": "VIRTUAL_SERVERS",
+}
+"""The symbols of the formulas, and the names that a ring file must use for them."""
+
 
 @dataclass(frozen=True)
-class OwnRing:
+class OwnRing(RoutingFile):
     """The path and source code of a Python file that defines custom hash functions for `--ring`."""
 
-    path: str
-    source: str = field(repr=False)
+    def check_source(self) -> None:
+        if not any(name in self.source for name in (*FUNCTIONS, "PROBING")):
+            raise self._make_missing_error()
 
-    def arithmetic(self) -> tuple[int, int, Callable[[str], int], Callable[[int, int], int]]:
-        """Execute the ring file. Return the number of slots, the number of virtual servers per member, and
-        the hash functions for keys and for virtual servers.
+    def list_ignored_settings(self) -> list[str]:
+        """Run the file, and describe each definition that looks like a setting but has no effect."""
+        namespace = self.run()
+        problems = [
+            f"the ring does not read {symbol}; call it {name}"
+            for symbol, name in _TEXTBOOK_NAMES.items()
+            if symbol in namespace and name not in namespace
+        ]
+        if str(namespace.get("PROBING", "linear")) not in _PROBINGS:
+            problems.append('PROBING has an unknown value; set it to "linear" or "quadratic"')
+        return [f"{self.path}: {problem}" for problem in problems]
+
+    def _make_missing_error(self) -> ValueError:
+        return ValueError(f"{self.path} defines neither hash_key(r) nor hash_point(i, j)")
+
+    def arithmetic(
+        self, namespace: dict[str, Any] | None = None
+    ) -> tuple[int, int, Callable[[str], int], Callable[[int, int], int]]:
+        """Return the number of slots, the number of virtual servers per member, and the hash functions for
+        keys and for virtual servers. `namespace` is the result of `run`, if the caller already has it.
 
         Raises:
             ValueError: The source is invalid. The two returned functions also raise this error if they fail.
         """
-        namespace: dict[str, Any] = {"__name__": __name__, "__file__": self.path}
-        try:
-            exec(compile(self.source, self.path, "exec"), namespace)  # noqa: S102 - the user asks for it
-        except (Exception, SystemExit) as error:
-            raise ValueError(f"{self.path}: {type(error).__name__}: {error}") from None
-        if not namespace.keys() & FUNCTIONS:
-            raise ValueError(f"{self.path} defines neither hash_key(r) nor hash_point(i, j)")
+        namespace = namespace or self.run()
+        if not namespace.keys() & {*FUNCTIONS, "PROBING"}:
+            raise self._make_missing_error()
+
         slots, virtual_servers = namespace.get("SLOTS", 512), namespace.get("VIRTUAL_SERVERS", 9)
         if not all(type(number) is int and number > 0 for number in (slots, virtual_servers)):
             raise ValueError(f"{self.path}: SLOTS and VIRTUAL_SERVERS must be positive integers")
@@ -45,15 +74,18 @@ class OwnRing:
             raise ValueError(f"{self.path}: SLOTS is {slots:,}, but must be at most {MOST_SLOTS:,}")
 
         def call(name: str, *numbers: int) -> int:
-            description = f"{self.path}: {name}({', '.join(map(str, numbers))})"
+            description = f"{name}({', '.join(map(str, numbers))})"
             try:
                 value = namespace[name](*numbers)
             except (Exception, SystemExit) as error:
-                raise ValueError(f"{description}: {type(error).__name__}: {error}") from None
+                raise self.explain_exception(error, description) from None
             try:
                 return operator.index(value)  # This also accepts NumPy integers.
             except TypeError:
-                raise ValueError(f"{description} returned {value!r}, which is not an integer") from None
+                detail = f"{description} returned {value!r}, which is not an integer"
+                raise self.explain_function(
+                    namespace[name], f"{name} must return an integer", detail
+                ) from None
 
         def key(text: str) -> int:
             return call("hash_key", hashing.key_number(text))
@@ -64,3 +96,8 @@ class OwnRing:
             key if "hash_key" in namespace else hashing.classic_key,
             (lambda i, j: call("hash_point", i, j)) if "hash_point" in namespace else hashing.classic_point,
         )
+
+
+def get_probing(namespace: dict[str, Any]) -> Probing:
+    """Return the probing that the variables of a ring file choose."""
+    return _PROBINGS.get(str(namespace.get("PROBING")), linear)

@@ -29,12 +29,11 @@ from dataclasses import dataclass, field
 from fractions import Fraction
 from itertools import compress
 from mmap import mmap
-from pathlib import PurePath
 from types import MappingProxyType
 from typing import Final
 
 from loadbalancer.routing import hashing
-from loadbalancer.routing.own_ring import OwnRing
+from loadbalancer.routing.own_ring import OwnRing, get_probing
 from loadbalancer.routing.placement import (
     HELD,
     STRATA,
@@ -70,6 +69,7 @@ class RingPreset:
         hash_point: Φ, which hashes a member's number and a virtual server's index j = 1 … K. The virtual
             server prefers the slot Φ mod M. None for the `default` ring, which uses `place_in_strata`
             instead.
+        probing: How a virtual server finds a free slot if the one that it prefers is occupied.
     """
 
     name: str
@@ -78,6 +78,7 @@ class RingPreset:
     capacity: int
     hash_key: Callable[[str], int]
     hash_point: Callable[[int, int], int] | None
+    probing: Probing = linear
 
     def place(
         self, members: Sequence[int], probing: Probing, former: Sequence[int], placement: Placement
@@ -133,21 +134,21 @@ class Ring:
 
     @classmethod
     def build(
-        cls, preset_name: str | OwnRing | RingPreset, numbers: Iterable[int], probing: Probing = linear
+        cls, preset_name: str | OwnRing | RingPreset, numbers: Iterable[int], probing: Probing | None = None
     ) -> "Ring":
         """Build the ring for a set of members.
 
         Args:
             preset_name: A key of `PRESETS`, a ring file, or a custom preset.
             numbers: The members' ring numbers, starting at 1, in any order. May be empty.
-            probing: `linear` or `quadratic`. The `default` preset ignores it.
+            probing: `linear`, `quadratic`, or None for that of the preset. The `default` preset ignores it.
 
         Raises:
             RingFullError: The ring has too few slots for these members.
             ValueError: The preset is unknown, or a number is out of range.
         """
         preset = preset_name if isinstance(preset_name, RingPreset) else preset_of(preset_name)
-        return _empty_ring(preset, probing).changed_to(numbers)
+        return _empty_ring(preset, probing or preset.probing).changed_to(numbers)
 
     def changed_to(self, numbers: Iterable[int]) -> "Ring":
         """Return a ring of the same kind with a different set of members. If most members stay, this is
@@ -292,9 +293,16 @@ def preset_of(name: str | OwnRing) -> RingPreset:
         ValueError: The preset is unknown, or the ring file is invalid.
     """
     if isinstance(name, OwnRing):
-        slots, virtual_servers, hash_key, hash_point = name.arithmetic()
+        namespace = name.run()
+        slots, virtual_servers, hash_key, hash_point = name.arithmetic(namespace)
         return RingPreset(
-            PurePath(name.path).name, slots, virtual_servers, slots // virtual_servers, hash_key, hash_point
+            name.name,
+            slots,
+            virtual_servers,
+            slots // virtual_servers,
+            hash_key,
+            hash_point,
+            get_probing(namespace),
         )
     try:
         return PRESETS[name]

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 from prometheus_client.metrics_core import Metric
 
+from loadbalancer.routing.routing_file import RoutingFileError
 from loadbalancer.telemetry.request_counters import ByteCounters
 from loadbalancer.util.clock_and_random import wall_time
 
@@ -73,6 +74,22 @@ class UnmatchedRequest(NamedTuple):
     path: str
 
 
+class RoutingFailure(NamedTuple):
+    """A mistake in a ring file or a policy file that a request has met.
+
+    Args:
+        at: The Unix time of the request.
+        checksum: Identifies the file's contents.
+        summary: The file, the line and the kind of mistake.
+        detail: The whole message, which only an operator may see.
+    """
+
+    at: float
+    checksum: int
+    summary: str
+    detail: str
+
+
 @dataclass(frozen=True)
 class CounterDelta:
     """The changes in one process's counters since it last reported them to the control plane.
@@ -90,6 +107,7 @@ class CounterDelta:
         strays: Recent requests that matched no service.
         versions: The number of completed requests, by HTTP version.
         refusals: The number of rejected requests, by the name of the middleware that rejected them.
+        routing_failures: The latest occurrence of each mistake in a ring file or a policy file.
     """
 
     received: int
@@ -104,6 +122,7 @@ class CounterDelta:
     strays: list[UnmatchedRequest] = field(default_factory=list)
     versions: Mapping[str, int] = field(default_factory=dict)
     refusals: Mapping[str, int] = field(default_factory=dict)
+    routing_failures: list[RoutingFailure] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -151,6 +170,8 @@ class Counters(ByteCounters):
         """Total number of failed requests."""
         self.unmatched_requests: deque[UnmatchedRequest] = deque(maxlen=MAX_RECENT_REQUESTS)
         """Recent requests that matched no service, oldest first."""
+        self.routing_failures: dict[str, RoutingFailure] = {}
+        """The latest occurrence of each mistake in a ring file or a policy file, by its summary."""
 
         self._reported_connections = self.open_connections.copy()
         """Open connections at the last call of `take_delta`."""
@@ -178,6 +199,10 @@ class Counters(ByteCounters):
         path = target.partition(b"?")[0][:MAX_PATH_LENGTH].decode("latin-1")
         self.recent_failures.append(FailedRequest(wall_time(), method, path, status, replica, seconds))
         self.failure_count += 1
+
+    def record_routing_failure(self, error: RoutingFileError) -> None:
+        failure = RoutingFailure(wall_time(), error.file.checksum, error.summary, str(error))
+        self.routing_failures[failure.summary] = failure
 
     def record_unmatched(self, host: bytes, target: bytes) -> UnmatchedRequest:
         """Record a request that matched no service, and return the stored entry."""
@@ -213,8 +238,10 @@ class Counters(ByteCounters):
             list(self.unmatched_requests),
             dict(self.http_versions),
             dict(self.rejections),
+            list(self.routing_failures.values()),
         )
 
+        self.routing_failures.clear()
         self.http_versions.clear()
         self.unmatched_requests.clear()
         self.recent_failures.clear()
@@ -242,6 +269,7 @@ class Counters(ByteCounters):
         self.recent_failures.extend(delta.failures)
         self.failure_count += len(delta.failures)
         self.unmatched_requests.extend(delta.strays)
+        self.routing_failures.update({failure.summary: failure for failure in delta.routing_failures})
 
     def collect(self) -> Iterable[Metric]:
         """Yield the metric families for the Prometheus registry."""

@@ -11,7 +11,6 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from types import ModuleType
-from typing import get_args
 
 import pytest
 from hypothesis import given
@@ -20,13 +19,12 @@ from hypothesis import strategies as st
 from analysis import CHECKOUT, CLONE_ONLY_MESSAGE, coursework_results, report
 from analysis.bench import http2_layers, lane, scale, traffic, world
 from analysis.context import ExperimentContext
-from analysis.experiments import POLICIES, a1, bounded, disruption
+from analysis.experiments import a1, bounded, disruption
 from analysis.experiments.a4 import max_deviation
 from analysis.load.generator import LoadTarget
 from analysis.load.record import LoadRecord, percentile
 from analysis.request_distribution import chi_square_critical_value, compute_statistics
 from loadbalancer.config.loader.custom_ring import generate_request_ids, simulate_distribution
-from loadbalancer.config.settings import Settings
 from loadbalancer.routing.ring import Ring
 from tests.support.assertions import assert_mentions
 
@@ -226,10 +224,6 @@ def test_microbenchmarks_print_results(
     with suppress(SystemExit):
         script.main()
     assert re.search(r"\d", capsys.readouterr().out)
-
-
-def test_experiments_cover_every_policy() -> None:
-    assert {"consistent-hash", *POLICIES} == set(get_args(Settings.model_fields["policy"].annotation))
 
 
 @pytest.mark.slow

@@ -11,20 +11,17 @@ import subprocess
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import get_args
 
 from analysis.bench.compared_proxies import HAPROXY_NAME, NGINX_NAME
 from analysis.bench.comparison import ComparisonError
 from analysis.bench.sick_replicas.scenarios import Scenario
 from analysis.harness.load_balancer import LoadBalancer, eventually, free_port, replica_command, request
-from loadbalancer.config.settings import Settings
+from loadbalancer.routing.policy_table import POLICIES
 
 DEFAULTS_NAME, OPTIONS_NAME = "this, defaults", "this, options"
 CONTENDERS = (DEFAULTS_NAME, OPTIONS_NAME, HAPROXY_NAME, NGINX_NAME)
 
-POLICY_CONTENDERS = {
-    f"this, {policy}": policy for policy in get_args(Settings.model_fields["policy"].annotation)
-}
+POLICY_CONTENDERS = {f"this, {policy}": policy for policy in POLICIES}
 """Further contenders, which differ from our defaults only in the policy."""
 
 OPTIONS = ("--fail-open", "--retry-on", "500,502,503,504")

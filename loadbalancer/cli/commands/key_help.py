@@ -3,7 +3,6 @@
 import textwrap
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import Literal, get_args, get_origin
 
 import click
 from pydantic.fields import FieldInfo
@@ -18,6 +17,7 @@ from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.settings import (
     FLAG_OPTIONS,
     is_repeatable,
+    list_choices,
     resolve_field,
     to_env_name,
     to_option_name,
@@ -80,8 +80,7 @@ class Key:
 
     @property
     def choices(self) -> tuple[str, ...]:
-        annotation = self.field.annotation
-        return get_args(annotation) if get_origin(annotation) is Literal else ()
+        return list_choices(self.field)
 
     @property
     def default(self) -> str | None:

@@ -14,5 +14,6 @@ The modules, in reading order:
 - `service_tables`: parses `[service.NAME]` tables and `LB_SERVICE_*` variables.
 - `project_tables`: loads the services that `loadbalancer up` sends.
 - `option_origins`: tracks where each value was set, for error messages.
+- `routing_files`: reads ring files and policy files, and tries out a policy.
 - `custom_ring`: loads custom hash rings, and simulates their request distribution.
 """

@@ -6,8 +6,9 @@ from itertools import product
 from pathlib import Path
 from typing import Any
 
+from loadbalancer.config.loader.routing_files import parse_name_or_file
 from loadbalancer.config.values.text_file import read_text
-from loadbalancer.routing.own_ring import FUNCTIONS, OwnRing
+from loadbalancer.routing.own_ring import OwnRing
 from loadbalancer.routing.ring import PRESETS, Ring, RingPreset, preset_of
 
 
@@ -47,23 +48,8 @@ def load_custom_preset(path: Path) -> RingPreset:
 
 
 def parse_ring_option(value: object) -> str | OwnRing:
-    """Parse a `--ring` value. Return a preset name unchanged, or an `OwnRing` with the source code of the
-    named Python file.
-
-    The value may come from the admin API. It can therefore only name a file, and can neither contain code nor
-    start a program.
-
-    Raises:
-        ValueError: The value is neither a preset nor a readable `.py` file that defines a hash function.
-    """
-    if isinstance(value, str) and value in PRESETS:
-        return value
-    if not (isinstance(value, str) and value.endswith(".py")):
-        raise ValueError(f"{value!r} must be {', '.join(PRESETS)}, or a .py file")
-    source = read_text(value, is_python=True)
-    if not any(name in source for name in FUNCTIONS):
-        raise ValueError(f"{value} defines neither hash_key(r) nor hash_point(i, j)")
-    return OwnRing(value, source)
+    """Parse a `--ring` value with `parse_name_or_file`."""
+    return parse_name_or_file(value, PRESETS, OwnRing)
 
 
 def validate_ring(ring: OwnRing, replicas: int, max_replicas: int) -> None:

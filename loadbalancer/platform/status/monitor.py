@@ -25,6 +25,7 @@ from loadbalancer.platform.status.diagnosis import (
     diagnose,
 )
 from loadbalancer.platform.status.retries import RetryWindow
+from loadbalancer.platform.status.routing_failures import RoutingFailureReporter
 from loadbalancer.telemetry.counters import Counters, FailedRequest
 from loadbalancer.telemetry.rates import LATENCY_WINDOW_SAMPLES, SAMPLES_PER_MINUTE, RateTracker
 from loadbalancer.util.clock_and_random import wall_time
@@ -69,6 +70,7 @@ class StatusMonitor:
         self._rates = rates
         self._counters = counters
         self.retries = RetryWindow(counters.retries)
+        self._routing_failures = RoutingFailureReporter(service.fleet.name, counters)
         self._clock = asyncio.get_running_loop().time
 
         self._crashes: dict[str, list[float]] = {}
@@ -131,6 +133,8 @@ class StatusMonitor:
         """Diagnose the service, and log a problem or a recovery once it has lasted for `STABLE_CHECK_COUNT`
         checks.
         """
+        self._routing_failures.log_new()
+
         fingerprint = self._fleet.replica_set.changed, self._counters.failure_count
         # This is the common case, and skipping it matters with hundreds of services.
         if fingerprint == self._healthy_fingerprint and self._skipped_checks < STABLE_CHECK_COUNT:
@@ -217,6 +221,7 @@ class StatusMonitor:
             recent_traffic=self._rates.get_traffic(LATENCY_WINDOW_SAMPLES),
             status_retries=self._count_status_retries(),
             last_failure=self._find_last_failure(),
+            routing_failure=self._routing_failures.find_current(self._service.effective_config.options),
             can_roll_back=self._may_rollback_help(members),
             worker_problems=[
                 ReplicaProblem(
@@ -299,6 +304,11 @@ class StatusMonitor:
         failures = self._counters.recent_failures
         if not failures or failures[-1] is self._resolved_failure:
             return None
+
+        # A mistake in a routing file has its own diagnosis, which ends when the file is fixed.
+        if self._counters.routing_failures and failures[-1].status == 500 and not failures[-1].replica:
+            return None
+
         recent = self._rates.get_traffic(LATENCY_WINDOW_SAMPLES)
         return None if recent.requests and not recent.errors else failures[-1]
 

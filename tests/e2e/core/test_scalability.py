@@ -2,17 +2,15 @@
 
 import random
 from collections.abc import Callable
-from typing import Any, get_args
+from typing import Any
 from weakref import WeakValueDictionary
 
 import pytest
 
-from loadbalancer.config.settings import Settings
+from loadbalancer.routing.policy_table import POLICIES
 from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from tests.support.operations import count_operations
-
-POLICIES = get_args(Settings.model_fields["policy"].annotation)
 
 KEYS = [f"key-{number}" for number in range(200)]
 

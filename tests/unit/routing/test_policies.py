@@ -4,13 +4,11 @@ import random
 from collections import Counter
 from fractions import Fraction
 from math import ceil
-from typing import get_args
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.config.settings import Settings
 from loadbalancer.routing.policies import (
     ConsistentHash,
     LeastConnections,
@@ -21,10 +19,11 @@ from loadbalancer.routing.policies import (
     SmoothWeightedRoundRobin,
     make_policy,
 )
+from loadbalancer.routing.policy_table import POLICIES
 from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.upstream import Upstream
 
-NAMES = get_args(Settings.model_fields["policy"].annotation)
+NAMES = tuple(POLICIES)
 
 
 def make_upstreams(n: int, weights: list[int] | None = None) -> list[Upstream]:

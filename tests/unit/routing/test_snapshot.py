@@ -3,14 +3,13 @@ import weakref
 from collections import Counter
 from fractions import Fraction
 from math import ceil
-from typing import get_args
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.config.settings import Settings
 from loadbalancer.routing.policies import RoundRobin
+from loadbalancer.routing.policy_table import POLICIES
 from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 
@@ -31,7 +30,7 @@ def test_single_upstream_ignores_slow_start() -> None:
     assert {snapshot.pick("key") for _ in range(100)} == {upstream}
 
 
-@pytest.mark.parametrize("policy", get_args(Settings.model_fields["policy"].annotation))
+@pytest.mark.parametrize("policy", POLICIES)
 def test_zero_share_gets_no_requests(policy: str) -> None:
     upstreams = [Upstream(f"S{number}", number, "fake", number) for number in (1, 2, 3, 4)]
     make = snapshot_maker(policy, "default", 1.25, random.Random(1))

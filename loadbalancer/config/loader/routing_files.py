@@ -1,0 +1,68 @@
+"""Reads the files that `--ring` and `--policy` name, and tries out a policy before requests depend on it."""
+
+from collections.abc import Collection
+from typing import TypeVar
+
+from loadbalancer.config.values.text_file import read_text
+from loadbalancer.routing.policy_file import FilePolicy, PolicyFile
+from loadbalancer.routing.policy_table import POLICIES
+from loadbalancer.routing.routing_file import RoutingFile, RoutingFileError
+from loadbalancer.routing.upstream import Upstream
+
+_SAMPLE_KEYS = {"path": ("/", "/home", "/api/users/1/2"), "client-ip": ("192.0.2.1", "2001:db8::1")}
+_SAMPLE_REQUEST_IDS = ("123456", "654321", "999999")
+"""The sample keys for every other `--hash-on`, where a request without a key has its ID in that place."""
+
+_FileT = TypeVar("_FileT", bound=RoutingFile)
+
+
+def parse_name_or_file(value: object, names: Collection[str], file_type: type[_FileT]) -> str | _FileT:
+    """Return one of the built-in `names` unchanged, or read the Python file that the value names.
+
+    The value may come from the admin API. It can therefore only name a file, and can neither contain code nor
+    start a program.
+
+    Raises:
+        ValueError: The value is neither a built-in name nor a readable `.py` file of this type.
+    """
+    if isinstance(value, str) and value in names:
+        return value
+    if not (isinstance(value, str) and value.endswith(".py")):
+        raise ValueError(f"{value!r} must be {', '.join(names)}, or a .py file")
+
+    file = file_type(value, read_text(value, is_python=True))
+    file.check_source()
+    return file
+
+
+def parse_policy_option(value: object) -> str | PolicyFile:
+    """Parse a `--policy` value with `parse_name_or_file`."""
+    return parse_name_or_file(value, POLICIES, PolicyFile)
+
+
+def validate_policy(
+    file: PolicyFile, replicas: int, hash_on: str = "request-id", prefix: str = "Server"
+) -> None:
+    """Call a policy with sample keys. One success is enough, because real keys may look different.
+
+    Args:
+        replicas: The initial replica count.
+        prefix: The start of the replicas' hostnames.
+
+    Raises:
+        ValueError: The file cannot be loaded, or its function fails for every sample.
+    """
+    upstreams = [Upstream(f"{prefix}-{number}", number, "", 0) for number in range(1, max(replicas, 1) + 1)]
+
+    # The file runs afresh, so that the samples leave no trace in the variables of the policy that serves.
+    policy = FilePolicy(upstreams, file, file.load())
+
+    failures = []
+    for key in _SAMPLE_KEYS.get(hash_on, _SAMPLE_REQUEST_IDS):
+        try:
+            policy.pick(key)
+        except RoutingFileError as error:
+            failures.append(f"{error} (in a trial call with the key {key!r})")
+        else:
+            return
+    raise ValueError(failures[0])

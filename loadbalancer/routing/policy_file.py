@@ -1,0 +1,137 @@
+"""Routes with a policy file, which is a user's Python file that defines `pick(key, replicas)`."""
+
+import functools
+import inspect
+import math
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+
+from loadbalancer.routing.routing_file import RoutingFile, hide_key
+from loadbalancer.routing.steering import Steering
+from loadbalancer.routing.upstream import Upstream
+
+
+class ReplicaView:
+    """A replica as a policy file sees it. Two views of one replica are equal, so a policy may keep one."""
+
+    __slots__ = ("_steering", "_upstream")
+
+    def __init__(self, upstream: Upstream, steering: Steering) -> None:
+        self._upstream = upstream
+        self._steering = steering
+
+    @property
+    def hostname(self) -> str:
+        return self._upstream.hostname
+
+    @property
+    def number(self) -> int:
+        return self._upstream.number
+
+    @property
+    def weight(self) -> int:
+        """The weight, which is at least 1. Replicas of weight 0 are only offered when all are equal."""
+        return self._upstream.weight or 1
+
+    @property
+    def load(self) -> float:
+        """The load that the built-in policies compare."""
+        return self._steering.get_load(self._upstream)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, ReplicaView) and other.hostname == self.hostname
+
+    def __hash__(self) -> int:
+        return hash(self.hostname)
+
+    def __repr__(self) -> str:
+        return f"<replica {self.hostname}: number={self.number}, weight={self.weight}, load={self.load:g}>"
+
+
+PickFunction = Callable[[str, list[ReplicaView]], object]
+
+
+@dataclass(frozen=True)
+class PolicyFile(RoutingFile):
+    """The path and source code of a Python file that defines a custom policy for `--policy`."""
+
+    def check_source(self) -> None:
+        if "pick" not in self.compile().co_names:
+            raise self._make_missing_error()
+
+    def load(self) -> PickFunction:
+        """Run the file, and return its function.
+
+        Raises:
+            ValueError: The file fails, or has no function that the proxy can call.
+        """
+        function: PickFunction | None = self.run().get("pick")
+        if not callable(function):
+            raise self._make_missing_error()
+
+        if inspect.iscoroutinefunction(function):
+            raise self.explain_function(function, "pick cannot wait for anything; define it without async")
+
+        try:
+            inspect.signature(function).bind("", [])
+        except TypeError:
+            raise self.explain_function(function, "pick must take two arguments, key and replicas") from None
+        return function
+
+    def _make_missing_error(self) -> ValueError:
+        return ValueError(f"{self.path} must define the function pick(key, replicas)")
+
+
+@functools.lru_cache(maxsize=64)
+def get_pick_function(file: PolicyFile) -> PickFunction:
+    """Like `PolicyFile.load`, but the file runs once, so its variables outlive a change of the settings."""
+    return file.load()
+
+
+class FilePolicy:
+    """Lets the function of a policy file choose among the upstreams that can take a request.
+
+    Args:
+        limit: The maximum number of requests in flight on an upstream.
+    """
+
+    def __init__(
+        self, upstreams: Sequence[Upstream], file: PolicyFile, function: PickFunction, limit: float = math.inf
+    ) -> None:
+        self._file = file
+        self._function = function
+        self._limit = limit
+        self._steering = Steering(upstreams)
+
+        ordered = sorted(upstreams, key=lambda upstream: upstream.number)
+        self._views = {upstream: ReplicaView(upstream, self._steering) for upstream in ordered}
+        self._by_hostname = {upstream.hostname: upstream for upstream in upstreams}
+
+    def pick(self, key: str, tried: Collection[Upstream] = ()) -> Upstream | None:
+        """Return the function's choice, or None if there is nothing to choose from.
+
+        Raises:
+            RoutingFileError: The function has raised an exception, or returned none of its replicas.
+        """
+        return self._steering.pick(self._choose, key, tried)
+
+    def _choose(self, key: str, tried: Collection[Upstream]) -> Upstream | None:
+        available = [
+            upstream
+            for upstream in self._views
+            if upstream.in_flight < self._limit and upstream.share > 0 and upstream not in tried
+        ]
+        if not available:
+            return None
+
+        try:
+            result = self._function(str(key), [self._views[upstream] for upstream in available])
+        except (Exception, SystemExit) as error:
+            raise self._file.explain_exception(error, key=key) from None
+
+        chosen = self._by_hostname.get(result.hostname) if isinstance(result, ReplicaView) else None
+        if chosen not in available:
+            problem = "pick must return one of the replicas that it was given"
+            detail = f"{problem}, but returned {hide_key(repr(result), key)}"
+            raise self._file.explain_function(self._function, problem, detail)
+        return chosen

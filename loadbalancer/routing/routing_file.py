@@ -1,0 +1,102 @@
+"""Runs a routing file: a user's Python file for `--ring` or `--policy`.
+
+The settings store the file's source. All proxy processes therefore run the same code, and a restart or a
+rollback does not need the file.
+"""
+
+import traceback
+import zlib
+from dataclasses import dataclass, field
+from pathlib import PurePath
+from types import CodeType
+from typing import Any
+
+MAX_DETAIL_LENGTH = 300
+
+
+class RoutingFileError(ValueError):
+    """The code of a routing file has failed.
+
+    Args:
+        line: The line at fault, or None if it is unknown.
+        problem: The kind of mistake, such as the name of an exception. It contains nothing from a request.
+        detail: The whole description, which may quote values.
+    """
+
+    def __init__(self, file: "RoutingFile", line: int | None, problem: str, detail: str) -> None:
+        position = f", line {line}" if line else ""
+        self.file = file
+        self.summary = f"{file.name}{position}: {problem}"
+        """A description that is the same for each repetition of the mistake, and that anyone may see."""
+        super().__init__(f"{file.path}{position}: {detail[:MAX_DETAIL_LENGTH]}")
+
+
+@dataclass(frozen=True)
+class RoutingFile:
+    """The path and the source code of a routing file."""
+
+    path: str
+    source: str = field(repr=False)
+
+    @property
+    def name(self) -> str:
+        return PurePath(self.path).name
+
+    @property
+    def checksum(self) -> int:
+        """A number that tells the edits of a file apart, and is the same in every process."""
+        return zlib.crc32(self.source.encode())
+
+    def check_source(self) -> None:
+        """Raise `ValueError` if the source is not meant to be this kind of file. It is not run."""
+        raise NotImplementedError
+
+    def compile(self) -> CodeType:
+        """Compile the source, or raise `RoutingFileError`."""
+        try:
+            return compile(self.source, self.path, "exec")
+        except SyntaxError as error:
+            problem = type(error).__name__
+            raise RoutingFileError(self, error.lineno, problem, f"{problem}: {error.msg}") from None
+        except (ValueError, RecursionError, MemoryError) as error:
+            raise self.explain_exception(error) from None
+
+    def run(self) -> dict[str, Any]:
+        """Run the source and return its global variables, or raise `RoutingFileError`."""
+        code = self.compile()
+        namespace: dict[str, Any] = {"__name__": __name__, "__file__": self.path}
+        try:
+            exec(code, namespace)  # noqa: S102 - the user asks for it
+        except (Exception, SystemExit) as error:
+            raise self.explain_exception(error) from None
+        return namespace
+
+    def explain_exception(self, error: BaseException, call: str = "", key: str = "") -> RoutingFileError:
+        """Return the error for an exception, with the last line of this file that its traceback has.
+
+        Args:
+            call: The call that has raised the exception, if its arguments help to find the mistake.
+            key: The request's key, which the message must not quote.
+        """
+        frames = traceback.walk_tb(error.__traceback__)
+        lines = [line for frame, line in frames if frame.f_code.co_filename == self.path]
+
+        problem = type(error).__name__
+        detail = ": ".join(filter(None, (call, problem, hide_key(str(error), key))))
+        return RoutingFileError(self, lines[-1] if lines else None, problem, detail)
+
+    def explain_function(self, function: object, problem: str, detail: str = "") -> RoutingFileError:
+        """Return the error for a mistake that has no traceback, with the line that defines the function."""
+        code = getattr(function, "__code__", None)
+        line = code.co_firstlineno if code and code.co_filename == self.path else None
+        return RoutingFileError(self, line, problem, detail or problem)
+
+
+def hide_key(text: str, key: str) -> str:
+    """Remove a request's key from a message, because it may be a session cookie or an API key."""
+    if not key:
+        return text
+
+    # A short key is no secret, and without its quotes it would match parts of other words.
+    text = text.replace(repr(key), "<key>")
+    return text.replace(key, "<key>") if len(key) >= 8 else text
