@@ -46,6 +46,8 @@ from loadbalancer.config.values.types import (
 from loadbalancer.config.values.validators import check_log_size
 from loadbalancer.config.version_options import VersionOptions
 from loadbalancer.routing.own_ring import OwnRing
+from loadbalancer.routing.policy_file import PolicyFile
+from loadbalancer.routing.policy_table import PolicyName
 
 
 class ServiceOptions(
@@ -415,31 +417,23 @@ class ServiceOptions(
     )
 
     policy: Annotated[
-        Literal[
-            "consistent-hash",
-            "round-robin",
-            "weighted-round-robin",
-            "random",
-            "least-connections",
-            "power-of-two",
-            "peak-ewma",
-            "prequal",
-        ],
+        PolicyName | PolicyFile,
+        HoldsPath("file", read_into="policy"),
         RequestSetting(),
         Guide("reference/scaling.md#load-balancing-policies"),
     ] = Field(
         "consistent-hash",
         description="This load balancing policy chooses the replica for each request. `consistent-hash` "
         "sends requests with the same `hash-on` key to the same replica. `peak-ewma` and `prequal` are best "
-        "at avoiding a slow replica.",
+        "at avoiding a slow replica. You can also name a `.py` file that defines `pick(key, replicas)`.",
         examples=['policy = "peak-ewma"'],
     )
 
     weights: Annotated[Weights, RequestSetting(), Guide("reference/scaling.md#weights")] = Field(
         "",
         description="Replicas get requests in proportion to these weights, written as `HOSTNAME=WEIGHT` with "
-        "commas between them. A weight ranges from 1 to 1,000, and an unlisted replica has 1. Weights apply "
-        "to `consistent-hash` on the `default` ring, and to `weighted-round-robin`.",
+        "commas between them. A weight ranges from 0 to 1,000, and an unlisted replica has 1. A replica with "
+        "weight 0 gets no new clients while another is in rotation, which drains it or makes it a backup.",
         examples=['weights = "shop-1=3,shop-2=2"'],
     )
 
@@ -450,9 +444,8 @@ class ServiceOptions(
         Guide("learning/consistent-hashing.md#built-in-rings"),
     ] = Field(
         DEFAULT_RING,
-        description="The policy `consistent-hash` uses this hash ring. The built-in rings are `default`, "
-        "`classic`, `classic-modified` and `classic-sha256`. You can also name a `.py` file with your own "
-        "hash functions.",
+        description="The policy `consistent-hash` uses this hash ring. You can also name a `.py` file with "
+        "your own hash functions.",
         examples=['ring = "classic-sha256"'],
     )
 
@@ -477,7 +470,7 @@ class ServiceOptions(
         "request-id",
         description="The policy `consistent-hash` uses this part of a request as its key, and sends equal "
         "keys to the same replica. Choose `request-id`, `client-ip`, `path`, `header:NAME`, `cookie:NAME` or "
-        "`query:NAME`.",
+        "`query:NAME`. A policy file gets the same key.",
         examples=['hash-on = "header:X-Tenant"'],
     )
 

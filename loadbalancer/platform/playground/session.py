@@ -6,12 +6,11 @@ returns. All open pages share one session.
 
 import asyncio
 from collections import Counter
-from typing import Any, get_args
+from typing import Any
 
 import aiohttp
 from pydantic import BaseModel, ConfigDict, Field
 
-from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.services import DEFAULT_SERVICE, is_default_sample
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.fleet.core import Fleet
@@ -19,6 +18,7 @@ from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.playground.faults import Fault, FaultClient
 from loadbalancer.platform.playground.traffic import MAX_RATE, TrafficGenerator, build_traffic_url
+from loadbalancer.routing import policy_table
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.waiting import wait_for_first
 
@@ -29,7 +29,7 @@ CHECK_INTERVAL_SECONDS = 1.0
 
 HEDGE_AFTER_SECONDS = 0.05
 
-POLICIES: tuple[str, ...] = get_args(ServiceOptions.model_fields["policy"].annotation)
+POLICIES: tuple[str, ...] = tuple(policy_table.POLICIES)
 
 
 class PlaygroundSettings(BaseModel):
@@ -160,7 +160,7 @@ class Playground:
         options = controller.published.settings
         return {
             **settings.model_dump(),
-            "policy": options.policy,
+            "policy": policy_table.describe_policy(options.policy).name,
             "policies": POLICIES,
             "hedging": options.hedge_after > 0,
             "now": now,

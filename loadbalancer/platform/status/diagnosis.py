@@ -14,7 +14,7 @@ from loadbalancer.api.commands import Command
 from loadbalancer.api.problems import Remedies, Remedy
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.status.remedies import find_remedy
-from loadbalancer.telemetry.counters import FailedRequest
+from loadbalancer.telemetry.counters import FailedRequest, RoutingFailure
 from loadbalancer.telemetry.rates import TrafficStats
 
 CRASH_LOOP_THRESHOLD, CRASH_WINDOW_SECONDS = 3, 300
@@ -145,6 +145,7 @@ class DiagnosisInputs:
         fail_open: Whether the option `fail-open` is set.
         may_fail_open: Whether a replica is not ready, but could serve requests under that option.
         status_retries: The retries due to `retry-on` in the last minute, or 0 if they have stopped.
+        routing_failure: A recent mistake in the ring file or the policy file, or None.
     """
 
     service: str = ""
@@ -174,6 +175,7 @@ class DiagnosisInputs:
     fail_open: bool = False
     may_fail_open: bool = False
     status_retries: int = 0
+    routing_failure: RoutingFailure | None = None
 
     def suggest(self, goal: str, name: str, *arguments: str) -> Remedy:
         """Return the remedy that runs a command on this service."""
@@ -258,7 +260,7 @@ def _diagnose_web(inputs: DiagnosisInputs) -> Diagnosis:
             _suggest_for_overload(inputs),
         )
 
-    request_diagnosis = _diagnose_requests(inputs)
+    request_diagnosis = _diagnose_routing_file(inputs) or _diagnose_requests(inputs)
     if request_diagnosis is not None and request_diagnosis.state is ServiceStatus.FAILING:
         return request_diagnosis
 
@@ -365,6 +367,16 @@ def _diagnose_replica(
     elif problem.hostname not in reason.summary:
         prefix += f"{problem.hostname}: "
     return Diagnosis(state, reason.wrap(prefix).summary, hint, problem.hostname, output, quotes_replica=True)
+
+
+def _diagnose_routing_file(inputs: DiagnosisInputs) -> Diagnosis | None:
+    failure = inputs.routing_failure
+    if failure is None:
+        return None
+
+    message = f"requests have failed in {failure.summary}"
+    hint = Remedy("fix the file, and then run", Command("apply"))
+    return Diagnosis(_classify_traffic(inputs.traffic), message, hint, output=failure.detail)
 
 
 def _diagnose_requests(inputs: DiagnosisInputs) -> Diagnosis | None:
