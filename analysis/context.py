@@ -90,6 +90,7 @@ class ExperimentContext:
         command: The command line to store with the result. If empty, that of this process is used.
         ring: A `--ring` value to measure, or None for the experiment's default rings.
         warnings: Anything that disturbed the measurement. Warnings are saved with the result.
+        policy: A `--policy` value that A-1 measures beside the built-in ones, or None.
     """
 
     folder: Path
@@ -102,6 +103,7 @@ class ExperimentContext:
     ring: str | None = None
     warnings: list[str] = field(default_factory=list)
     _console: Console = field(default_factory=lambda: Console(stderr=True))
+    policy: str | None = None
 
     @property
     def sizes(self) -> range:

@@ -1,6 +1,7 @@
 """The command-line options that all experiments share."""
 
 import sys
+from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Any
 
@@ -8,6 +9,7 @@ import click
 
 from analysis.context import RESULTS_FOLDER, ExperimentContext
 from analysis.simulation.click_helpers import combine_options, option
+from loadbalancer.config.loader.routing_files import parse_policy_option, validate_policy
 
 REQUESTS, QUICK_REQUESTS = 10_000, 1_000
 
@@ -27,6 +29,15 @@ with_context = combine_options(
 """A decorator that adds the options shared by all experiment subcommands, such as `--quick` and `--out`."""
 
 
+def check_policy(value: str) -> str:
+    """Return a value of `--policy` unchanged, or raise `ValueError` if the load balancer would refuse it."""
+    policy = parse_policy_option(value)
+    if not isinstance(policy, str):
+        with redirect_stdout(sys.stderr):
+            validate_policy(policy, replicas=3)
+    return value
+
+
 def make_context(options: dict[str, Any]) -> ExperimentContext:
     return ExperimentContext(
         folder=options["out"],
@@ -35,6 +46,7 @@ def make_context(options: dict[str, Any]) -> ExperimentContext:
         seed=options["seed"],
         quick=options["quick"],
         ring=options.get("ring"),
+        policy=options.get("policy"),
         show=sys.stderr.isatty() and not options["as_json"],
         command="python -m analysis " + " ".join(sys.argv[1:]),
     )

@@ -36,8 +36,15 @@ SUMMARY_TITLES = {
 def build_cases(context: ExperimentContext) -> list[DistributionCase]:
     """Return one case for each hash ring preset and policy.
 
-    With `--ring`, the cases are only the given ring, `classic` and `default`.
+    With `--ring`, the cases are only the given ring, `classic` and `default`. A `--policy` comes first.
     """
+    cases = _build_usual_cases(context)
+    if context.policy:
+        cases.insert(0, DistributionCase(f"policy {context.policy}", REPLICAS, ("--policy", context.policy)))
+    return cases
+
+
+def _build_usual_cases(context: ExperimentContext) -> list[DistributionCase]:
     if context.ring:
         return request_distribution.build_unbounded_cases(
             "ring {ring}", (context.ring, "classic", "default"), [REPLICAS]
@@ -145,7 +152,7 @@ def _explain_classic_ring() -> str:
 def _explain_default_ring() -> str:
     return (
         f"The ring `default` gives each replica {PRESETS['default'].virtual_servers:,} virtual servers, spread over the whole ring, "
-        "so the shares are nearly equal. The other policies ignore the id, so they do not keep a key on one replica."
+        "so the shares are nearly equal. The other built-in policies ignore the id, so they do not keep a key on one replica."
     )
 
 

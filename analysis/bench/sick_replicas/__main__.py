@@ -11,16 +11,21 @@ from pathlib import Path
 
 from analysis.bench.comparison import ComparisonError, find_missing_programs
 from analysis.bench.sick_replicas import report
-from analysis.bench.sick_replicas.contenders import CONTENDERS, POLICY_CONTENDERS
+from analysis.bench.sick_replicas.contenders import CONTENDERS, POLICY_PREFIX, list_missing_peers
 from analysis.bench.sick_replicas.measurement import Outcomes, measure
 from analysis.bench.sick_replicas.scenarios import SCENARIOS, plan_batches
+from analysis.experiment_options import check_policy
 from loadbalancer.net.fd_limit import raise_fd_limit
+from loadbalancer.routing.policy_table import POLICIES
 
 
 def main() -> None:
     options = _parse_arguments()
     if missing := find_missing_programs({"haproxy": "haproxy", "nginx": "nginx-light"}):
-        sys.exit(f"programs are missing; install the Debian packages in parentheses: {', '.join(missing)}")
+        print(
+            f"left out until you install the Debian packages in parentheses: {', '.join(missing)}",
+            file=sys.stderr,
+        )
 
     # In the overload, the clients of all load balancers together may have more than 1,024 connections.
     raise_fd_limit()
@@ -50,9 +55,11 @@ def main() -> None:
 
 def _measure_batch(names: list[str], seeds: int, policies: list[str]) -> dict[str, Outcomes]:
     scenarios = [SCENARIOS[name] for name in names]
-    contenders = list(CONTENDERS)
-    if all(scenario.measures_latency for scenario in scenarios):
-        contenders += [contender for contender, policy in POLICY_CONTENDERS.items() if policy in policies]
+    contenders = [name for name in CONTENDERS if name not in list_missing_peers()]
+
+    has_policy_file = any(policy not in POLICIES for policy in policies)
+    if has_policy_file or all(scenario.measures_latency for scenario in scenarios):
+        contenders += [POLICY_PREFIX + policy for policy in dict.fromkeys(policies)]
 
     results = dict(zip(names, measure(scenarios, range(1, seeds + 1), contenders), strict=True))
     for name, outcomes in results.items():
@@ -75,11 +82,12 @@ def _parse_arguments() -> argparse.Namespace:
     )
     parser.add_argument(
         "--policies",
+        "--policy",
         nargs="+",
-        choices=list(POLICY_CONTENDERS.values()),
         default=[],
         metavar="POLICY",
-        help="further policies of this load balancer to compare in the scenarios that measure latency",
+        help="further policies to compare, by name or as FILE.py; without a file, they run only in the "
+        "scenarios that measure latency",
     )
     parser.add_argument(
         "--together",
@@ -93,6 +101,12 @@ def _parse_arguments() -> argparse.Namespace:
     options = parser.parse_args()
     if options.report and not options.report.is_dir():
         parser.error(f"--report: {options.report} is not a folder; create it first")
+
+    for policy in options.policies:
+        try:
+            check_policy(policy)
+        except ValueError as error:
+            parser.error(f"--policies: {error}")
     return options
 
 

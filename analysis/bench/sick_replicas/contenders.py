@@ -7,6 +7,7 @@ failure. With a higher limit, HAProxy loses many more POSTs.
 
 import os
 import shlex
+import shutil
 import subprocess
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -21,8 +22,12 @@ from loadbalancer.routing.policy_table import POLICIES
 DEFAULTS_NAME, OPTIONS_NAME = "this, defaults", "this, options"
 CONTENDERS = (DEFAULTS_NAME, OPTIONS_NAME, HAPROXY_NAME, NGINX_NAME)
 
-POLICY_CONTENDERS = {f"this, {policy}": policy for policy in POLICIES}
-"""Further contenders, which differ from our defaults only in the policy."""
+PEER_PROGRAMS = {HAPROXY_NAME: "haproxy", NGINX_NAME: "nginx"}
+
+POLICY_PREFIX = "this, "
+"""With a value of `--policy`, this names a contender that differs from our defaults only in the policy."""
+
+POLICY_CONTENDERS = {POLICY_PREFIX + policy: policy for policy in POLICIES}
 
 OPTIONS = ("--fail-open", "--retry-on", "500,502,503,504")
 
@@ -74,6 +79,10 @@ http {{
 """With `proxy_ignore_client_abort`, an abandoned request still counts as load, as it does in HAProxy."""
 
 
+def list_missing_peers() -> list[str]:
+    return [name for name, program in PEER_PROGRAMS.items() if shutil.which(program) is None]
+
+
 def start_contender(name: str, scenario: Scenario, fault_file: Path, stack: ExitStack) -> int:
     """Start a load balancer and its replicas, and return its port on 127.0.0.1. `stack` stops them."""
     command = f"{replica_command('sick')} {shlex.quote(str(fault_file))} {scenario.workers}"
@@ -108,8 +117,8 @@ def _build_ours(name: str, scenario: Scenario, command: str) -> LoadBalancer:
         options += [*OPTIONS, "--max-concurrency", str(scenario.max_concurrency)]
         if scenario.hedge_after:
             options += ["--hedge-after", str(scenario.hedge_after)]
-    if name in POLICY_CONTENDERS:
-        options += ["--policy", POLICY_CONTENDERS[name]]
+    if name not in CONTENDERS:
+        options += ["--policy", name.removeprefix(POLICY_PREFIX)]
 
     # The harness would otherwise allow heartbeats more time than the default does.
     return LoadBalancer(*options, replicas=scenario.replicas, env={"LB_HEARTBEAT_TIMEOUT": ""})

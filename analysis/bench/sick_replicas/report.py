@@ -10,7 +10,7 @@ from pathlib import Path
 from statistics import median
 
 from analysis import plots
-from analysis.bench.sick_replicas.contenders import CONTENDERS
+from analysis.bench.sick_replicas.contenders import PEER_PROGRAMS, POLICY_CONTENDERS, list_missing_peers
 from analysis.bench.sick_replicas.measurement import Outcome, Outcomes
 from analysis.bench.sick_replicas.scenarios import SCENARIOS
 from analysis.context import describe_commit, describe_machine
@@ -73,11 +73,17 @@ def describe_method(loads: Sequence[float], seeds: int = 3, together: int = 1) -
         together: The size of the largest batch.
     """
     machine = describe_machine()
+    peers = [
+        f"{name} {_read_version(program)}"
+        for name, program in PEER_PROGRAMS.items()
+        if name not in list_missing_peers()
+    ]
+
     paragraph = (
         f"The comparison ran with {seeds} traffic seed{'s' if seeds > 1 else ''} at commit "
         f"{describe_commit() or '(not recorded)'} on {machine['cores']} cores ({machine['processor']}, "
         f"{machine['system']}, Python {machine['python']}), with the {machine['build']} build, "
-        f"HAProxy {_read_version('haproxy')} and nginx {_read_version('nginx')}. All load balancers, "
+        f"{' and '.join(peers) or 'and no other load balancer'}. All load balancers, "
         f"replicas and clients of a scenario ran at the same time, at the nice value {os.nice(0)}. The load "
         f"average, which includes other work on the machine, was {min(loads):.1f} to {max(loads):.1f}."
     )
@@ -104,7 +110,7 @@ def write_report(folder: Path, results: Mapping[str, Outcomes], method: str) -> 
 
     for axes, (name, outcomes) in zip(panels, results.items(), strict=False):
         scenario = SCENARIOS[name]
-        labels = [label for label in outcomes if label in CONTENDERS]
+        labels = [label for label in outcomes if label not in POLICY_CONTENDERS]
         if scenario.measures_latency:
             values, unit = [[run.p99 for run in outcomes[label]] for label in labels], "p99 in ms"
         else:
