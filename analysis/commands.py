@@ -17,7 +17,7 @@ from click.core import ParameterSource
 
 from analysis import report
 from analysis.context import Backend, ExperimentContext
-from analysis.experiment_options import make_context, with_context
+from analysis.experiment_options import check_policy, make_context, with_context
 from analysis.experiments.scale import is_engine_available
 from analysis.load_command import load
 from analysis.simulation.click_helpers import option
@@ -52,7 +52,10 @@ def _validate_ring(context: click.Context, parameter: click.Parameter, value: st
     try:
         if value is not None:
             with redirect_stdout(sys.stderr):
-                simulate_distribution(preset_of(parse_ring_option(value)), 2, 100, seed=1)
+                preset = preset_of(parse_ring_option(value))
+                simulate_distribution(preset, 2, 100, seed=1)
+            for warning in preset.warnings:
+                click.echo(f"Warning: {warning}", err=True)
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
     return value
@@ -61,12 +64,27 @@ def _validate_ring(context: click.Context, parameter: click.Parameter, value: st
 with_ring = option("--ring", None, None, "Measure this ring: a preset, or FILE.py.", callback=_validate_ring)
 
 
+def _validate_policy(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
+    try:
+        return value and check_policy(value)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+
+
+with_policy = option(
+    "--policy", None, None, "Measure this FILE.py beside the built-in policies.", callback=_validate_policy
+)
+
+
 def make_experiment_command(name: str) -> click.Command:
 
     @with_context
     def command(as_json: bool, **options: Any) -> None:
         context = make_context({**options, "as_json": as_json})
         save_and_print(context, name, asyncio.run(report.ALL_EXPERIMENTS[name].run(context)), as_json=as_json)
+
+    if name == "a1":
+        command = with_policy(command)
 
     module = report.ALL_EXPERIMENTS[name]
     return click.command(name, help=module.__doc__, short_help=module.TITLE)(

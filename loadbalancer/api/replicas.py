@@ -35,6 +35,8 @@ class ReplicaState(TypedDict):
     load: str
     reason: str | None
     node: str | None
+    weight: NotRequired[int]
+    """With 0, it gets new clients only while no other replica can. Servers up to 1.7.0 omit it."""
     condition: NotRequired[str | None]
     """`ejected`, `stuck`, `unhealthy` or `down`, shown in place of `state`. Servers up to 1.6.0 omit it."""
 

@@ -39,9 +39,8 @@ class OwnRing(RoutingFile):
         if not any(name in self.source for name in (*FUNCTIONS, "PROBING")):
             raise self._make_missing_error()
 
-    def list_ignored_settings(self) -> list[str]:
-        """Run the file, and describe each definition that looks like a setting but has no effect."""
-        namespace = self.run()
+    def list_ignored_settings(self, namespace: dict[str, Any]) -> tuple[str, ...]:
+        """Describe each of the file's variables that looks like a setting but has no effect."""
         problems = [
             f"the ring does not read {symbol}; call it {name}"
             for symbol, name in _TEXTBOOK_NAMES.items()
@@ -49,7 +48,7 @@ class OwnRing(RoutingFile):
         ]
         if str(namespace.get("PROBING", "linear")) not in _PROBINGS:
             problems.append('PROBING has an unknown value; set it to "linear" or "quadratic"')
-        return [f"{self.path}: {problem}" for problem in problems]
+        return tuple(f"{self.path}: {problem}" for problem in problems)
 
     def _make_missing_error(self) -> ValueError:
         return ValueError(f"{self.path} defines neither hash_key(r) nor hash_point(i, j)")

@@ -70,6 +70,7 @@ class RingPreset:
             server prefers the slot Φ mod M. None for the `default` ring, which uses `place_in_strata`
             instead.
         probing: How a virtual server finds a free slot if the one that it prefers is occupied.
+        warnings: The definitions of a ring file that look like settings, but have no effect.
     """
 
     name: str
@@ -79,6 +80,7 @@ class RingPreset:
     hash_key: Callable[[str], int]
     hash_point: Callable[[int, int], int] | None
     probing: Probing = linear
+    warnings: tuple[str, ...] = ()
 
     def place(
         self, members: Sequence[int], probing: Probing, former: Sequence[int], placement: Placement
@@ -303,6 +305,7 @@ def preset_of(name: str | OwnRing) -> RingPreset:
             hash_key,
             hash_point,
             get_probing(namespace),
+            name.list_ignored_settings(namespace),
         )
     try:
         return PRESETS[name]

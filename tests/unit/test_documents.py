@@ -1,10 +1,6 @@
-"""The manual matches the code: options, packages, dependencies and the example policy."""
+"""The manual matches the code: options, packages and dependencies."""
 
-import os
 import re
-import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -14,7 +10,7 @@ from loadbalancer.config.loader.service_tables import ROUTE_FIELDS, SERVICE_FIEL
 from loadbalancer.config.options.cron import CronOptions
 from loadbalancer.config.options.process import ProcessOptions
 from loadbalancer.config.settings import FLAG_OPTIONS, GLOBAL_OPTIONS, list_env_names, resolve_field
-from tests.support.harness import LoadBalancer, loadbalancer
+from tests.support.harness import loadbalancer
 from tools import command_reference, key_reference
 
 ROOT = Path(__file__).parent.parent.parent
@@ -93,41 +89,3 @@ def test_package_docstring_lists_its_modules(package: str) -> None:
     modules = [module.stem for module in (ROOT / package).glob("*.py") if not module.name.startswith("__")]
     subpackages = {file.parent.name for file in (ROOT / package).glob("*/__init__.py")}
     assert sorted(name for name in listed if name not in subpackages) == sorted(modules)
-
-
-def git_apply(diff: str, folder: Path) -> None:
-    # The diff's line numbers may be outdated, but its context lines must match.
-    command = ["git", "apply", "--unidiff-zero"]
-    environ = {**os.environ, "GIT_CEILING_DIRECTORIES": str(folder.parent)}
-    result = subprocess.run(command, input=diff, text=True, cwd=folder, env=environ, capture_output=True)
-    assert result.returncode == 0, f"{result.stderr}\nof\n{diff}"
-
-
-@pytest.fixture(scope="module")
-def patched_project(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Return a copy of the project with the diff from docs/extending.md applied."""
-    folder = tmp_path_factory.mktemp("extended")
-    ignored = shutil.ignore_patterns(".*", "build", "*.egg-info", "__pycache__", "results")
-    copy = shutil.copytree(ROOT, folder / "project", ignore=ignored)
-    (diff,) = re.findall(r"```diff\n(.*?)```", (ROOT / "docs/extending.md").read_text(), re.DOTALL)
-    git_apply(diff, copy)
-    return copy
-
-
-@pytest.mark.long
-def test_example_policy_passes_policy_tests(patched_project: Path) -> None:
-    subprocess.run(
-        [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "tests/unit/routing"],
-        cwd=patched_project,
-        env={**os.environ, "PYTHONPATH": str(patched_project)},
-        check=True,
-    )
-
-
-@pytest.mark.slow
-def test_example_policy_serves_requests(patched_project: Path) -> None:
-    lb = LoadBalancer("--policy", "modulo", replicas=2)
-    lb.wrap("env", "--chdir", str(patched_project))
-    with lb:
-        bodies = {lb.call("GET", "/home", headers={"X-Request-Id": "7"}).body for _ in range(4)}
-    assert len(bodies) == 1

@@ -7,6 +7,8 @@ import { showBadge, showHeartbeats } from "./replica-health.js";
 
 const NO_TRAFFIC = [0, 0, 0, null, null];
 
+const LATENCY_NOTE = "Median and p99 are estimates from histogram buckets.";
+
 /** The number of rows updated per frame, which keeps frames short. */
 const ROWS_PER_FRAME = 20;
 
@@ -50,6 +52,13 @@ function describeAbandoned(traffic) {
   return `Requests abandoned in the last minute: ${number(traffic.abandoned)} of ${number(traffic.requests)}`;
 }
 
+function describeZeroWeight(record, inFlight, traffic) {
+  if (record.weight !== 0) return "";
+
+  const rule = "Weight 0: it keeps its clients, and gets new ones only if no other replica can.";
+  return `${rule} Requests: ${number(inFlight)} open, ${number(traffic?.requests ?? 0)} in the last minute.`;
+}
+
 export class Table {
   /** @param {function(string, string)} act - called with an action and a hostname */
   constructor(act) {
@@ -63,6 +72,7 @@ export class Table {
     };
     this.visibilityObserver = new IntersectionObserver(observe, { rootMargin: "200px" });
     this.makeHead();
+    this.body.closest(".scroll").after(element("small", { class: "muted", text: LATENCY_NOTE }));
     this.body.addEventListener("click", (event) => {
       const button = event.target.closest("button[data-act]");
       if (button) act(button.dataset.act, button.closest("tr").dataset.hostname);
@@ -223,7 +233,9 @@ class Row {
     setText(cells.cpu, cpu);
     setText(cells.age, duration((now - Date.parse(record.since)) / 1000));
     const trouble = formatReason(describeTrouble(record, state, fleet.failures.get(hostname), now));
-    setText(cells.reason, [trouble, describeAbandoned(fleet.lastMinute[hostname])].filter(Boolean).join("\n"));
+    const lastMinute = fleet.lastMinute[hostname];
+    const notes = [trouble, describeZeroWeight(record, inFlight, lastMinute), describeAbandoned(lastMinute)];
+    setText(cells.reason, notes.filter(Boolean).join("\n"));
     const busy = record.state === "starting" || record.state === "draining";
     const restart = cells.actions.querySelector("[data-act=restart]");
     if (restart.disabled !== busy) restart.disabled = busy;

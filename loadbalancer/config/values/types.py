@@ -112,13 +112,13 @@ def parse_weights(text: str) -> dict[str, int]:
     weight.
 
     Raises:
-        ValueError: An entry is malformed, or a weight is not between 1 and 1000.
+        ValueError: An entry is malformed, or a weight is not between 0 and 1000.
     """
     weights: dict[str, int] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
         name, equals, weight = part.partition("=")
-        if not (name and equals and re.fullmatch(r"[0-9]{1,4}", weight) and 1 <= int(weight) <= 1000):
-            raise ValueError(f"must be NAME=WEIGHT,… with weights from 1 to 1000; {part!r} is invalid")
+        if not (name and equals and re.fullmatch(r"[0-9]{1,4}", weight) and int(weight) <= 1000):
+            raise ValueError(f"must be NAME=WEIGHT,… with weights from 0 to 1000; {part!r} is invalid")
         weights[name] = int(weight)
     return weights
 

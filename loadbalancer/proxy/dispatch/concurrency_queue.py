@@ -137,7 +137,9 @@ class ConcurrencyQueue:
         because no suitable replica is in rotation.
         """
         if self.limit < math.inf:
-            for upstream in self._source.snapshot.upstreams:
+            # Only a sticky client can be waiting for a replica of weight 0.
+            snapshot = self._source.snapshot
+            for upstream in snapshot.upstreams if retry_state.cookies else snapshot.candidates:
                 if upstream.share > 0 and upstream not in retry_state.tried:
                     return True
         return False

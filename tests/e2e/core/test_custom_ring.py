@@ -10,9 +10,10 @@ from loadbalancer.cli.output import ring_chart
 from loadbalancer.config.loader.custom_ring import load_custom_preset, simulate_distribution
 from loadbalancer.config.loader.sources import SettingsError, load_configuration
 from loadbalancer.config.settings import Settings
+from loadbalancer.routing import quadratic
 from loadbalancer.routing.ring import Ring
 from tests.support.experiments import REQUESTS, run_analysis
-from tests.support.harness import LoadBalancer
+from tests.support.harness import LoadBalancer, loadbalancer
 
 CUSTOM_RING_SOURCE = """
 SLOTS, VIRTUAL_SERVERS = 8, 1
@@ -30,8 +31,9 @@ def mine(tmp_path: Path) -> Path:
 @pytest.mark.parametrize("options", [("--workers", "2"), ("--lane", "asgi")])
 def test_routes_by_custom_ring(mine: Path, options: tuple[str, ...]) -> None:
     with LoadBalancer("--ring", str(mine), "--hash-on", "query:r", *options, replicas=2) as lb:
-        lb.expect_error(LogCode.INTERNAL_ERROR)  # The hash function divides by zero.
+        lb.expect_error(LogCode.ROUTING_FILE_FAILED)  # The hash function divides by zero.
         assert lb.call("GET", "/home?r=0").status == 500
+        assert "line 3" in lb.wait_for(LogCode.ROUTING_FILE_FAILED)["reason"]
         for r in range(1, 12):
             assert f"Server-{2 if r % 8 == 2 else 1}" in lb.call("GET", f"/home?r={r}").body.decode()
 
@@ -56,6 +58,19 @@ def test_rejects_invalid_ring_file(mine: Path, code: str, reason: str) -> None:
     with pytest.raises(SettingsError, match=f"--ring.*{reason}") as raised:
         load_configuration({"ring": str(mine)}, None, {})
     assert raised.value.code is ErrorCode.INVALID_RING
+
+
+def test_ring_file_chooses_quadratic_probing(mine: Path) -> None:
+    mine.write_text('PROBING = "quadratic"')
+    shares = Ring.build(load_custom_preset(mine), range(1, 20)).slot_share()
+    assert shares == Ring.build("classic", range(1, 20), quadratic).slot_share()
+    assert shares != Ring.build("classic", range(1, 20)).slot_share()
+
+
+def test_warns_about_names_that_the_ring_ignores(mine: Path) -> None:
+    mine.write_text("M = 64\nK = VIRTUAL_SERVERS = 2\ndef hash_key(r): return r")
+    assert len(load_configuration({"ring": str(mine)}, None, {}).warnings) == 1
+    assert "SLOTS" in loadbalancer("ring", "--hash", str(mine)).stderr
 
 
 def test_applied_options_cannot_carry_code() -> None:

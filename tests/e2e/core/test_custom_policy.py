@@ -1,0 +1,44 @@
+"""A policy file in a running load balancer with two proxy processes."""
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
+from tests.support.harness import LoadBalancer, eventually, loadbalancer, replica_command
+
+
+def test_mistake_edit_and_rollback(tmp_path):
+    file = tmp_path / "my.py"
+    file.write_text("def pick(key, replicas):\n    return replicas[int(key) % len(replicas)]")
+
+    config = tmp_path / "my.toml"
+    config.write_text(f"policy = '{file}'\nhash-on = 'query:k'")
+
+    with LoadBalancer(
+        "--config", str(config), "--command", replica_command("plain"), "--workers", "2", replicas=2
+    ) as lb:
+
+        def run(*arguments):
+            return loadbalancer(*arguments, "--url", f"http://127.0.0.1:{lb.port}")
+
+        def reaches(hostname):
+            return hostname in lb.call("GET", "/home?k=1").body.decode()
+
+        lb.expect_error(LogCode.ROUTING_FILE_FAILED)
+        for key in "abcdef":
+            response = lb.call("GET", f"/home?k={key}")
+            assert (response.status, response.error_code) == (500, ErrorCode.ROUTING_FILE_FAILED)
+        lb.wait_for(LogCode.ROUTING_FILE_FAILED)
+        assert "my.py, line 2: ValueError" in run("status", "--json").stdout
+
+        file.write_text("def pick(")
+        assert "line 1: SyntaxError" in run("apply", str(config)).stderr
+        assert reaches("Server-2")
+
+        file.write_text("def pick(key, replicas): return replicas[0]")
+        assert run("apply", str(config)).returncode == 0
+        eventually(lambda: reaches("Server-1"), "the edit is in effect")
+        assert "ValueError" not in run("status", "--json").stdout
+
+        file.unlink()
+        assert run("rollback").returncode == 0
+        eventually(lambda: reaches("Server-2"), "the first policy is back")
+        assert len(lb.logged(LogCode.ROUTING_FILE_FAILED)) == 1

@@ -1,0 +1,126 @@
+"""Policy files: what the function gets, how its mistakes are reported, and the examples of the manual."""
+
+import random
+import re
+from pathlib import Path
+from typing import get_args
+
+import pytest
+
+from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.routing.policy_file import PolicyFile
+from loadbalancer.routing.policy_table import POLICIES, PolicyName
+from loadbalancer.routing.routing_file import RoutingFileError
+from loadbalancer.routing.snapshot import snapshot_maker
+from loadbalancer.routing.upstream import Upstream
+
+MANUAL = Path(__file__).parents[3] / "docs/learning"
+EXAMPLES = dict(
+    re.findall(r"```python\n# (\w+)\n(.*?)```", (MANUAL / "custom-policy.md").read_text(), re.DOTALL)
+)
+KEYS = [f"user{number}" for number in range(300)]
+
+
+def define(expression):
+    return f"def pick(key, replicas):\n    return {expression}\n"
+
+
+def build_snapshot(source, numbers=(1, 2, 3), limit=0):
+    make = snapshot_maker(PolicyFile("my.py", source), "default", 1.25, random.Random(1), limit)
+    return make([Upstream(f"Server-{number}", number, "127.0.0.1", 1) for number in numbers])
+
+
+def test_the_table_describes_every_value_of_the_option():
+    assert tuple(POLICIES) == get_args(PolicyName)
+
+
+def test_function_gets_the_available_replicas_in_order():
+    snapshot = build_snapshot(define("replicas.pop(0)"), (3, 1, 2), limit=1)
+    third, first, second = snapshot.upstreams
+    assert snapshot.pick("a") is snapshot.pick("a") is first
+
+    first.acquire()
+    assert snapshot.pick("a") is second
+    assert snapshot.pick("a", {second}) is third
+    assert snapshot.pick("a", {second, third}) is None
+
+
+@pytest.mark.parametrize(
+    ("expression", "failures"), [("min(replicas, key=lambda r: r.load)", 1), ("replicas[0]", 5)]
+)
+def test_failing_replica_is_avoided(expression, failures):
+    snapshot = build_snapshot(define(expression))
+    for _ in range(failures):
+        assert snapshot.pick("a").number == 1
+        snapshot.upstreams[0].penalize(float, is_failure=True)
+    assert snapshot.pick("a").number == 2
+
+
+def test_key_keeps_one_replica_during_a_slow_start():
+    snapshot = build_snapshot(EXAMPLES["rendezvous"])
+    snapshot.upstreams[0].share = 0.5
+    assert [*map(snapshot.pick, KEYS)] == [*map(snapshot.pick, KEYS)]
+
+
+@pytest.mark.parametrize(
+    ("expression", "line"),
+    [
+        ("{}[key]", 2),
+        ("__import__('sys').exit()", 2),
+        ("setattr(replicas[0], 'weight', 9)", 2),
+        ("key", 1),
+        ("None", 1),
+        ("replicas", 1),
+    ],
+)
+def test_mistake_names_its_line_but_not_the_key(expression, line):
+    with pytest.raises(RoutingFileError, match=f"my.py, line {line}:") as raised:
+        build_snapshot(define(expression)).pick("secret")
+    assert "secret" not in str(raised.value) + raised.value.summary
+
+
+@pytest.mark.parametrize(
+    ("source", "reason"),
+    [
+        ("\ndef pick(key, replicas)\n", "line 2: SyntaxError"),
+        ("import pickle\n1 / 0", "must define"),  # Another program must not be run.
+        ("pick = 3", "must define"),
+        ("def pick(replicas): pass", "two arguments"),
+        ("async " + define("replicas[0]"), "async"),
+        (define("replica"), "line 2: NameError"),
+        (define("replicas[0].hostname"), "Server-1"),
+    ],
+)
+def test_invalid_file_is_refused(tmp_path, source, reason):
+    (tmp_path / "my.py").write_text(source)
+    with pytest.raises(SettingsError, match=f"--policy.*{reason}"):
+        load_configuration({"policy": str(tmp_path / "my.py")}, None, {})
+
+
+def test_applied_options_cannot_carry_code():
+    with pytest.raises(SettingsError, match="policy"):
+        load_configuration({}, None, {}, table={"policy": {"path": "my.py", "source": define("replicas[0]")}})
+
+
+@pytest.mark.parametrize(
+    ("name", "share", "targets"), [("modulo", 0.75, {1, 2, 3, 4}), ("rendezvous", 0.25, {4})]
+)
+def test_examples_move_the_keys_that_the_manual_says(name, share, targets):
+    before, after = build_snapshot(EXAMPLES[name]), build_snapshot(EXAMPLES[name], (1, 2, 3, 4))
+    moved = [after.pick(key).number for key in KEYS if before.pick(key).number != after.pick(key).number]
+    assert len(moved) / len(KEYS) == pytest.approx(share, abs=0.08)
+    assert set(moved) == targets
+
+
+@pytest.mark.parametrize(("numbers", "picks"), [((1, 2, 3), [1, 2]), ((1,), [1, 1]), ((3,), [3, 3])])
+def test_tenant_example_works_with_any_replicas(numbers, picks):
+    snapshot = build_snapshot(EXAMPLES["tenant"], numbers)
+    assert [snapshot.pick(key).number for key in ("acme", "ada")] == picks
+
+
+def test_ring_example_runs(capsys):
+    page = (MANUAL / "consistent-hashing.md").read_text()
+    (example,) = re.findall(r"```python\n(from loadbalancer.*?)```", page, re.DOTALL)
+    exec(example, {})
+    owner, order, _ = capsys.readouterr().out.splitlines()
+    assert order.startswith(f"[{owner},")
