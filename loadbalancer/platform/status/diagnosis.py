@@ -15,7 +15,7 @@ from loadbalancer.api.problems import Remedies, Remedy
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.status.remedies import find_remedy
 from loadbalancer.telemetry.counters import FailedRequest, RoutingFailure
-from loadbalancer.telemetry.rates import TrafficStats
+from loadbalancer.telemetry.rates import LATENCY_WINDOW_SAMPLES, TrafficStats
 
 CRASH_LOOP_THRESHOLD, CRASH_WINDOW_SECONDS = 3, 300
 """A replica that crashes `CRASH_LOOP_THRESHOLD` times within `CRASH_WINDOW_SECONDS` is reported as being in a
@@ -25,6 +25,11 @@ crash loop.
 MIN_ERROR_COUNT, MIN_ERROR_RATE = 3, 0.05
 """Failed requests are reported as a problem once, within the last minute, they reach both this count and this
 fraction of all requests.
+"""
+
+MIN_OUTAGE_COUNT, MIN_OUTAGE_RATE = 10, 0.95
+"""At this count and fraction of failures in the last few seconds, a service is failing, however many requests
+have succeeded earlier in the minute.
 """
 
 MIN_ABANDONED_COUNT, MIN_ABANDONED_RATE = 10, 0.95
@@ -384,10 +389,17 @@ def _diagnose_requests(inputs: DiagnosisInputs) -> Diagnosis | None:
     `MIN_ERROR_COUNT` or `MIN_ERROR_RATE`.
     """
     traffic, last_failure = inputs.traffic, inputs.last_failure
+    period = "minute"
+
+    recent = inputs.recent_traffic
+    is_outage = recent.errors >= max(MIN_OUTAGE_COUNT, MIN_OUTAGE_RATE * recent.requests)
+    if is_outage and _classify_traffic(traffic) is not ServiceStatus.FAILING:
+        traffic, period = recent, f"{LATENCY_WINDOW_SAMPLES} seconds"
+
     if last_failure is None or traffic.errors < max(MIN_ERROR_COUNT, MIN_ERROR_RATE * traffic.requests):
         return None
 
-    message = f"{traffic.errors} of {traffic.requests} requests failed in the last minute, the latest"
+    message = f"{traffic.errors} of {traffic.requests} requests failed in the last {period}, the latest"
     if not last_failure.replica and last_failure.status == HTTPStatus.BAD_GATEWAY:
         reason = f"{message} because the authentication service did not respond"
         return Diagnosis(
