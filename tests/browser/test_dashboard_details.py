@@ -86,6 +86,7 @@ async def test_shows_status_counts_and_failed_requests(page: Page, lb: LoadBalan
     failed = page.locator("#failures li")
     await expect(failed).to_have_text([re.compile(r"502 GET /garbage \S+, .* 2 more")])
     await expect(page.locator("[data-class='5']")).to_have_attribute("title", in_order(3))
+    await expect(page.locator("#failure-count")).to_have_text("3")
 
     await page.evaluate(SKIP_SIX_MINUTES)
     await expect(page.locator(".failures")).to_be_hidden()

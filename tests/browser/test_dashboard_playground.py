@@ -22,7 +22,8 @@ pytestmark = pytest.mark.asyncio(loop_scope="session")
 def lb(chromium):
     # On a busy machine, the load bound would move users, and a stalled page would lose its session.
     sample = LoadBalancer("--backend", "process", "--load-factor", "0", "--max-fail-count", "2")
-    sample.change("loadbalancer.platform.playground.session", IDLE_SECONDS=300)
+    sample.change("loadbalancer.platform.playground.session", IDLE_SECONDS=300, EXPERIMENT_IDLE_SECONDS=300)
+    sample.change("loadbalancer.platform.playground.experiment", REQUESTS=200)
     with sample:
         yield sample
 
@@ -56,6 +57,12 @@ async def test_crash_add_and_remove_lose_no_request(page, lb):
     await fault_button(page, "Server-2", "crash").click()
     await expect_step(page, "up")
     assert lb.pid("Server-2") != pid
+
+    # A page that connects again gets the past events, and must not tell them anew.
+    story = await page.locator(".story").inner_html()
+    await open_dashboard(page, lb)
+    await expect_step(page, "up")
+    assert await page.locator(".story").inner_html() == story
     await expect_users_at_their_owners(page, lb)
 
     for action in ("add", "remove"):
@@ -65,7 +72,7 @@ async def test_crash_add_and_remove_lose_no_request(page, lb):
         await expect(page.locator("#playground")).to_be_in_viewport(ratio=1)
 
     await page.locator("#playground-send").click()
-    await expect(page.locator("#playground-send")).to_have_class("primary")
+    await expect(page.locator("#playground-send")).to_have_class(re.compile("primary"))
     await expect(page.locator("#playground-waiting")).to_have_text("0")
     await expect(page.locator("#playground-failed")).to_have_text("0")
     await expect_totals_of_metrics(page, lb)
@@ -75,6 +82,8 @@ async def test_freeze_and_heal_with_the_keyboard(page):
     await fault_button(page, "Server-1", "freeze").press("Enter")
     await expect(page.locator("[data-lane=Server-1] [data-result=m]").first).to_be_visible()
     await expect_step(page, "up")
+    await expect(page.locator("[data-lane=Server-1] .queue i").first).to_be_visible()
+    await expect(page.locator("#story-before .wait")).to_contain_text(re.compile(r"Server-1 \(\d+ s.* 60 s"))
     await expect(fault_button(page, "Server-1", "freeze")).to_be_focused()
 
     for key in ("Tab", "Tab", "Tab", "Enter"):
@@ -93,6 +102,19 @@ async def test_policy_and_reset(page):
     await expect(page.locator("#playground-policy")).to_have_value("consistent-hash")
     await expect(page.locator("#policy")).to_contain_text("consistent-hash")
     await expect(page.locator("[data-user], .faulty")).to_have_count(0)
+
+
+async def test_runs_of_the_experiment_stay_side_by_side(page):
+    await page.locator("#playground-view").click()
+    for number, ring in enumerate(("classic", "default"), start=1):
+        await page.locator("#playground-ring").select_option(ring)
+        await page.locator("#playground-run").click()
+        await expect(page.locator(f"[data-run='{number}'][data-state=done] h3")).to_contain_text(ring)
+
+    await expect(page.locator("[data-run='1'] svg circle")).to_have_count(27)
+    assert sum(map(int, await page.locator("#runs .requests").all_inner_texts())) == 400
+    await expect(page.locator("#playground")).to_be_in_viewport(ratio=1)
+    await check_layout_and_accessibility(page)
 
 
 async def test_playground_is_accessible_and_folds(page):

@@ -2,14 +2,14 @@
 
 import { call } from "./api.js";
 import { ask } from "./dialog.js";
-import { element, time } from "./format.js";
+import { count, element, time } from "./format.js";
 
 const outcomes = document.getElementById("outcomes");
 
-/** Maximum number of outcomes shown. */
-const MAX_OUTCOMES = 5;
+/** A success is shown for this long. A failure stays until it is dismissed, or until the next action. */
+const SUCCESS_MS = 10000;
 
-const count = { name: "n", label: "How many", type: "number", min: 1, max: 1000, step: 1, value: 1, required: true };
+const amount = { name: "n", label: "How many", type: "number", min: 1, max: 1000, step: 1, value: 1, required: true };
 const names = (hint) => ({ name: "hostnames", label: "Hostnames", hint });
 
 /** Build the body of an add or remove request. The count is at least the number of hostnames. */
@@ -25,11 +25,11 @@ export const ACTIONS = {
       title: "Add replicas",
       text: "The replicas start in parallel and enter rotation together.",
       confirm: (values) => `Add ${toMembershipRequest(values).n || ""}`.trim(),
-      fields: [count, names("Optional, separated by commas. The rest get generated names.")],
+      fields: [amount, names("Optional, separated by commas. The rest get generated names.")],
     },
-    progress: (values) => `Adding ${toMembershipRequest(values).n}`,
+    progress: (values) => `Adding ${count(toMembershipRequest(values).n, "replica")}`,
     send: (values) => call("POST", "/lb/replicas", toMembershipRequest(values)),
-    done: (members) => `${members.N} replicas: ${members.replicas.join(", ")}`,
+    done: (members) => `done. The service now has ${members.N} (${members.replicas.join(", ")}).`,
   }),
   remove: (hostname) => ({
     question: {
@@ -37,11 +37,11 @@ export const ACTIONS = {
       text: "Removed replicas drain their requests and stop. Their keys move to the remaining replicas.",
       confirm: (values) => (hostname ? "Remove" : `Remove ${toMembershipRequest(values).n || ""}`.trim()),
       danger: true,
-      fields: hostname ? [] : [count, names("Optional, separated by commas. After these, replicas that are down are removed first, then the newest.")],
+      fields: hostname ? [] : [amount, names("Optional, separated by commas. After these, replicas that are down are removed first, then the newest.")],
     },
-    progress: (values) => `Removing ${hostname ?? toMembershipRequest(values).n}`,
+    progress: (values) => `Removing ${hostname ?? count(toMembershipRequest(values).n, "replica")}`,
     send: (values) => call("DELETE", "/lb/replicas", hostname ? { n: 1, hostnames: [hostname] } : toMembershipRequest(values)),
-    done: (members) => `${members.N} replicas are left`,
+    done: (members) => `done. The service now has ${count(members.N, "replica")}.`,
   }),
   restart: (hostname) => ({
     question: {
@@ -152,15 +152,21 @@ export async function act(name, subject) {
   const values = await ask(action.question);
   if (values === null) return;
   const line = element("li", { class: "doing", text: `${time(new Date())} ${action.progress(values)}…` });
+  clearOutcomes();
   outcomes.prepend(line);
-  while (outcomes.children.length > MAX_OUTCOMES) outcomes.lastElementChild.remove();
   try {
     const message = await action.send(values);
     finish(line, "good", `${action.progress(values)}: ${action.done(message)}`);
+    setTimeout(() => line.remove(), SUCCESS_MS);
     action.after?.();
   } catch (error) {
     finish(line, "bad", `${action.progress(values)} failed: ${error.message}`);
   }
+}
+
+/** Remove the outcomes of the actions that have ended. */
+export function clearOutcomes() {
+  for (const line of outcomes.querySelectorAll("li:not(.doing)")) line.remove();
 }
 
 function finish(line, kind, text) {

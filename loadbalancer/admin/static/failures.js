@@ -11,7 +11,7 @@ const list = document.getElementById("failures");
 
 let lastNumber = 0;
 
-/** The latest failure of each status, method and path, with a count. The newest comes last. */
+/** The latest failure of each status, method and path, with the times at which its repeats expire. The newest comes last. */
 const groups = new Map();
 
 /** The latest cumulative counts of responses, each with the time of its sample in seconds. */
@@ -44,7 +44,7 @@ export function showHttpVersions(requests) {
   }
 }
 
-/** Reset the counts after the load balancer has restarted. */
+/** Reset the counts after the load balancer has restarted, or the playground was reset. */
 export function resetFailures() {
   lastNumber = 0;
   samples = [];
@@ -52,8 +52,11 @@ export function resetFailures() {
   list.replaceChildren();
 }
 
-/** Add failed requests, and drop the old ones. Their increasing numbers are used to skip duplicates. */
-export function addFailures(failures) {
+/**
+ * Add failed requests, and drop the old ones. Their increasing numbers are used to skip duplicates.
+ * The load balancer lists only the latest failures, but `total` counts all of the last five minutes.
+ */
+export function addFailures(failures, total) {
   const now = Date.now();
   for (const failure of failures) {
     if (failure.number <= lastNumber) continue;
@@ -61,24 +64,31 @@ export function addFailures(failures) {
     if (1000 * failure.age >= RECENT_MS) continue;
 
     const key = `${failure.status} ${failure.method} ${failure.path}`;
-    const repeats = (groups.get(key)?.repeats ?? 0) + 1;
+    const expiries = groups.get(key)?.expiries ?? [];
+    expiries.push(now - 1000 * failure.age + RECENT_MS);
     groups.delete(key); // This moves the group to the end.
-    groups.set(key, { ...failure, repeats, expiresAt: now - 1000 * failure.age + RECENT_MS });
+    groups.set(key, { ...failure, expiries });
   }
 
-  for (const [key, { expiresAt }] of groups) {
-    if (expiresAt <= now || groups.size > MAX_LINES) groups.delete(key);
+  let listed = 0;
+  for (const [key, group] of groups) {
+    group.expiries = group.expiries.filter((expiresAt) => expiresAt > now);
+    if (!group.expiries.length || groups.size > MAX_LINES) groups.delete(key);
+    else listed += group.expiries.length;
   }
 
-  setChildren(list, [...groups.values()].reverse().map(renderGroup));
+  setText(document.getElementById("failure-count"), number(Math.max(total, listed)));
+  setChildren(list, [...groups.values()].reverse().map((group) => renderGroup(group, listed < total)));
   list.closest("section").hidden = !groups.size;
 }
 
-function renderGroup({ at, method, path, status, replica, seconds, repeats }) {
+function renderGroup({ at, method, path, status, replica, seconds, expiries }, isIncomplete) {
   const when = new Date(1000 * at);
   const line = element("li", {}, element("time", { datetime: when.toISOString(), text: time(when) }), " ");
   line.append(element("b", { class: "bad", text: String(status) }), ` ${method} `, element("code", { text: path }));
   line.append(` ${replica || "no replica"}, ${milliseconds(1000 * seconds)}`);
-  if (repeats > 1) line.append(" ", element("small", { text: `and ${number(repeats - 1)} more` }));
+
+  const more = `and ${isIncomplete ? "at least " : ""}${number(expiries.length - 1)} more`;
+  if (expiries.length > 1) line.append(" ", element("small", { text: more }));
   return line;
 }

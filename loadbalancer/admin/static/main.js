@@ -1,6 +1,6 @@
 // The dashboard's entry point. It handles events, updates the state, and renders at most once per frame.
 
-import { act } from "./actions.js";
+import { act, clearOutcomes } from "./actions.js";
 import { call, onSignIn, session } from "./api.js";
 import { Chart, redrawAll } from "./charts.js";
 import { Deployment, isInProgress } from "./deployment.js";
@@ -30,7 +30,17 @@ const ring = new Ring((shares) => {
   show();
 });
 
-const playground = new Playground(state, () => ring.refresh(0));
+const playground = new Playground(state, () => ring.refresh(0), forgetPast);
+
+/** Drop what the page remembers from before a reset of the playground. The list of events stays, as a log does. */
+function forgetPast() {
+  clearOutcomes();
+  resetFailures();
+  Object.assign(trafficHistory, { at: [], samples: [], sums: {} });
+  table.setHistories({});
+  ring.refresh(0);
+  refreshServices();
+}
 
 /** What the buttons in the header act on, by action. */
 const subjects = {};
@@ -112,7 +122,7 @@ function setHistory(history) {
   table.setHistories(history.replicas);
   showResponses(history.answers, history.interval);
   showHttpVersions(history.http ?? {});
-  addFailures(history.failures);
+  addFailures(history.failures, history.failure_count);
   drawCharts();
   show();
 }
@@ -121,7 +131,7 @@ function addTraffic(traffic) {
   if (traffic.count <= trafficHistory.count) return;
   showResponses(traffic.answers, traffic.count - trafficHistory.count);
   showHttpVersions(traffic.http ?? {});
-  addFailures(traffic.failures);
+  addFailures(traffic.failures, traffic.failure_count);
   trafficHistory.count = traffic.count;
   trafficHistory.at.push(Math.max(Math.round(Date.now() / 1000), (trafficHistory.at.at(-1) ?? 0) + 1));
   trafficHistory.samples.push(traffic.whole);
@@ -199,7 +209,7 @@ function handleEvent(event, id) {
     state.pauseLeft = event.event === "paused" && !state.maintenance ? Math.max(state.pauseLeft, 1) : 0;
   } else if (event.replica !== undefined && event.process === undefined) {
     const { changesRing, needsRefetch } = state.apply(event);
-    if (runId !== null) playground.addEvent(event); // Past events arrive before the fleet's state.
+    playground.followEvent();
     if (changesRing) {
       ring.refresh();
       refreshServices();

@@ -10,7 +10,7 @@
  * @property {number} status - 0 if the connection failed
  */
 
-/** @typedef {import("./playground-story.js").Step & {at: number}} Mark */
+/** @typedef {import("./playground-story.js").Step} Mark */
 
 export const CHART_SECONDS = 30;
 
@@ -66,21 +66,21 @@ export function drawResponses(canvas, results, marks, now) {
     context.fillText("✕", x - 4, height - 23);
   }
 
-  // A label follows its line, unless the edge is too near. It takes the first row that has room.
-  const rowEnds = [-Infinity, -Infinity, -Infinity];
-  for (const { at, label = "", level } of marks) {
+  // The labels have one row above the bars. A label gives way to later ones by moving to the left of its line,
+  // and is left out if it would lose touch with that line or be cut off.
+  let freeWidth = width;
+  for (const { at, label, level } of marks.toReversed()) {
     const x = toX(at);
-    const labelWidth = Math.ceil(context.measureText(label).width) + 6;
-    const left = Math.min(x, width - labelWidth);
-    const freeRow = rowEnds.findIndex((end) => end < left);
-    const row = Math.max(0, freeRow);
-    const top = row * LABEL_HEIGHT;
-    rowEnds[row] = left + labelWidth;
-
     context.fillStyle = style.getPropertyValue(level === "busy" ? "--accent" : `--${level}`);
-    context.fillRect(x, top, 1, height);
-    context.fillRect(left, top, labelWidth, LABEL_HEIGHT);
+    context.fillRect(x, LABEL_HEIGHT, 1, height);
+
+    const labelWidth = Math.ceil(context.measureText(label).width) + 6;
+    const left = Math.min(x, freeWidth - labelWidth);
+    if (left < 0 || x > freeWidth) continue;
+
+    freeWidth = left - 1;
+    context.fillRect(left, 0, labelWidth, LABEL_HEIGHT);
     context.fillStyle = style.getPropertyValue("--card");
-    context.fillText(label, left + 3, top + 1);
+    context.fillText(label, left + 3, 1);
   }
 }

@@ -1,32 +1,46 @@
 // @ts-check
 // The playground's diagram: one lane for each replica, with its users, its responses and its buttons.
 
-import { chip, colourIndex, element, milliseconds, setText } from "./format.js";
+import { chip, colourIndex, element, milliseconds, setChildren, setText } from "./format.js";
 import { drawResponses } from "./playground-chart.js";
 import { showBadge, showHeartbeats } from "./replica-health.js";
 
 /** @typedef {import("./playground-chart.js").Result} Result */
 /** @typedef {import("./replica-health.js").Replica} Replica */
-/** @typedef {{hostname: string, id: string, fault: string, has_penalty: boolean}} Fault */
+/** @typedef {{hostname: string, id: string, fault: string}} Fault */
+/** @typedef {{waiting: number, avoided: string | null}} Load */
 
 /**
  * @typedef {object} Scene
  * @property {Replica[]} replicas - sorted by number
  * @property {Record<string, string>} heartbeats
  * @property {Fault[]} faults
+ * @property {Record<string, Load>} loads
  * @property {Map<string, Result>} users - each user's latest response from a replica
  * @property {Result[]} results
  * @property {Result[]} recent - the results of the last few seconds
  * @property {import("./playground-chart.js").Mark[]} marks
  * @property {number} now
  * @property {boolean} isSending
+ * @property {boolean} isExperimentRunning
  * @property {boolean} hasAffinity - whether the policy keeps users in place, so that a move deserves an animation
  */
 
 const BUTTONS = { crash: "Crash", freeze: "Freeze", slow: "Slow", fail: "Fail", none: "Heal" };
 
 /** @type {Record<string, string>} */
-const FAULT_NAMES = { freeze: "frozen", slow: "slow", fail: "failing" };
+export const FAULT_NAMES = { freeze: "frozen", slow: "slow", fail: "failing" };
+
+/** @type {Record<string, string>} */
+const AVOIDANCE_REASONS = {
+  failures: "its latest requests failed",
+  rate_limits: "it responds with 429",
+  unanswered: "it left requests unanswered",
+  load_bound: "too many requests are waiting",
+};
+
+/** A lane has room for this many dots. The number below them counts all waiting requests. */
+const MAX_DOTS = 24;
 
 /** More lanes than this scroll, and have no wires. */
 const MAX_WIRED_LANES = 6;
@@ -45,15 +59,12 @@ export function formatMean(results) {
 }
 
 /**
- * Say why a replica has no recent responses. No event announces a penalty.
- * @param {string} hostname
+ * Say why a replica has no recent responses.
  * @param {Scene} scene
  */
-function explainNoResponses(hostname, { recent, faults, isSending }) {
-  if (!isSending) return "no traffic from the playground";
-
-  const isAvoided = faults.some((entry) => entry.hostname === hostname && entry.fault === "fail" && entry.has_penalty);
-  return isAvoided && recent.length ? "avoided, because its last request failed" : "no responses";
+function explainNoResponses({ isSending, isExperimentRunning }) {
+  if (isExperimentRunning) return "the experiment is running";
+  return isSending ? "no responses" : "no traffic from the playground";
 }
 
 class Lane {
@@ -62,6 +73,8 @@ class Lane {
   fault = element("b", { class: "fault" });
   users = element("div", { class: "users" });
   share = element("small");
+  dots = element("span");
+  waiting = element("span");
   wire = document.createElementNS("http://www.w3.org/2000/svg", "path");
   canvas = document.createElement("canvas");
 
@@ -96,6 +109,7 @@ class Lane {
       { class: "lane", "data-lane": hostname, "data-colour": colourIndex(number) },
       element("div", { class: "health" }, name, element("div", {}, this.heartbeats, this.fault)),
       element("div", { class: "served" }, this.users, this.share),
+      element("div", { class: "queue" }, this.dots, this.waiting),
       this.canvas,
       element("div", { class: "faults" }, ...this.buttons),
     );
@@ -114,7 +128,16 @@ class Lane {
     const recent = scene.recent.filter((result) => result.replica === hostname);
     const share = recent.length / (scene.recent.length || 1);
     const summary = `${Math.round(100 * share)} % of responses, in ${formatMean(recent)}`;
-    setText(this.share, recent.length ? summary : explainNoResponses(hostname, scene));
+    const responses = recent.length ? summary : explainNoResponses(scene);
+
+    const { waiting = 0, avoided = null } = scene.loads[hostname] ?? {};
+    setText(this.share, avoided ? `Avoided: ${AVOIDANCE_REASONS[avoided]}` : responses);
+    this.share.classList.toggle("avoided", avoided !== null);
+
+    // A single request gets only its dot. Its number would flicker beside every healthy replica.
+    const dots = Array.from({ length: Math.min(waiting, MAX_DOTS) }, () => element("i"));
+    setChildren(this.dots, dots);
+    setText(this.waiting, waiting > 1 ? `${waiting} waiting` : "");
 
     const isOut = replica.state !== "up" || replica.load === "busy";
     this.element.classList.toggle("out", isOut);

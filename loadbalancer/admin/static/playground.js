@@ -3,15 +3,37 @@
 // The load balancer sends the requests. This page polls their results, which also keeps the session alive.
 
 import { call } from "./api.js";
-import { element, milliseconds, number, setChildren, setText, time, toSentence } from "./format.js";
+import { milliseconds, number, setChildren, setText, toSentence } from "./format.js";
 import { CHART_SECONDS, drawResponses, hasFailed } from "./playground-chart.js";
+import { showRuns } from "./playground-experiment.js";
 import { Lanes, formatMean } from "./playground-lanes.js";
-import { HINTS, INVITATION, Narrator, describeFault, describeSettings } from "./playground-story.js";
+import { showStory } from "./playground-story.js";
 
 /** @typedef {import("./playground-chart.js").Result} Result */
-/** @typedef {import("./playground-story.js").Step} Step */
-/** @typedef {{sending: boolean, rate: number, users: boolean, policy: string, hedging: boolean}} Settings */
-/** @typedef {Settings & {policies: string[], now: number, session: Session | null}} Poll */
+/** @typedef {import("./playground-story.js").Sentence} Sentence */
+
+/**
+ * @typedef {object} Poll
+ * @property {boolean} sending
+ * @property {number} rate
+ * @property {boolean} users
+ * @property {string} policy
+ * @property {string[]} policies
+ * @property {string} ring
+ * @property {string[]} rings
+ * @property {boolean} has_ring - whether the policy uses the ring
+ * @property {boolean} bounded
+ * @property {boolean} hedging
+ * @property {number} now
+ * @property {Session | null} session
+ * @property {import("./playground-story.js").Step[]} steps
+ * @property {string[]} waits
+ * @property {Record<string, import("./playground-lanes.js").Load>} lanes
+ * @property {number} queued - the requests that no replica can take
+ * @property {import("./playground-experiment.js").Run[]} experiments
+ * @property {number} resets
+ * @property {boolean} resetting
+ */
 
 /**
  * @typedef {object} Session
@@ -27,12 +49,21 @@ import { HINTS, INVITATION, Narrator, describeFault, describeSettings } from "./
 
 const POLL_INTERVAL_MS = 200;
 const RECENT_SECONDS = 3;
-const MAX_STEPS = 4;
+
+/** How long the page says why a command was refused. */
+const REFUSAL_MS = 8000;
+
+/** @type {Sentence} */
+const RESETTING = { kind: "reset", level: "busy", text: "Resetting: new replicas are replacing the used ones…" };
 
 const find = (/** @type {string} */ id) => /** @type {HTMLElement} */ (document.getElementById(id));
 const panel = find("playground");
 const foldButton = find("playground-fold");
 const sendButton = find("playground-send");
+const runButton = find("playground-run");
+const viewButton = find("playground-view");
+const ringField = /** @type {HTMLSelectElement} */ (find("playground-ring"));
+const boundedField = /** @type {HTMLInputElement} */ (find("playground-bounded"));
 const rateField = /** @type {HTMLSelectElement} */ (find("playground-rate"));
 const usersField = /** @type {HTMLSelectElement} */ (find("playground-users"));
 const policyField = /** @type {HTMLSelectElement} */ (find("playground-policy"));
@@ -48,34 +79,47 @@ export class Playground {
   #queue = Promise.resolve();
   #isPollQueued = false;
   #queuedCommands = 0;
+  #isResetting = false;
 
   /** @type {Result[]} */
   #results = [];
   /** @type {Map<string, Result>} */
   #users = new Map();
-  /** @type {import("./playground-chart.js").Mark[]} */
-  #marks = [];
-  /** @type {Step[]} */
-  #steps = [];
+  /** @type {Sentence | null} */
+  #refusal = null;
+  #refusedAt = 0;
 
-  #narrator = new Narrator();
-  #lanes = new Lanes(find("lanes"), find("wires"), (hostname, fault) => this.#inject(hostname, fault));
+  #lanes = new Lanes(find("lanes"), find("wires"), (hostname, fault) =>
+    this.#command("POST", "/lb/playground/faults", { hostname, fault }),
+  );
 
   /**
    * @param {import("./state.js").State} fleet
-   * @param {() => void} onPolicyChange
+   * @param {() => void} onRoutingChange
+   * @param {() => void} onReset - is also called after a reset in another tab
    */
-  constructor(fleet, onPolicyChange) {
+  constructor(fleet, onRoutingChange, onReset) {
     this.fleet = fleet;
-    this.onPolicyChange = onPolicyChange;
+    this.onRoutingChange = onRoutingChange;
+    this.onReset = onReset;
 
-    const update = (/** @type {Partial<Settings>} */ change) => this.#command("POST", "/lb/playground", change);
+    const update = (/** @type {Partial<Poll>} */ change) => this.#command("POST", "/lb/playground", change);
     sendButton.addEventListener("click", () => update({ sending: !this.#poll?.sending }));
     rateField.addEventListener("change", () => update({ rate: Number(rateField.value) }));
     usersField.addEventListener("change", () => update({ users: usersField.value === "true" }));
     policyField.addEventListener("change", () => update({ policy: policyField.value }));
     hedgingField.addEventListener("change", () => update({ hedging: hedgingField.checked }));
-    find("playground-reset").addEventListener("click", () => this.#command("DELETE", "/lb/playground"));
+    ringField.addEventListener("change", () => update({ ring: ringField.value }));
+    boundedField.addEventListener("change", () => update({ bounded: boundedField.checked }));
+
+    runButton.addEventListener("click", () => {
+      this.#command(isRunning(this.#poll) ? "DELETE" : "POST", "/lb/playground/experiment");
+    });
+    viewButton.addEventListener("click", () => {
+      setText(viewButton, panel.classList.toggle("experiment") ? "Back to the replicas" : "Experiment");
+      this.show();
+    });
+    find("playground-reset").addEventListener("click", () => this.#reset());
 
     find("lanes").addEventListener("scroll", () => this.show());
     foldButton.addEventListener("click", () => this.#fold(!panel.classList.contains("folded")));
@@ -97,21 +141,39 @@ export class Playground {
       if (poll !== undefined) this.#apply(poll);
 
       clearTimeout(this.#timer);
-      if (poll?.session) this.#timer = setTimeout(() => this.refresh(), POLL_INTERVAL_MS);
+      if (poll?.session || poll?.resetting) this.#timer = setTimeout(() => this.refresh(), POLL_INTERVAL_MS);
     });
     return this.#queue;
   }
 
-  /** @param {import("./playground-story.js").ReplicaEvent} event */
-  addEvent(event) {
-    const step = this.#poll && this.#narrator.describe(event);
-    if (step) this.#addStep({ ...step, hostname: event.replica, kind: event.event });
+  /** Fetch the sentence for a replica's event. During a session, the next poll brings it. */
+  followEvent() {
+    if (this.#poll && !this.#poll.session) this.refresh();
   }
 
   show() {
     const poll = this.#poll;
     panel.hidden = poll === null;
     if (poll === null || document.hidden || panel.classList.contains("folded")) return;
+
+    const isExperiment = panel.classList.contains("experiment");
+    showStory(this.#listSentences(poll), poll.waits, isExperiment);
+
+    if (isExperiment) showRuns(poll.experiments);
+    else this.#showTraffic(poll);
+  }
+
+  /** @param {Poll} poll */
+  #listSentences({ steps, resetting }) {
+    if (resetting || this.#isResetting) return [RESETTING];
+
+    const isRecent = performance.now() - this.#refusedAt < REFUSAL_MS;
+    return this.#refusal && isRecent ? [...steps, this.#refusal] : steps;
+  }
+
+  /** @param {Poll} poll */
+  #showTraffic(poll) {
+    const marks = poll.steps.filter((step) => step.label);
 
     // The results are known only up to the last poll. With a later time, a delayed poll would look like an outage.
     const now = poll.session ? poll.now : this.#now();
@@ -122,17 +184,19 @@ export class Playground {
       faults: poll.session?.faults ?? [],
       users: this.#users,
       results: this.#results,
-      marks: this.#marks,
+      marks,
+      loads: poll.lanes,
       recent,
       now,
       isSending: poll.sending,
-      hasAffinity: poll.policy === "consistent-hash",
+      isExperimentRunning: isRunning(poll),
+      hasAffinity: poll.has_ring,
     });
 
-    const settingMarks = this.#marks.filter((mark) => !mark.hostname);
+    const settingMarks = marks.filter((mark) => !mark.hostname);
     drawResponses(clientsChart, this.#results, settingMarks, now);
     showFigures(poll.session, recent, this.#results.findLast(hasFailed));
-    showSteps(this.#steps);
+    setText(find("playground-queued"), poll.queued ? `${number(poll.queued)} queued` : "");
   }
 
   /** Return the time on the load balancer's clock. */
@@ -148,29 +212,31 @@ export class Playground {
     this.show();
   }
 
-  /**
-   * @param {string} hostname
-   * @param {string} fault
-   */
-  #inject(hostname, fault) {
-    // The step is added first, because the load balancer's events may arrive before the response.
-    const step = this.#addStep({ ...describeFault(hostname, fault), hostname, kind: fault });
-    this.#command("POST", "/lb/playground/faults", { hostname, fault }, step);
+  async #reset() {
+    if (this.#isResetting) return;
+    this.#isResetting = true;
+    this.show();
+
+    this.#command("DELETE", "/lb/playground");
+    await this.#queue;
+    await this.refresh();
+
+    this.#isResetting = false;
+    this.show();
   }
 
   /**
    * @param {string} method
    * @param {string} path
    * @param {object} [body]
-   * @param {Step} [step] - is removed if the command fails
    */
-  #command(method, path, body, step) {
+  #command(method, path, body) {
     this.#queuedCommands++;
     this.#queue = this.#queue.then(async () => {
+      this.#refusal = null;
       await call(method, path, body).catch((/** @type {Error} */ error) => {
-        this.#steps = this.#steps.filter((other) => other !== step);
-        this.#marks = this.#marks.filter((mark) => mark !== step);
-        this.#addStep({ level: "bad", text: toSentence(error.message) });
+        this.#refusal = { kind: "refusal", level: "bad", text: toSentence(error.message), time: Date.now() / 1000 };
+        this.#refusedAt = performance.now();
       });
       this.#queuedCommands--;
       this.refresh();
@@ -186,18 +252,15 @@ export class Playground {
     const hasSessionEnded = before?.session && before.session.id !== poll?.session?.id;
     if (hasSessionEnded) {
       this.#results = [];
-      this.#marks = [];
-      this.#steps = [];
       this.#users.clear();
     }
 
-    if (poll?.session) {
-      const step = describeSettings(before ?? { ...poll, sending: false }, poll);
-      if (step) this.#addStep(step);
-      this.#addResults(poll.session.results);
-    }
+    if (poll?.session) this.#addResults(poll.session.results);
 
-    if (before && before.policy !== poll?.policy) this.onPolicyChange();
+    if (before && (before.policy !== poll?.policy || before.ring !== poll.ring || before.bounded !== poll.bounded)) {
+      this.onRoutingChange();
+    }
+    if (before && poll && poll.resets > before.resets) this.onReset();
     if (poll && this.#queuedCommands === 0) showControls(poll);
     this.show();
   }
@@ -217,36 +280,42 @@ export class Playground {
     }
     if (!this.#poll?.users) this.#users.clear();
   }
+}
 
-  /**
-   * Add a step to the list and to the charts, and return the entry that they share.
-   * @param {Step} step
-   */
-  #addStep(step) {
-    const now = this.#now();
-    const entry = { ...step, time: time(new Date()), at: now };
-
-    // The count of missed heartbeats grows in place, so that their cause stays in view.
-    const [latest] = this.#steps;
-    if (step.kind === "missed" && latest?.kind === "missed" && latest.hostname === step.hostname) this.#steps.shift();
-    this.#steps = [entry, ...this.#steps].slice(0, MAX_STEPS);
-
-    this.#marks = this.#marks.filter((mark) => mark.at > now - CHART_SECONDS);
-    if (step.label) this.#marks.push(entry);
-    return entry;
-  }
+/** @param {Poll | null} poll */
+function isRunning(poll) {
+  return poll?.experiments.at(-1)?.state === "running";
 }
 
 /** @param {Poll} poll */
 function showControls(poll) {
   setText(sendButton, poll.sending ? "Stop traffic" : "Start traffic");
   sendButton.classList.toggle("primary", !poll.sending);
+  setText(runButton, isRunning(poll) ? "Stop the run" : "Send 10,000 requests");
+  runButton.classList.toggle("primary", !isRunning(poll));
   hedgingField.checked = poll.hedging;
+  boundedField.checked = poll.bounded;
 
-  if (!policyField.length) policyField.append(...poll.policies.map((policy) => new Option(policy)));
+  offer(policyField, poll.policies);
+  offer(ringField, poll.rings);
   select(policyField, poll.policy);
+  select(ringField, poll.ring);
   select(rateField, String(poll.rate));
   select(usersField, String(poll.users));
+
+  for (const control of [sendButton, rateField, usersField, policyField, hedgingField]) {
+    control.toggleAttribute("disabled", isRunning(poll));
+  }
+  ringField.disabled = boundedField.disabled = isRunning(poll) || !poll.has_ring;
+}
+
+/**
+ * @param {HTMLSelectElement} field
+ * @param {string[]} names
+ */
+function offer(field, names) {
+  const options = names.map((name) => new Option(name));
+  setChildren(field, options);
 }
 
 /**
@@ -256,18 +325,6 @@ function showControls(poll) {
  */
 function select(field, value) {
   if (field.value !== value) field.value = value;
-}
-
-/** @param {Step[]} steps - newest first */
-function showSteps([latest = INVITATION, ...earlier]) {
-  const sentence = find("story-now");
-  sentence.dataset.level = latest.level;
-  sentence.dataset.time = latest.time ?? "";
-  sentence.dataset.kind = latest.kind ?? "";
-  setText(sentence, latest.text);
-
-  const items = earlier.map((step) => element("li", { text: step.text, "data-time": step.time }));
-  setChildren(find("story-before"), latest === INVITATION ? HINTS.map((text) => element("li", { text })) : items);
 }
 
 /**

@@ -23,11 +23,11 @@ const KEY_ARC_EXTRA_WIDTH = 44;
 /** The magnified part shows at least this many arcs after the key's own. */
 const MIN_ARCS_AFTER_KEY = 4;
 
-/** Draw a small ring with all its arcs and virtual servers, and mark the key's slot. */
+/** Draw a small ring with all its arcs and virtual servers, and mark the slot of its key if it has one. */
 export function drawArcs(ring) {
   const { arcs, slots, key } = ring;
   const [outer, inner] = [107, 85];
-  const svg = canvas(SIZE, SIZE, `A ring with ${count(arcs.length, "virtual server")}. ${describeKey(key)}`);
+  const svg = canvas(SIZE, SIZE, `A ring with ${count(arcs.length, "virtual server")}. ${key ? describeKey(key) : ""}`);
 
   // Slot n covers the turns from n to n + 1, divided by the number of slots.
   for (const arc of arcs) {
@@ -49,7 +49,7 @@ export function drawArcs(ring) {
   for (const turn of [0, 0.25, 0.5, 0.75]) {
     svg.append(text(point(CENTRE, inner - (turn % 0.5 ? 26 : 21), turn), number(Math.round(turn * slots)), "muted"));
   }
-  svg.append(pointer(CENTRE, outer, (key.slot + 0.5) / slots));
+  if (key) svg.append(pointer(CENTRE, outer, (key.slot + 0.5) / slots));
   svg.append(text([CENTRE[0], CENTRE[1] - 2], String(arcs.length), "large"), text([CENTRE[0], CENTRE[1] + 21], "virtual servers", "muted"));
   return svg;
 }
@@ -150,7 +150,7 @@ function shape(name, attributes, ...children) {
 }
 
 function canvas(width, height, label) {
-  return shape("svg", { viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": label });
+  return shape("svg", { class: "ring-picture", viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": label });
 }
 
 function point([x, y], radius, turn) {

@@ -3,6 +3,11 @@
 The modules, in reading order:
 
 - `session`: decides where the playground is available, and undoes its changes once the page has closed.
+- `choices`: lists the policies and the rings that the page offers.
 - `traffic`: sends requests through the load balancer's own port.
 - `faults`: tells replicas to crash, freeze, slow down or fail.
+- `experiment`: sends a fixed number of requests, and counts them by replica.
+- `story`: records a sentence for everything that happens.
+- `lanes`: reports what is waiting at present, and which replicas are avoided.
+- `reset`: returns the sample to its first start.
 """

@@ -11,18 +11,13 @@ import aiohttp
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError
-from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.shared_secret import FleetToken
 
 TIMEOUT_SECONDS = 5.0
 
 Fault = Literal["none", "crash", "freeze", "slow", "fail"]
-
-
-def _has_penalty(instance: Instance) -> bool:
-    penalty = instance.upstream.penalty if instance.upstream else None
-    return penalty is not None and penalty.load > 0
 
 
 class FaultClient:
@@ -35,15 +30,18 @@ class FaultClient:
 
     def describe(self) -> list[dict[str, object]]:
         return [
-            {
-                "hostname": instance.identity.hostname,
-                "id": instance.id,
-                "fault": fault,
-                "has_penalty": _has_penalty(instance),
-            }
+            {"hostname": instance.identity.hostname, "id": instance.id, "fault": fault}
             for instance, fault in self._faults.items()
             if instance.has_served
         ]
+
+    def get_serving_faults(self) -> dict[str, Fault]:
+        """Return the faults of the instances that get new requests, by hostname."""
+        return {
+            instance.identity.hostname: fault
+            for instance, fault in self._faults.items()
+            if instance.phase is InstancePhase.SERVING
+        }
 
     async def inject(self, replica: Replica, fault: Fault) -> None:
         """Give a fault to the serving instance. "none" heals all instances, even a sidelined one.

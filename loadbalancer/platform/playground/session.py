@@ -1,35 +1,51 @@
 """The playground's session, which begins with a first change and lasts while a page keeps polling.
 
-Nothing of a session is stored. When it ends, its traffic stops, its faults heal, and the configured policy
+Nothing of a session is stored. When it ends, its traffic stops, its faults heal, and the configured routing
 returns. All open pages share one session.
 """
 
 import asyncio
-from collections import Counter
-from typing import Any
+from collections import Counter, deque
+from collections.abc import Callable
 
 import aiohttp
 from pydantic import BaseModel, ConfigDict, Field
 
+from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.services import DEFAULT_SERVICE, is_default_sample
 from loadbalancer.errors import BadRequestError, ConflictError
-from loadbalancer.fleet.core import Fleet
 from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.platform.playground.choices import get_choice_name, list_choices
+from loadbalancer.platform.playground.experiment import Experiment
 from loadbalancer.platform.playground.faults import Fault, FaultClient
-from loadbalancer.platform.playground.traffic import MAX_RATE, TrafficGenerator, build_traffic_url
+from loadbalancer.platform.playground.lanes import describe_lanes, describe_waits
+from loadbalancer.platform.playground.reset import reset_sample
+from loadbalancer.platform.playground.story import Step, Story, describe_fault, describe_routing_changes
+from loadbalancer.platform.playground.traffic import MAX_RATE, USERS, TrafficGenerator, build_traffic_url
 from loadbalancer.routing import policy_table
+from loadbalancer.routing.ring import PRESETS
 from loadbalancer.util.clock_and_random import new_token
+from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.waiting import wait_for_first
 
 IDLE_SECONDS = 10.0
 """A session ends when no page has polled for this long."""
 
+EXPERIMENT_IDLE_SECONDS = 3.0
+"""An experiment stops sooner, because it takes all the CPU time that it can get."""
+
+STORY_SECONDS = 300.0
+"""Without a session, the page shows only the steps of this long."""
+
+MAX_EXPERIMENTS = 4
+"""This many results fit side by side."""
+
 CHECK_INTERVAL_SECONDS = 1.0
 
 HEDGE_AFTER_SECONDS = 0.05
 
-POLICIES: tuple[str, ...] = tuple(policy_table.POLICIES)
+POLICIES = tuple(policy_table.POLICIES)
 
 
 class PlaygroundSettings(BaseModel):
@@ -41,17 +57,39 @@ class PlaygroundSettings(BaseModel):
     rate: int = Field(default=20, ge=1, le=MAX_RATE)
     users: bool = True
     policy: str | None = None
+    ring: str | None = None
+    bounded: bool | None = None
     hedging: bool | None = None
 
-    @property
-    def routing_options(self) -> dict[str, object]:
-        """The service options that these settings override."""
+    def build_override(self, configured: ServiceOptions) -> dict[str, object]:
+        """Return the service options in which these settings differ from the configured ones.
+
+        Raises:
+            BadRequestError: The policy or the ring is not among the choices.
+        """
         options: dict[str, object] = {}
-        if self.policy is not None:
-            options["policy"] = self.policy
-        if self.hedging is not None:
+
+        for option, name, built_in, value in (
+            ("policy", self.policy, POLICIES, configured.policy),
+            ("ring", self.ring, PRESETS, configured.ring),
+        ):
+            if name in (None, get_choice_name(value)):
+                continue
+            if name not in built_in:
+                choices = ", ".join(list_choices(built_in, value))
+                raise BadRequestError(f"the {option} is unknown; choose one of {choices}")
+            options[option] = name
+
+        if self.bounded not in (None, configured.load_factor > 0):
+            options["load_factor"] = ServiceOptions.model_fields["load_factor"].default if self.bounded else 0
+        if self.hedging not in (None, configured.hedge_after > 0):
             options["hedge_after"] = HEDGE_AFTER_SECONDS if self.hedging else 0.0
         return options
+
+    def describe_traffic(self) -> str:
+        """Return the traffic in words, or an empty string if none is sent."""
+        source = f"from {len(USERS)} named users" if self.users else "with random IDs"
+        return f"{self.rate} requests per second {source}" if self.sending else ""
 
 
 def find_sample(control: Control) -> ServiceController | None:
@@ -79,10 +117,14 @@ class PlaygroundSession:
         retries: The service's live counts of retries, by reason.
     """
 
-    def __init__(self, controller: ServiceController, retries: Counter[str]) -> None:
+    def __init__(self, controller: ServiceController, retries: Counter[str], story: Story) -> None:
         self.id = new_token(4)
         self.controller = controller
         self.settings = PlaygroundSettings()
+        self._override: dict[str, object] = {}
+        self._story = story
+        self._experiment: Experiment | None = None
+        self._tasks = BackgroundTasks()
         self._retries = retries
         self._earlier_retries = retries.copy()
 
@@ -98,14 +140,54 @@ class PlaygroundSession:
     def update(self, change: PlaygroundSettings) -> None:
         """Apply the fields that `change` sets."""
         settings = self.settings.model_copy(update=change.model_dump(exclude_unset=True))
-        if settings.routing_options != self.settings.routing_options:
-            self.controller.override_routing(settings.routing_options)
+        override = settings.build_override(self.controller.service.effective_config.options)
+
+        if override != self._override:
+            before = self.controller.published.settings
+            self.controller.override_routing(override)
+            self._override = override
+            for step in describe_routing_changes(before, self.controller.published.settings):
+                self._story.add(step)
+
+        if (traffic := settings.describe_traffic()) != self.settings.describe_traffic():
+            text = f"You started to send {traffic}." if traffic else "The traffic stopped."
+            self._story.add(Step("traffic", "busy", text))
 
         self.settings = settings
         if settings.sending:
             self.traffic.start(settings.rate, has_users=settings.users)
         else:
             self.traffic.stop()
+
+    def check_no_experiment(self) -> None:
+        """Raise `ConflictError` during an experiment, whose result has to belong to its settings."""
+        if self._experiment is not None and self._experiment.is_running:
+            raise ConflictError("an experiment is running; wait for its result, or stop it")
+
+    def start_experiment(self, number: int, is_watched: Callable[[], bool]) -> Experiment:
+        """Replace the steady traffic with an experiment, which runs for as long as it is watched."""
+        self.stop_requests()
+        self._experiment = experiment = Experiment(number, self.controller, self.faults.get_serving_faults())
+        self._story.add(Step("experiment", "busy", f"You started run {number} of the experiment."))
+
+        async def run_and_summarize() -> None:
+            try:
+                await experiment.run(self.traffic, is_watched)
+            finally:
+                self._story.add(experiment.summarize())
+
+        self._tasks.start(run_and_summarize(), "playground experiment")
+        return experiment
+
+    def stop_experiment(self) -> None:
+        if self._experiment is not None:
+            self._experiment.stop()
+
+    def stop_requests(self) -> None:
+        """Stop the steady traffic and the experiment. Requests in flight continue."""
+        self.settings = self.settings.model_copy(update={"sending": False})
+        self.traffic.stop()
+        self.stop_experiment()
 
     def describe(self, after: int) -> dict[str, object]:
         traffic = self.traffic
@@ -122,12 +204,13 @@ class PlaygroundSession:
         }
 
     async def close(self) -> None:
-        self.traffic.stop()
-        if self.settings.routing_options:
+        self.stop_requests()
+        if self._override:
             self.controller.override_routing({})
 
         async with self._client:
             await self.faults.heal_all()
+            await self._tasks.cancel()
             await self.traffic.close()
 
 
@@ -137,7 +220,14 @@ class Playground:
     def __init__(self, control: Control) -> None:
         self._control = control
         self._session: PlaygroundSession | None = None
-        self._expires_at = 0.0
+        self._watched_at = 0.0
+        """The event loop time of the last poll or command."""
+
+        self._story = Story()
+        self._experiments: deque[Experiment] = deque(maxlen=MAX_EXPERIMENTS)
+        self._resets = 0
+        self._is_resetting = False
+
         self._lock = asyncio.Lock()
         """Orders the changes, so that a renewal cannot bring back a fault that has just been healed."""
 
@@ -152,43 +242,97 @@ class Playground:
         if controller is None:
             return None
 
-        now = asyncio.get_running_loop().time()
-        self._expires_at = now + IDLE_SECONDS
-
-        session = self._session
+        self._watch(controller)
+        now, session, replica_set = self._watched_at, self._session, controller.fleet.replica_set
         settings = session.settings if session else PlaygroundSettings()
-        options = controller.published.settings
+        options, configured = controller.published.settings, controller.service.effective_config.options
+        has_user_keys = settings.sending and settings.users and options.hash_on == "request-id"
+
         return {
             **settings.model_dump(),
-            "policy": policy_table.describe_policy(options.policy).name,
-            "policies": POLICIES,
+            "policy": get_choice_name(options.policy),
+            "policies": list_choices(POLICIES, configured.policy),
+            "ring": get_choice_name(options.ring),
+            "rings": list_choices(PRESETS, configured.ring),
+            "has_ring": policy_table.describe_policy(options.policy).uses_ring,
+            "bounded": options.load_factor > 0,
             "hedging": options.hedge_after > 0,
             "now": now,
             "session": session.describe(after if session.id == session_id else 0) if session else None,
+            "steps": [step for step in self._story.steps if session or now - step.at < STORY_SECONDS],
+            "waits": describe_waits(replica_set, now),
+            "lanes": describe_lanes(replica_set, USERS if has_user_keys else ()),
+            "queued": self._control.context.registry.metrics.waiting,
+            "experiments": [experiment.describe() for experiment in self._experiments],
+            "resets": self._resets,
+            "resetting": self._is_resetting,
         }
 
     async def update(self, change: PlaygroundSettings) -> None:
-        if change.policy not in (None, *POLICIES):
-            raise BadRequestError(f"the policy is unknown; choose one of {', '.join(POLICIES)}")
-
         async with self._lock:
-            self._open_session().update(change)
+            # An unknown name must not even open a session.
+            change.build_override(self._require_sample().service.effective_config.options)
+
+            session = self._open_session()
+            session.check_no_experiment()
+            session.update(change)
 
     async def inject(self, hostname: str, fault: Fault) -> None:
         async with self._lock:
             replica = self._require_sample().fleet.replica_set.get_member(hostname)
-            await self._open_session().faults.inject(replica, fault)
+            session = self._open_session()
+            session.check_no_experiment()
+
+            # The step gets its time first, because the fleet may notice a crash before the replica responds.
+            step = describe_fault(hostname, fault)
+            await session.faults.inject(replica, fault)
+            self._story.add(step)
+
+    async def start_experiment(self) -> None:
+        async with self._lock:
+            if not self._require_sample().fleet.snapshot.upstreams:
+                raise ConflictError("no replica is in rotation; add or heal one, or reset the playground")
+
+            session = self._open_session()
+            session.check_no_experiment()
+
+            number = self._experiments[-1].number + 1 if self._experiments else 1
+            self._experiments.append(
+                session.start_experiment(number, lambda: self._idle_seconds < EXPERIMENT_IDLE_SECONDS)
+            )
+
+    def stop_experiment(self) -> None:
+        self._require_sample()
+        if self._session is not None:
+            self._session.stop_experiment()
 
     async def reset(self) -> None:
-        """End the session, and return to the replicas with which the sample starts."""
+        """End the session, and return the sample and the page to their first start."""
         async with self._lock:
-            fleet = self._require_sample().fleet
-            await self._close_session()
-            await _restore_replicas(fleet)
+            controller = self._require_sample()
 
-            # Even a replica without a fault has a penalty if it has lost to a hedge.
-            for upstream in fleet.snapshot.upstreams:
-                upstream.penalty = None
+            self._is_resetting = True
+            try:
+                await self._close_session()
+                await reset_sample(controller)
+            finally:
+                self._is_resetting = False
+
+            self._story.steps.clear()
+            self._experiments.clear()
+            self._resets += 1
+
+    def _watch(self, controller: ServiceController) -> None:
+        """Note that a page is open. The story begins with the first one."""
+        self._watched_at = asyncio.get_running_loop().time()
+
+        observers = controller.fleet.replica_set.observers
+        if self._story not in observers:
+            observers.append(self._story)
+
+    @property
+    def _idle_seconds(self) -> float:
+        return asyncio.get_running_loop().time() - self._watched_at
 
     def _require_sample(self) -> ServiceController:
         controller = find_sample(self._control)
@@ -201,11 +345,11 @@ class Playground:
 
     def _open_session(self) -> PlaygroundSession:
         controller = self._require_sample()
-        self._expires_at = asyncio.get_running_loop().time() + IDLE_SECONDS
+        self._watch(controller)
 
         if self._session is None:
             self._session = PlaygroundSession(
-                controller, self._control.context.registry.metrics.counters.retries
+                controller, self._control.context.registry.metrics.counters.retries, self._story
             )
             self._control.tasks.start(self._maintain(self._session), "playground")
         return self._session
@@ -222,7 +366,7 @@ class Playground:
         # Another application must get none of the requests, so this cannot wait for the next check.
         def stop_unless_sample() -> None:
             if find_sample(self._control) is not session.controller:
-                session.update(PlaygroundSettings(sending=False))
+                session.stop_requests()
 
         context.registry.on_change.append(stop_unless_sample)
         try:
@@ -235,26 +379,14 @@ class Playground:
                     )
         finally:
             context.registry.on_change.remove(stop_unless_sample)
+            is_idle = self._idle_seconds >= IDLE_SECONDS
             async with self._lock:
                 if session is self._session:
                     await self._close_session()
+                    if is_idle:
+                        text = "No page was watching, so your traffic, faults and settings ended."
+                        self._story.add(Step("idle", "busy", text))
 
     def _may_continue(self, session: PlaygroundSession) -> bool:
-        is_watched = asyncio.get_running_loop().time() < self._expires_at
+        is_watched = self._idle_seconds < IDLE_SECONDS
         return is_watched and session is self._session and find_sample(self._control) is session.controller
-
-
-async def _restore_replicas(fleet: Fleet[Any]) -> None:
-    replica_set = fleet.replica_set
-    if replica_set.options.scaling is not None:
-        return
-
-    numbers = range(1, replica_set.options.replicas + 1)
-    wanted = [f"{replica_set.hostname_prefix}-{number}" for number in numbers]
-    members = await fleet.members()
-
-    # The others leave first, because one of them may have the ring number of a missing replica.
-    if extra := [hostname for hostname in members if hostname not in wanted]:
-        await fleet.remove(len(extra), extra)
-    if missing := [hostname for hostname in wanted if hostname not in members]:
-        await fleet.add(len(missing), missing)

@@ -104,9 +104,9 @@ class TrafficGenerator:
         self.stop()
         await self._requests.cancel()
 
-    async def _send(self, user: str | None) -> None:
-        headers = {"X-Request-Id": user} if user else {}
-        started_at = self._loop.time()
+    async def fetch(self, request_id: str | None) -> tuple[int, str | None]:
+        """Send one request without recording it. Return its status and replica, as in `RequestResult`."""
+        headers = {"X-Request-Id": request_id} if request_id else {}
 
         try:
             # The port is this process's own, and its certificate is for another name.
@@ -114,9 +114,15 @@ class TrafficGenerator:
                 self._url, headers=headers, allow_redirects=False, ssl=False
             ) as response:
                 await response.read()
-            status, replica = response.status, response.headers.get("X-Replica")
         except aiohttp.ClientError:
-            status, replica = 0, None
+            return 0, None
+
+        return response.status, response.headers.get("X-Replica")
+
+    async def _send(self, user: str | None) -> None:
+        started_at = self._loop.time()
+        try:
+            status, replica = await self.fetch(user)
         finally:
             self.in_flight -= 1
 

@@ -59,6 +59,18 @@ def add_playground_routes(app: Quart, control: Control) -> None:
         await control.run(playground.inject(change.hostname, change.fault))
         return success_response(f"the fault of {change.hostname} is now '{change.fault}'")
 
+    @app.post("/lb/playground/experiment")
+    @hide
+    async def start_experiment() -> Response:
+        await playground.start_experiment()
+        return success_response("the experiment has started")
+
+    @app.delete("/lb/playground/experiment")
+    @hide
+    async def stop_experiment() -> Response:
+        playground.stop_experiment()
+        return success_response("the experiment has stopped")
+
     @app.delete("/lb/playground")
     @hide
     async def reset_playground() -> Response:

@@ -1,5 +1,7 @@
 """The playground's routes, on a real load balancer with the real sample."""
 
+import re
+
 import pytest
 
 from analysis.harness.chromium import TOLERANT_HEARTBEATS
@@ -8,18 +10,26 @@ from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually, replica_command, request
 
 PATH = "/lb/playground"
+EXPERIMENT = f"{PATH}/experiment"
 TOKEN = "a-token-for-the-playground"
 ADMIN = {"Authorization": f"Bearer {TOKEN}"}
 CHANGES = [
     ("POST", PATH, {"sending": True}),
     ("POST", f"{PATH}/faults", {"hostname": "Server-1", "fault": "crash"}),
+    ("POST", EXPERIMENT, None),
+    ("DELETE", EXPERIMENT, None),
     ("DELETE", PATH, None),
 ]
 
 
 def make_sample(*options, replicas=2, idle_seconds=300):
     lb = LoadBalancer("--backend", "process", *TOLERANT_HEARTBEATS, *options, replicas=replicas)
-    lb.change("loadbalancer.platform.playground.session", IDLE_SECONDS=idle_seconds)
+    lb.change(
+        "loadbalancer.platform.playground.session",
+        IDLE_SECONDS=idle_seconds,
+        EXPERIMENT_IDLE_SECONDS=idle_seconds,
+    )
+    lb.change("loadbalancer.platform.playground.experiment", REQUESTS=300)
     return lb
 
 
@@ -49,6 +59,16 @@ def get_session(lb):
     return call(lb, "GET")["session"]
 
 
+def get_run(lb):
+    return call(lb, "GET")["experiments"][-1]
+
+
+def count_requests(lb):
+    metrics = lb.call("GET", "/lb/metrics", headers=ADMIN).body.decode()
+    counts = re.findall(r'^lb_requests_total{replica="(.+)",status="200"} (\S+)$', metrics, re.MULTILINE)
+    return {hostname: float(count) for hostname, count in counts}
+
+
 def count_replicas_of_alice(lb):
     return len({lb.call("GET", "/home", headers={"X-Request-Id": "alice"}).body for _ in range(8)})
 
@@ -74,7 +94,6 @@ def test_healing_ends_the_penalty(lb):
 
     inject(lb, "Server-1", "fail")
     send_requests()
-    assert [fault["has_penalty"] for fault in get_session(lb)["faults"]] == [True]
 
     inject(lb, "Server-1", "none")
     assert len(send_requests()) == 2
@@ -90,11 +109,70 @@ def test_hedging_lasts_until_the_reset(lb):
     assert not call(lb, "GET")["hedging"]
 
 
-def test_reset_restores_the_replicas(lb):
-    call(lb, "DELETE", "/rm", n=1, hostnames=["Server-1"])
-    call(lb, "POST", "/add", n=1, hostnames=["blue"])
+def test_reset_gives_a_first_start():
+    def describe():
+        fields = ("hostname", "number", "state", "requests", "restarts", "reason")
+        return [[row[field] for field in fields] for row in lb.state().values()]
+
+    with make_sample("--eject-time", "300", replicas=3) as lb:
+        first_start = describe()
+        call(lb, "DELETE", "/rm", n=2, hostnames=["Server-1", "Server-2"])
+        call(lb, "POST", "/add", n=1, hostnames=["Server-2"])  # It gets the number 1.
+        inject(lb, "Server-3", "fail")
+        call(lb, "POST", sending=True, policy="round-robin", ring="classic")
+        lb.wait_for(LogCode.REPLICA_EJECTED)
+        call(lb, "POST", "/lb/pause", seconds=300)
+
+        call(lb, "DELETE")
+        assert describe() == first_start
+        assert count_requests(lb) == {}
+        assert call(lb, "GET", "/lb/status")["problems"] == []
+        assert call(lb, "GET")["steps"] == []
+        assert b"Server-2" in lb.call("GET", "/home", headers={"X-Request-Id": "alice"}).body
+
+
+def test_experiment_counts_what_the_metrics_count(lb):
+    call(lb, "POST", ring="classic", bounded=False)
+    call(lb, "POST", EXPERIMENT)
+    eventually(lambda: get_run(lb)["state"] == "done", "the run ends")
+
+    run = get_run(lb)
+    counts = {replica["hostname"]: replica["requests"] for replica in run["replicas"]}
+    assert counts == count_requests(lb)
+    assert counts["Server-1"] > 200
+    assert (run["ring"]["name"], run["load_factor"], run["completed"]) == ("classic", 0, 300)
+
+
+def test_experiment_refuses_changes_until_it_is_stopped(lb):
+    call(lb, "POST", "/lb/pause", seconds=300)
+    call(lb, "POST", EXPERIMENT)
+    assert [lb.call(*change, ADMIN).status for change in CHANGES[:3]] == [409, 409, 409]
+
+    call(lb, "DELETE", EXPERIMENT)
+    assert get_run(lb)["state"] == "stopped"
+
+    call(lb, "POST", EXPERIMENT)
     call(lb, "DELETE")
-    assert call(lb, "GET", "/rep")["replicas"] == ["Server-1", "Server-2"]
+    assert call(lb, "GET")["experiments"] == []
+    assert count_requests(lb) == {}
+
+
+def test_configured_files_are_among_the_choices(tmp_path):
+    ring, policy = tmp_path / "ring.py", tmp_path / "last.py"
+    ring.write_text("def hash_point(i, j):\n    return 50 * j + i\n")
+    policy.write_text("def pick(key, replicas):\n    return replicas[-1]\n")
+
+    with make_sample("--ring", str(ring), "--policy", str(policy), replicas=1) as lb:
+        call(lb, "POST", ring="classic", policy="consistent-hash")
+        poll = call(lb, "GET")
+        assert (poll["rings"][-1], poll["policies"][-1]) == ("ring.py", "last.py")
+        assert lb.call("POST", PATH, {"ring": str(ring)}).status == 400
+
+        call(lb, "POST", ring="ring.py")
+        assert call(lb, "GET", "/lb/ring")["ring"] == "ring.py"
+
+        call(lb, "POST", policy="last.py")
+        assert call(lb, "GET")["policy"] == "last.py"
 
 
 @pytest.mark.parametrize(("method", "path", "body"), [*CHANGES, ("GET", PATH, None)])
@@ -112,6 +190,7 @@ def test_wrong_token_and_other_site_are_refused(lb, method, path, body):
         (PATH, {"rate": 101}),
         (PATH, {"rate": 0}),
         (PATH, {"policy": "fastest"}),
+        (PATH, {"ring": {"path": "my.py", "source": "SLOTS = 1"}}),
         (PATH, {"sending": True, "path": "/other"}),
         (f"{PATH}/faults", {"hostname": "Server-9", "fault": "slow"}),
         (f"{PATH}/faults", {"hostname": "Server-1", "fault": "melt"}),
@@ -147,11 +226,14 @@ def test_everything_ends_when_no_page_polls():
     with make_sample(idle_seconds=2) as lb:
         port = int(lb.state()["Server-1"]["address"].rpartition(":")[2])
         inject(lb, "Server-1", "fail")
+        call(lb, "POST", "/lb/pause", seconds=300)
         call(lb, "POST", sending=True, policy="round-robin")
+        call(lb, "POST", EXPERIMENT)
 
         eventually(lambda: call(lb, "GET", "/lb/ring")["policy"] == "consistent-hash", "the policy returns")
         eventually(lambda: request(port, "GET", "/home").status == 200, "the replica is healed")
         assert get_session(lb) is None
+        assert get_run(lb)["state"] == "stopped"
 
 
 def test_own_application_gets_neither_the_playground_nor_its_traffic():
@@ -161,6 +243,6 @@ def test_own_application_gets_neither_the_playground_nor_its_traffic():
         lb.wait_for(LogCode.DEPLOYMENT_DONE)
 
         assert call(lb, "GET") is None
-        assert [lb.call(*change).status for change in CHANGES] == [409, 409, 409]
+        assert {lb.call(*change).status for change in CHANGES} == {409}
         eventually(lambda: call(lb, "GET", "/lb/ring")["policy"] == "consistent-hash", "the policy returns")
         assert lb.state()["Server-1"]["requests"] == 0

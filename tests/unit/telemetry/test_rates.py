@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadbalancer.telemetry.metrics import LATENCY_BUCKETS, ServiceMetrics
+from loadbalancer.telemetry.metrics import LATENCY_BUCKETS, ReplicaTotals, ServiceMetrics
 from loadbalancer.telemetry.rates import (
     LATENCY_WINDOW_SAMPLES,
     MAX_HISTORY_POINTS,
@@ -109,3 +109,17 @@ def test_early_error_counts_for_one_minute() -> None:
     ) == (2, 1, 0)
     rates.record(1.0 + SAMPLES_PER_MINUTE, metrics.get_totals(), {}, 0)
     assert rates.get_traffic().requests == 0
+
+
+def test_errors_are_counted_for_five_minutes_or_until_cleared():
+    def make_totals(errors):
+        return {"a": ReplicaTotals(errors, [errors, *ReplicaTotals().latency[1:]])}
+
+    rates = RateTracker(0.0)
+    for second in range(1, 401):
+        rates.record(second, make_totals(100 * second), {}, 0)
+    assert rates.count_errors() == 30_000
+
+    rates.clear(401, make_totals(40_100))
+    rates.record(401, make_totals(40_107), {}, 0)
+    assert rates.count_errors() == rates.get_traffic().errors == 7

@@ -1,0 +1,87 @@
+"""Reports the present: the requests that wait, the replicas that are avoided, and what the load balancer
+itself is waiting for. All of it is read from the fleet and from the policy in effect.
+"""
+
+import math
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+
+from loadbalancer.fleet.model.instance import InstancePhase
+from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.routing.keys import ClientKey
+from loadbalancer.routing.snapshot import Snapshot
+
+
+@dataclass(frozen=True, slots=True)
+class Lane:
+    """The load of one replica.
+
+    Args:
+        waiting: The requests in flight, including those on an instance that has been replaced.
+        avoided: Why requests that the replica could take go to others, or None if they do not.
+    """
+
+    waiting: int
+    avoided: str | None
+
+
+def describe_lanes(replica_set: ReplicaSet, users: Iterable[str]) -> dict[str, Lane]:
+    """Return each replica's lane, by hostname. `users` are the keys that the traffic repeats."""
+    full = _find_full_owners(replica_set.publisher.snapshot, users)
+
+    lanes = {}
+    for replica in replica_set.replicas:
+        waiting = sum(instance.upstream.in_flight for instance in replica.instances if instance.upstream)
+        lanes[replica.hostname] = Lane(waiting, "load_bound" if replica.number in full else None)
+    return lanes
+
+
+def _find_full_owners(snapshot: Snapshot, users: Iterable[str]) -> set[int]:
+    """Return the numbers of the replicas whose own users the policy would now send elsewhere."""
+    ring = snapshot.ring
+    if ring is None or not ring.numbers:
+        return set()
+
+    full = set()
+    for user in users:
+        owner, picked = ring.owner(user), snapshot.policy.pick(ClientKey(user))
+        if picked is not None and picked.number != owner:
+            full.add(owner)
+    return full
+
+
+def describe_waits(replica_set: ReplicaSet, now: float) -> list[str]:
+    """Return a sentence for each thing that the load balancer waits for. Replicas may share a sentence."""
+    subjects: dict[str, list[str]] = {}
+    for replica in replica_set.members():
+        for subject, predicate in _list_waits(replica, replica_set.options.timing.response, now):
+            subjects.setdefault(predicate, []).append(subject)
+
+    waits = [f"Waiting for {', '.join(names)} {predicate}." for predicate, names in subjects.items()]
+    if (seconds := replica_set.publisher.snapshot.paused_until - now) > 0 and math.isfinite(seconds):
+        waits.append(f"Waiting for the pause to end in {math.ceil(seconds)} s.")
+    return waits
+
+
+def _list_waits(replica: Replica, response_timeout: float, now: float) -> Iterator[tuple[str, str]]:
+    name = replica.hostname
+
+    if replica.is_recovering and not replica.live_instances and replica.next_start_at > now:
+        yield f"{name} ({math.ceil(replica.next_start_at - now)} s left)", "to end its restart backoff"
+
+    for instance in replica.live_instances:
+        if not instance.missed_heartbeats:
+            continue
+
+        subject = f"{name} ({now - instance.probe_history.first_missed_at:.0f} s so far)"
+        long_request = f"to respond, as a long request may take {response_timeout:g} s"
+
+        if instance.problem:
+            yield subject, f"to respond: {instance.problem}"
+        elif instance.is_busy and instance.phase is InstancePhase.SIDELINED:
+            yield f"the old {subject}", long_request
+        elif instance.is_busy and any(other.is_booting for other in replica.live_instances):
+            yield subject, f"{long_request}. A replacement is starting"
+        elif instance.is_busy:
+            yield subject, f"{long_request}. No replacement is starting"

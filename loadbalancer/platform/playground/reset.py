@@ -1,0 +1,90 @@
+"""Returns the sample to the state of its first start.
+
+A replica remembers much: its ejections, penalties, crashes, restart backoff and totals. Removing it ends all
+of that at once, so each used replica is removed and added again.
+"""
+
+from typing import Any
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.errors import ConflictError
+from loadbalancer.fleet.core import Fleet
+from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.util.waiting import wait_for_first
+
+MEMBERSHIP_TIMEOUT_SECONDS = 30.0
+"""How long a reset waits for an `/add` or an `/rm` that came before it."""
+
+
+async def reset_sample(controller: ServiceController) -> None:
+    """Give the sample unused replicas with their original names and numbers, and forget its traffic.
+
+    Raises:
+        ConflictError: Another change of the replicas is in progress.
+        BackendError: A replica has failed to start.
+    """
+    fleet = controller.fleet
+    fleet.replica_set.check_open()
+    fleet.pauses.resume("the playground was reset")
+
+    if fleet.versions.is_running:
+        raise ConflictError(
+            "the replicas cannot be reset during a deployment; reset again when it has ended",
+            code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
+        )
+    await _wait_for_membership(fleet)
+
+    if fleet.replica_set.options.scaling is None:
+        await _restore_replicas(fleet)
+    else:
+        # The autoscaler decides which replicas there are.
+        for replica in fleet.replica_set.members():
+            if replica.is_member and replica.serving_instance and not _is_unused(replica):
+                await fleet.restart(replica.hostname)
+
+    fleet.ring_history.changes.clear()
+    controller.sampler.clear()
+
+
+async def _wait_for_membership(fleet: Fleet[Any]) -> None:
+    """Wait until no replica is joining or leaving, because such a replica holds a name and a number."""
+    replica_set = fleet.replica_set
+    settled = replica_set.wait_until(lambda: replica_set.size == len(replica_set.replicas))
+
+    if not await wait_for_first(work=settled, timeout=MEMBERSHIP_TIMEOUT_SECONDS):
+        raise ConflictError("replicas are still being added or removed; reset again when that has ended")
+
+
+async def _restore_replicas(fleet: Fleet[Any]) -> None:
+    replica_set = fleet.replica_set
+    numbers = range(1, replica_set.options.replicas + 1)
+    wanted = {number: f"{replica_set.hostname_prefix}-{number}" for number in numbers}
+
+    async def replace(replicas: list[Replica]) -> None:
+        if replicas:
+            await fleet.remove(len(replicas), [replica.hostname for replica in replicas])
+
+        # New replicas get the lowest free numbers, in the order of their names.
+        present = await fleet.members()
+        if missing := [hostname for hostname in wanted.values() if hostname not in present]:
+            await fleet.add(len(missing), missing)
+
+    members = replica_set.members()
+    originals = [replica for replica in members if wanted.get(replica.number) == replica.hostname]
+    unused = [replica for replica in originals if _is_unused(replica)]
+
+    # One replica goes last. It serves other clients meanwhile, and remains if an edited sample cannot start.
+    last = [] if unused else [replica for replica in originals if replica.is_in_rotation][:1]
+    await replace([replica for replica in members if replica not in unused + last])
+    await replace(last)
+
+    if {replica.number: replica.hostname for replica in replica_set.replicas} != wanted:
+        raise ConflictError("replicas were added or removed during the reset; reset again")
+
+
+def _is_unused(replica: Replica) -> bool:
+    upstream = replica.upstream
+    if upstream is None or not replica.is_settled or replica.reason is not None:
+        return False
+    return not (upstream.successes or upstream.failures or upstream.in_flight or upstream.work.abandoned)
