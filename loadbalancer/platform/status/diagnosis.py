@@ -380,7 +380,7 @@ def _diagnose_routing_file(inputs: DiagnosisInputs) -> Diagnosis | None:
         return None
 
     message = f"requests have failed in {failure.summary}"
-    hint = Remedy("fix the file, and then run", Command("apply"))
+    hint = "fix the file, and load it again with `apply`, SIGHUP or a restart"
     return Diagnosis(_classify_traffic(inputs.traffic), message, hint, output=failure.detail)
 
 
