@@ -29,6 +29,7 @@ from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.dependencies import ListDependencies
 from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.replica_health import explain_avoidance
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
 from loadbalancer.fleet.model.version_source import VersionSource
 from loadbalancer.fleet.pause import PauseController, PauseObserver
@@ -245,6 +246,11 @@ class Fleet(Generic[DesiredT]):
             count_by_state=self.replica_set.count_by_state(),
             workers=[(row["name"], row["up"], row["desired"]) for row in processes if row["name"] != WEB],
             versions=self.replica_set.list_versions(),
+            avoided={
+                replica.hostname: cause
+                for replica in self.replica_set.replicas
+                if (cause := explain_avoidance(replica, self.snapshot))
+            },
         )
 
     def check_process(self, process: str) -> None:

@@ -27,11 +27,16 @@ class ClientKey(str):
     __slots__ = ()
 
 
-class RandomKey(str):
-    """An ID that the load balancer has generated. It never recurs, so any replica is as good as its owner.
-
-    A key that is neither this nor a `ClientKey` may or may not recur, like a client's UUID at its first use.
+class RequestIdKey(ClientKey):
+    """An `X-Request-Id` from the client. A proxy in front may give each request a new one, so such a key
+    leaves a replica that fails all keys, without waiting for its ejection.
     """
+
+    __slots__ = ()
+
+
+class RandomKey(str):
+    """An ID that the load balancer has generated. It never recurs, so any replica is as good as its owner."""
 
     __slots__ = ()
 

@@ -18,6 +18,9 @@ UNKNOWN = 1e6
 responded. The huge value makes the policy prefer any other upstream.
 """
 
+MAX_BACKGROUND_TILT = 2
+"""The highest factor by which background requests raise the cost of an upstream in peak EWMA."""
+
 PROBES = 3
 """Number of random upstreams whose load and latency Prequal samples ("probes") for each request."""
 
@@ -58,7 +61,7 @@ def _attach_latency_records(
 
 
 class PeakEwmaChoice:
-    """Peak EWMA: of two random upstreams, picks the one with the lower latency × in-flight count.
+    """Peak EWMA: of two random upstreams, picks the one with the lower latency × load.
 
     The product estimates the duration of one more request, using the latency from `latency.PeakEwma`. An
     upstream that has never responded is preferred while it is idle, and avoided while it has a request in
@@ -71,14 +74,14 @@ class PeakEwmaChoice:
     def __init__(self, upstreams: Sequence[Upstream], rng: random.Random, clock: Clock) -> None:
         self._upstreams = tuple(upstreams)
         self._rng = rng
-        self._steering = Steering(upstreams)
+        self.steering = Steering(upstreams)
         self._latencies = _attach_latency_records(upstreams, PeakEwma, clock)
 
     def pick(self, key: str, tried: Collection[Upstream] = ()) -> Upstream | None:
         """Draw two upstreams that are not in `tried`, and return the one that is expected to respond sooner.
         The first one drawn wins a tie.
         """
-        return self._steering.pick(self._choose, key, tried)
+        return self.steering.pick(self._choose, key, tried)
 
     def _choose(self, key: str, tried: Collection[Upstream]) -> Upstream | None:
         first, second = draw_two(self._upstreams, tried, self._rng)
@@ -87,7 +90,13 @@ class PeakEwmaChoice:
         return first if self._cost(first, second) <= self._cost(second, first) else second
 
     def _cost(self, upstream: Upstream, other: Upstream) -> float:
-        load = self._steering.get_load(upstream)
+        # Two latencies are never equal, so background requests have no tie to break. They tilt the choice
+        # instead, or a replica that is slightly faster would collect the streams.
+        tilt = min(max(1, (upstream.background + 1) / (other.background + 1)), MAX_BACKGROUND_TILT)
+        return tilt * self._estimate_seconds(upstream, other)
+
+    def _estimate_seconds(self, upstream: Upstream, other: Upstream) -> float:
+        load = self.steering.get_load(upstream)
         if not load:
             return self._latencies[upstream].seconds
 
@@ -96,10 +105,10 @@ class PeakEwmaChoice:
         if seconds == 0:
             return UNKNOWN + load
 
-        # Load beyond the requests in flight is a penalty. Such an upstream never counts as the faster one.
-        if load > upstream.in_flight:
+        # An upstream with a penalty never counts as the faster one.
+        if self.steering.get_penalty(upstream):
             seconds = max(seconds, self._latencies[other].seconds)
-        return seconds * (load + 1)
+        return seconds * self.steering.get_relative_load(upstream, 1)
 
 
 @dataclass(eq=False, slots=True)
@@ -109,14 +118,14 @@ class _Probe:
     Args:
         upstream: The sampled upstream.
         at: The time of the sample.
-        in_flight: The in-flight count, including requests assigned to the upstream since the sample.
+        in_flight: The load, including requests assigned to the upstream since the sample.
         latency: The estimated latency at that load, in seconds.
         uses: How many more times the probe may be chosen.
     """
 
     upstream: Upstream
     at: float
-    in_flight: int
+    in_flight: float
     latency: float
     uses: int = USES
 
@@ -142,12 +151,12 @@ class Prequal:
     def __init__(self, upstreams: Sequence[Upstream], rng: random.Random, clock: Clock) -> None:
         self._upstreams = tuple(upstreams)
         self._rng = rng
-        self._steering = Steering(upstreams)
+        self.steering = Steering(upstreams)
         self._clock = clock
         self._pool: deque[_Probe] = deque(maxlen=POOL)
-        self._recent_loads: deque[int] = deque()
+        self._recent_loads: deque[float] = deque()
         """The in-flight counts of recent probes."""
-        self._sorted_loads: list[int] = []
+        self._sorted_loads: list[float] = []
         self._evict_oldest_next = True
         self._latencies = _attach_latency_records(upstreams, RecentLatency, clock)
 
@@ -156,7 +165,7 @@ class Prequal:
         all are heavily loaded. Upstreams in `tried` are skipped. If no probe is usable, a random upstream is
         returned.
         """
-        return self._steering.pick(self._choose, key, tried)
+        return self.steering.pick(self._choose, key, tried)
 
     def _choose(self, key: str, tried: Collection[Upstream]) -> Upstream | None:
         self._refresh_probes()
@@ -184,23 +193,20 @@ class Prequal:
             self._pool.popleft()
         for _ in range(PROBES if self._upstreams else 0):
             upstream = self._upstreams[int(self._rng.random() * len(self._upstreams))]
-            in_flight = self._steering.get_load(upstream)
+            in_flight = self.steering.get_relative_load(upstream)
             self._recent_loads.append(in_flight)
             insort(loads, in_flight)
             if len(loads) > REMEMBERED:
                 del loads[bisect_left(loads, self._recent_loads.popleft())]
-            latency = self._latencies[upstream].estimate(in_flight)
+            latency = self._latencies[upstream].estimate(int(in_flight))
             self._pool.append(_Probe(upstream, now, in_flight, latency))
         self._hot_threshold = loads[int(HOT * (len(loads) - 1))] if loads else 0
 
     def _find_best(self, probes: Collection[_Probe]) -> _Probe:
-        """Return the fastest probe of a lightly loaded upstream or, if there is none, the least loaded probe.
-
-        An upstream whose last request failed counts as heavily loaded, because failures are often fast.
-        """
+        """Return the fastest probe of a lightly loaded upstream, or else the least loaded probe."""
         best: _Probe | None = None
         for probe in probes:
-            if probe.in_flight > self._hot_threshold or probe.upstream.consecutive_failures:
+            if probe.in_flight > self._hot_threshold:
                 continue
             if (
                 best is None
@@ -212,11 +218,7 @@ class Prequal:
 
     def _find_worst(self) -> _Probe:
         """Return the probe that `_find_best` ranks last."""
-        hot = [
-            probe
-            for probe in self._pool
-            if probe.in_flight > self._hot_threshold or probe.upstream.consecutive_failures
-        ]
+        hot = [probe for probe in self._pool if probe.in_flight > self._hot_threshold]
         return max(hot, key=_BY_LOAD) if hot else max(self._pool, key=_BY_LATENCY)
 
     def _evict_probe(self) -> None:

@@ -1,5 +1,6 @@
 """The penalty of a replica whose latest requests have ended badly. `steering` applies it."""
 
+from enum import StrEnum
 from typing import Final
 
 from loadbalancer.routing.latency import Clock
@@ -8,16 +9,28 @@ PENALTY_SECONDS: Final = 30.0
 """How long a penalty applies after its last request, unless the replica has a success before."""
 
 
+class PenaltyCause(StrEnum):
+    """Why a replica is avoided. The values are public."""
+
+    FAILURES = "failures"
+    RATE_LIMITS = "rate_limits"
+    UNANSWERED = "unanswered"
+
+
 class Penalty:
     """The failed and abandoned requests of one replica since its last success."""
 
-    __slots__ = ("_began_at", "_clock", "_failures", "_recorded_at", "_requests")
+    __slots__ = ("_began_at", "_clock", "_failures", "_recorded_at", "_requests", "cause", "keys")
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._requests = 0
         self._failures = 0
         self._began_at = self._recorded_at = clock()
+        self.cause = PenaltyCause.FAILURES
+        """What has happened to the latest request."""
+        self.keys = 0
+        """How many of the failures have hit a further key that the replica owns."""
 
     def record(self, *, is_failure: bool) -> None:
         """Add a request. An abandoned one is no failure, because clients also leave healthy long polls."""

@@ -6,6 +6,7 @@ from enum import StrEnum
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
 from loadbalancer.fleet.rules.unanswered_requests import count_outcomes, has_far_higher_odds
+from loadbalancer.routing.snapshot import Snapshot
 
 
 class ReplicaCondition(StrEnum):
@@ -50,6 +51,15 @@ def find_condition(replica: Replica) -> ReplicaCondition | None:
     if instance.outage and instance.problem:
         return ReplicaCondition.UNHEALTHY
     return ReplicaCondition.STUCK if instance.is_stuck else None
+
+
+def explain_avoidance(replica: Replica, snapshot: Snapshot) -> str | None:
+    """Return the value of the `PenaltyCause` for which a replica in rotation gets fewer requests, or None."""
+    if replica.upstream is None or not replica.is_in_rotation:
+        return None
+
+    cause = snapshot.explain_avoidance(replica.upstream)
+    return cause.value if cause else None
 
 
 def rank_for_removal(replica: Replica) -> tuple[bool, ...]:

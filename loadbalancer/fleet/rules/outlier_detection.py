@@ -46,7 +46,7 @@ class OutlierDetector:
     def record_sample(self, upstream: Upstream, now: float) -> None:
         """Sample an upstream's counters. Call this periodically, with `now` in seconds."""
         samples = self._samples.setdefault(upstream, deque())
-        samples.append((now, RequestOutcomes.from_upstream(upstream)))
+        samples.append((now, _count_outcomes(upstream)))
         while len(samples) > 1 and samples[1][0] <= now - OUTLIER_WINDOW_SECONDS:
             samples.popleft()
 
@@ -59,7 +59,11 @@ class OutlierDetector:
         `OUTLIER_WINDOW_SECONDS`.
         """
         samples = self._samples.get(upstream)
-        return RequestOutcomes.from_upstream(upstream) - samples[0][1] if samples else RequestOutcomes()
+        return _count_outcomes(upstream) - samples[0][1] if samples else RequestOutcomes()
+
+
+def _count_outcomes(upstream: Upstream) -> RequestOutcomes:
+    return RequestOutcomes(upstream.successes, upstream.failures - upstream.isolated_failures)
 
 
 def is_outlier(outcomes: RequestOutcomes, others: Sequence[RequestOutcomes]) -> bool:

@@ -8,10 +8,10 @@ The modules, in reading order:
 - `uploads`: buffers a request body, and forwards the rest of one after an early response.
 - `abandoned_upload`: delivers a buffered request body after its client has left.
 - `attempt`: sends the request to one upstream, and decides whether another attempt follows.
-- `attempt_state`: one attempt's upstream and hedge, and what its outcome says about the replica.
+- `attempt_state`: one attempt's upstream and hedge.
 - `hedge`: the copy of a slow read on a second replica.
 - `overtaken_request`: awaits a request that has lost to its hedge, to tell a slow replica from a stuck one.
-- `outcomes`: which outcomes give a replica a penalty.
+- `outcomes`: the table of what the end of a request means for its replica.
 - `responses`: sends an upstream's response, a local response or an error to the client.
 - `slow_client`: detects a download that should be read ahead after all.
 - `session`: the handler's interface to a client's HTTP/1.1 connection or HTTP/2 or HTTP/3 stream.
@@ -20,4 +20,5 @@ The modules, in reading order:
 - `file_channel`: reads a static file in threads, or sends it with `sendfile`.
 - `tunnel`: relays bytes after a protocol upgrade.
 - `context`: the state that all connections of a proxy server share.
+- `deprecated`: released names that the proxy no longer uses.
 """

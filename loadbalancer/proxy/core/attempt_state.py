@@ -2,8 +2,9 @@
 
 import asyncio
 
+from loadbalancer.errors import UpstreamOvertakenError
 from loadbalancer.proxy.core.hedge import Hedge
-from loadbalancer.proxy.core.outcomes import record_status
+from loadbalancer.proxy.core.outcomes import FAILED_LATE, RESCUED, SERVED
 from loadbalancer.proxy.core.overtaken_request import watch_overtaken
 from loadbalancer.proxy.core.session import DownstreamSession
 from loadbalancer.proxy.dispatch.retry_state import RetryState
@@ -12,7 +13,6 @@ from loadbalancer.proxy.services.request_recorder import RequestStats
 from loadbalancer.proxy.services.route_table import ProxiedService
 from loadbalancer.proxy.upstream.channel import UpstreamChannel
 from loadbalancer.routing.upstream import Upstream
-from loadbalancer.routing.work import STALL_SECONDS
 from loadbalancer.telemetry.request_record import RequestTimeline, UpstreamAttempt
 
 
@@ -32,6 +32,7 @@ class Attempt:
         self.retry_state = retry_state
         self.upstream = upstream
         self.stats = stats
+        self._work = upstream.work
         self._clock = service.accounting.clock
         self.started_at: float = self._clock()
         self.has_failed_late = False
@@ -39,6 +40,7 @@ class Attempt:
 
         self._route_table = session.context.route_table
         self._hedge: Hedge | None = None
+        self._has_hedge_token = False
         self._hedge_timer: asyncio.TimerHandle | None = None
 
     @property
@@ -48,6 +50,7 @@ class Attempt:
     def start(self) -> None:
         """Count the request as in flight on the upstream, and schedule its hedge."""
         session = self.session
+        session.retry_state = self.retry_state
         self.retry_state.start_attempt(self.upstream)
         if session.skew_retry is not None:
             session.skew_retry.record_attempt(self.upstream)
@@ -86,9 +89,11 @@ class Attempt:
             self.session.abort_channel()
 
         # Compiled, this is faster than `pop`.
-        held = self.upstream.work.held
+        held = self._work.held
         if self.session in held:
             del held[self.session]
+        if self.session in self._work.background:
+            self.upstream.remove_background(self.session)
         self.upstream.release()
 
     # The hedge
@@ -117,6 +122,7 @@ class Attempt:
             self.stats.timeline.hedge_replica = other.hostname
 
         session.has_moved = True
+        self._has_hedge_token = not self.upstream.is_on_probation
         self._hedge = Hedge(session, self.service, other)
         self._hedge.send(self._write_hedge)
 
@@ -155,55 +161,41 @@ class Attempt:
     # Evidence about the replica
 
     def record_response(self, status: int) -> None:
-        if status >= 500 and self.retry_state.has_failed_on_replica:
-            return
+        outcome = self.session.record_result(self.upstream, status, self.seconds)
+        self.has_failed_late = outcome is FAILED_LATE
 
-        seconds = self.seconds
-        record_status(self.upstream, status, seconds, self.session.context.time)
-
-        # An application whose connection pool is exhausted often gives up before its client does.
-        if status >= 500 and seconds >= STALL_SECONDS:
-            self.has_failed_late = True
-            self._record_unanswered(is_overdue=False)
+        sent_at = self._work.held.get(self.session)
+        if outcome is SERVED and sent_at is not None and sent_at > self._work.answered_at:
+            self._work.answered_at = sent_at
 
     def record_abandoned(self) -> None:
-        """Record that the client has left or the request has timed out."""
+        """Record that the client has left."""
         session = self.session
 
         # It must be the replica's turn to respond. A skew retry says nothing about its health.
-        if not session.is_waiting_on_upstream or session.is_responding or session.skew_retry is not None:
-            return
+        if session.is_waiting_on_upstream and not session.is_responding and session.skew_retry is None:
+            session.record_result(self.upstream, None, self.seconds)
+            self.record_futile_hedge()
 
-        self._record_unanswered(
-            is_overdue=self.seconds >= min(STALL_SECONDS, session.limits.response_timeout)
-        )
-        self.upstream.penalize(session.context.time, is_failure=False)
-
-        # The hedge has done no better.
+    def record_futile_hedge(self) -> None:
+        """Record that the request ends while its hedge, if any, has no response either."""
         if self._hedge is not None and self.has_hedge:
-            self._hedge.upstream.penalize(session.context.time, is_failure=False)
+            self.session.record_result(self._hedge.upstream, None)
 
-    def record_overtaken(self) -> None:
+    def record_overtaken(self, error: UpstreamOvertakenError) -> None:
         """Record that the hedge has responded first."""
-        session, stall = self.session, self.upstream.work.stall
-        session.dispatcher.hedge_budget.refund()
+        session, upstream = self.session, self.upstream
         session.mark_abandoned()
-        if stall.timeout or not self.upstream.work.is_merely_slow:
-            self._record_unanswered(is_overdue=True)
+        if self._has_hedge_token:
+            session.dispatcher.hedge_budget.refund()
 
-        # A single loss raises no suspicion, so that request is simply cancelled.
-        if stall.timeout or self.upstream.penalty is not None:
-            watch_overtaken(session, self.upstream)
+        # A single loss raises no suspicion, so that request is simply cancelled. The losses of one key leave
+        # no penalty by which to count them.
+        if upstream.is_on_probation or upstream.penalty is not None or self.retry_state.has_affinity:
+            watch_overtaken(session, upstream)
 
-        # A replica on probation needs requests to show its state, and this one has not been lost.
-        if not stall.timeout:
-            self.upstream.penalize(session.context.time, is_failure=False)
-        elif not self.retry_state.has_affinity:
-            stall.record_stateless_rescue()
-
-    def _record_unanswered(self, *, is_overdue: bool) -> None:
-        key = self.retry_state.compute_stall_key(self.session.request.head)
-        self.upstream.work.stall.record_unanswered([key], self.upstream.successes, overdue=int(is_overdue))
+        if session.record_result(upstream, error) is RESCUED and not self.retry_state.has_affinity:
+            upstream.work.stall.record_stateless_rescue()
 
     def ensure_timeline(self) -> None:
         ensure_timeline(self.service, self.retry_state, self.stats, self.upstream, self.started_at)

@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Callable
 
 from loadbalancer.errors import LoadBalancerError, UpstreamError, UpstreamOvertakenError
-from loadbalancer.proxy.core.outcomes import penalize_error, record_status
 from loadbalancer.proxy.core.session import DownstreamSession
 from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.proxy.services.route_table import ProxiedService
@@ -73,6 +72,7 @@ class Hedge(HandlerRunner):
             self.upstream.work.abandoned += 1
 
         self.upstream.work.held.pop(self, None)
+        self.upstream.remove_background(self)
         self.upstream.release()
 
     # `HandlerRunner`, through which the channel reports
@@ -83,18 +83,24 @@ class Hedge(HandlerRunner):
 
         if value.error is not None:
             self.fail(value.error)
-        elif value.head is not None and 200 <= value.head.info.status < 400:
+        elif value.head is not None and self._may_win(value.head.info.status):
             self.response = value
             self._session.fail(UpstreamOvertakenError(f"{self.upstream.hostname} has responded first"))
         elif value.head is not None:
-            # Not even a 4xx is good, because this replica may simply not know the client's session.
             seconds = self._service.accounting.clock() - self.started_at
-            record_status(self.upstream, value.head.info.status, seconds, self._session.context.time)
+            self._session.record_result(self.upstream, value.head.info.status, seconds)
             self.cancel()
+
+    def _may_win(self, status: int) -> bool:
+        # A replica that does not know the client's session gives a 4xx, or redirects to the login page.
+        retry_state = self._session.retry_state
+        if retry_state is not None and retry_state.has_affinity:
+            return 200 <= status < 300 or status == 304
+        return 200 <= status < 400
 
     def fail(self, error: BaseException) -> None:
         if isinstance(error, UpstreamError):
-            penalize_error(self.upstream, error, self._session.context.time)
+            self._session.record_result(self.upstream, error)
         elif not isinstance(error, LoadBalancerError):
             self._session.context.log_internal_error(error)
         self.cancel()

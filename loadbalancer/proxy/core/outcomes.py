@@ -1,40 +1,200 @@
-"""Decides which outcomes of a request give its replica a penalty (see `routing.steering`)."""
+"""What the end of a request means for its replica. First attempts, retries, hedges and gRPC calls all use the
+table in this module.
+
+An outcome can have four effects:
+
+- A *penalty* counts as load, so the replica gets fewer requests until its next success. After five penalties
+  for failures or rate limits, it gets almost none (`routing.steering`).
+- Too many *failures* take the replica out of rotation for a while (`fleet.health.ejection`), and roll back a
+  new version. A *success* ends a run of failures.
+- Too many *unanswered* requests show that the replica is stuck (`fleet.health.probation`). Those that were
+  also *overdue* are reported by `status`, and count against a new version.
+- A *refusal* counts as a missed heartbeat (`fleet.health.heartbeat`).
+
+What a single key or sticky client suffers causes no penalty, and no ejection while its replica serves others
+(`routing.failed_keys`). Whether a request is retried is decided elsewhere, in `dispatch.retry`.
+"""
 
 from typing import Final
 
 from loadbalancer.errors import (
     UpstreamBusyError,
+    UpstreamClosedError,
     UpstreamError,
+    UpstreamOvertakenError,
+    UpstreamProtocolError,
+    UpstreamRefusedError,
     UpstreamRemovedError,
     UpstreamStaleError,
-    UpstreamUnprocessedError,
+    UpstreamTimeoutError,
 )
 from loadbalancer.routing.latency import Clock
+from loadbalancer.routing.penalty import PenaltyCause
 from loadbalancer.routing.upstream import Upstream
+from loadbalancer.routing.work import STALL_SECONDS
 
 TOO_MANY_REQUESTS: Final = 429
 
-_BLAMELESS_ERRORS: Final = (
-    UpstreamBusyError,
-    UpstreamRemovedError,
-    UpstreamStaleError,
-    UpstreamUnprocessedError,
-)
-"""The proxy itself has taken the request away, or the replica has only ended an old connection."""
+
+class Outcome:
+    """A row of the table. It has only the effects that it names."""
+
+    def __init__(
+        self,
+        penalty: PenaltyCause | None = None,
+        *,
+        success: bool = False,
+        ends_penalty: bool = False,
+        failure: bool = False,
+        unanswered: bool = False,
+        overdue: bool = False,
+        refusal: bool = False,
+    ) -> None:
+        self.penalty = penalty
+        self.is_success = success
+        self.ends_penalty = ends_penalty
+        self.is_failure = failure
+        self.is_unanswered = unanswered
+        self.is_overdue = overdue
+        self.is_refusal = refusal
 
 
-def record_status(upstream: Upstream, status: int, seconds: float, clock: Clock) -> None:
-    """Count a response that began after `seconds`, or after an unknown time if that is 0."""
-    upstream.record_answer(status, seconds)
+SERVED: Final = Outcome(success=True, ends_penalty=True)
+"""A status below 500, except 429."""
 
-    # A 429 may be the client's fault, so it never leads to an ejection. But a replica that sheds its load
-    # this way must not look idle.
-    if status >= 500 or status == TOO_MANY_REQUESTS:
-        upstream.penalize(clock, is_failure=True)
-    elif upstream.penalty is not None and upstream.penalty.is_ended_by_success(seconds):
-        upstream.end_penalty()
+RATE_LIMITED: Final = Outcome(PenaltyCause.RATE_LIMITS, success=True)
+"""A 429. It may be the client's fault, but a replica that sheds its load this way must not look idle."""
+
+FAILED: Final = Outcome(PenaltyCause.FAILURES, failure=True)
+"""A 5xx, a connection that the replica closes without a response, or a response that breaks off."""
+
+FAILED_LATE: Final = Outcome(PenaltyCause.FAILURES, failure=True, unanswered=True)
+"""A 5xx after a second or more, as from an application that has waited in vain for its database."""
+
+MALFORMED: Final = Outcome(PenaltyCause.FAILURES)
+"""An invalid response. A client may be able to provoke one, so it leads to no ejection."""
+
+REFUSED: Final = Outcome(PenaltyCause.FAILURES, refusal=True)
+"""The replica has not accepted the connection."""
+
+TIMED_OUT: Final = Outcome(PenaltyCause.UNANSWERED, failure=True, unanswered=True, overdue=True)
+"""No response has begun within `response-timeout`."""
+
+ABANDONED: Final = Outcome(PenaltyCause.UNANSWERED, unanswered=True, overdue=True)
+"""The client has left after a second or more, or the request has lost to its hedge."""
+
+CANCELLED: Final = Outcome(PenaltyCause.UNANSWERED, unanswered=True)
+"""The client has left sooner, as a search box does with each key press."""
+
+OUTRUN: Final = Outcome(PenaltyCause.UNANSWERED)
+"""The request has lost to its hedge, on a replica that is known to be merely slow."""
+
+RESCUED: Final = Outcome(unanswered=True, overdue=True)
+"""The request has lost to its hedge on probation, where the replica needs more requests to show its state."""
+
+SERVED_LATE: Final = Outcome(success=True)
+"""A request that had lost to its hedge has succeeded after all."""
+
+IGNORED: Final = Outcome()
+"""The proxy has moved the request, the replica has only closed an idle connection, or the request had already
+failed on another replica. Retries would otherwise let one broken page count against every replica.
+"""
 
 
-def penalize_error(upstream: Upstream, error: UpstreamError, clock: Clock) -> None:
-    if not isinstance(error, _BLAMELESS_ERRORS):
-        upstream.penalize(clock, is_failure=True)
+def classify(
+    result: int | UpstreamError | None,
+    seconds: float = 0.0,
+    *,
+    has_failed_before: bool = False,
+    is_responding: bool = False,
+    has_lost: bool = False,
+    is_on_probation: bool = False,
+    is_merely_slow: bool = False,
+) -> Outcome:
+    """Return the row of the table for the end of a request.
+
+    Args:
+        result: The status of the response, the error, or None if the client has left. A gRPC status is given
+            as its HTTP counterpart.
+        seconds: How long the request has waited, or 0 if that is unknown.
+        has_failed_before: Whether another replica has accepted this request and failed.
+        is_responding: Whether the client has received a part of the response.
+        has_lost: Whether the client has already got the response of the hedge.
+        is_on_probation: Whether the replica is suspected of being stuck.
+        is_merely_slow: Whether the replica's last request that lost to a hedge succeeded in the end.
+    """
+    if isinstance(result, int):
+        if result == TOO_MANY_REQUESTS:
+            return RATE_LIMITED
+        if result < 500:
+            return SERVED_LATE if has_lost else SERVED
+        if has_failed_before:
+            return IGNORED
+        return FAILED_LATE if seconds >= STALL_SECONDS else FAILED
+
+    if result is None:
+        return ABANDONED if seconds >= STALL_SECONDS else CANCELLED
+
+    if isinstance(result, UpstreamOvertakenError):
+        if is_on_probation:
+            return RESCUED
+        return OUTRUN if is_merely_slow else ABANDONED
+
+    return _classify_error(result, has_failed_before, is_responding)
+
+
+def _classify_error(error: UpstreamError, has_failed_before: bool, is_responding: bool) -> Outcome:
+    if isinstance(error, UpstreamBusyError | UpstreamRemovedError | UpstreamStaleError):
+        return IGNORED
+    if isinstance(error, UpstreamClosedError) and has_failed_before:
+        return IGNORED
+    if isinstance(error, UpstreamRefusedError):
+        return REFUSED
+    if isinstance(error, UpstreamProtocolError):
+        return MALFORMED
+    if isinstance(error, UpstreamTimeoutError) and not is_responding:
+        return TIMED_OUT
+    return FAILED
+
+
+def record(
+    upstream: Upstream,
+    outcome: Outcome,
+    clock: Clock,
+    seconds: float = 0.0,
+    key: int = 0,
+    is_owner: bool = False,
+) -> None:
+    """Apply the effects of an outcome to an upstream.
+
+    Args:
+        seconds: The time until the response began, or 0 if there is none or its time says nothing.
+        key: The hash of the request's key or sticky client.
+        is_owner: Whether all requests with that key go to this upstream.
+    """
+    if outcome.is_success:
+        upstream.record_answer(200, seconds)
+    if outcome.ends_penalty:
+        if upstream.penalty is not None and upstream.penalty.is_ended_by_success(seconds):
+            upstream.end_penalty()
+        return
+
+    deserves_penalty, is_isolated = True, False
+    if is_owner and outcome.penalty is not None and not outcome.is_refusal:
+        now = clock()
+        deserves_penalty = upstream.failed_keys.is_spreading(key, now)
+        is_isolated = upstream.failed_keys.is_isolated(key, now, upstream.work.answered_at)
+        upstream.failed_keys.record(key, now)
+
+    if outcome.penalty is not None and deserves_penalty:
+        upstream.add_penalty(clock, outcome.penalty, has_key=is_owner)
+
+    if outcome.is_failure and is_isolated:
+        upstream.record_isolated_failures(1)
+    elif outcome.is_failure:
+        upstream.record_answer(500, seconds)
+
+    if outcome.is_unanswered:
+        upstream.work.stall.record_unanswered([key], upstream.successes, overdue=int(outcome.is_overdue))
+    if outcome.is_refusal:
+        upstream.record_refusal()

@@ -5,6 +5,8 @@ If every loser were cancelled, a replica that is merely slow would never complet
 
 import asyncio
 
+from loadbalancer.errors import UpstreamError
+from loadbalancer.proxy.core.outcomes import classify, record
 from loadbalancer.proxy.core.session import DownstreamSession
 from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.proxy.upstream.channel import HandlerRunner, UpstreamChannel
@@ -41,16 +43,23 @@ class _OvertakenRequest(HandlerRunner):
         if not isinstance(value, ResponseChunk):
             return
 
-        # The penalty stays, because the response was still too late for its client.
         if value.head is not None:
-            self._upstream.record_answer(value.head.info.status)
-            self._end(has_succeeded=value.head.info.status < 500)
-        elif value.error is not None or value.body or value.is_complete:
+            self._record(value.head.info.status)
+        elif value.error is not None:
+            self.fail(value.error)
+        elif value.body or value.is_complete:
             self._end()
 
     def fail(self, error: BaseException) -> None:
-        del error
-        self._end()
+        if isinstance(error, UpstreamError):
+            self._record(error)
+        else:
+            self._end()
+
+    def _record(self, result: int | UpstreamError) -> None:
+        outcome = classify(result, has_lost=True)
+        record(self._upstream, outcome, asyncio.get_running_loop().time)
+        self._end(has_succeeded=outcome.is_success)
 
     def _end(self, *, has_succeeded: bool = False) -> None:
         if self._timer is not None:

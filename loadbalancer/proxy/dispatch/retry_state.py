@@ -6,7 +6,7 @@ import asyncio
 import zlib
 from collections.abc import Collection, Sequence
 
-from loadbalancer.errors import UpstreamClosedError, UpstreamError
+from loadbalancer.errors import UpstreamError
 from loadbalancer.proxy.message.raw_head import get_header_values
 from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.routing.keys import ClientKey, RandomKey
@@ -52,6 +52,8 @@ class RetryState:
     """When the current wait for a replica began, on the clocks of the event loop and of `timeline`, or None
     if the request is not waiting.
     """
+    stalled_cookie = b""
+    """The cookie value of the stalled replica for which the request has got a substitute."""
     saw_busy = False
     """Whether the request has waited while all replicas were busy."""
     retry_all_at: float | None = None
@@ -97,19 +99,11 @@ class RetryState:
 
     @property
     def has_failed_on_replica(self) -> bool:
-        """Whether a replica has accepted the request and failed, so that the request itself may be at fault.
-
-        A second such failure does not count against its replica. If steering avoids a replica, most of its
-        requests are retries, so one broken page would renew that replica's penalty and get it ejected.
-        """
+        """Whether a replica has accepted the request and failed, so that the request may be at fault."""
         return self.held_response is not None or self.saw_close
 
-    def may_have_caused(self, error: UpstreamError) -> bool:
-        """Return whether the request itself may have caused `error`. See `has_failed_on_replica`."""
-        return self.has_failed_on_replica and isinstance(error, UpstreamClosedError)
-
     def compute_stall_key(self, head: bytes) -> int:
-        """Return the request's key for `Stall`, which is the same in every proxy process."""
+        """Return the request's key for `Stall` and `FailedKeys`. It is the same in every proxy process."""
         if not self.cookies:
             return zlib.crc32(self.key.encode(errors="replace"))
 

@@ -42,15 +42,6 @@ The others are reserved and are cleared.
 ID_BATCH_SIZE: Final = 256
 """Number of IDs whose random digits are drawn at once."""
 
-
-MIN_UNIQUE_ID_LENGTH: Final = 16
-"""The length from which a request ID may be a random one, such as a UUID. A shorter one is a name or a
-number that somebody chose.
-"""
-
-MAX_RECENT_IDS: Final = 8192
-"""`RecentIds` remembers at least this many IDs, and at most twice as many."""
-
 _HEAD_SUFFIX: Final = b"x-request-id: %b\r\ntraceparent: %b\r\n\r\n"
 """Template for the last lines of every upstream head."""
 
@@ -92,33 +83,6 @@ class RequestIdGenerator:
             request_id.decode("latin-1"),
             _HEAD_SUFFIX % (request_id, trace or get_outgoing_traceparent(suffix)),
         )
-
-
-class RecentIds:
-    """Tells a request ID that a client repeats, in order to stay on one replica, from the new one that a
-    proxy in front gives each request.
-    """
-
-    def __init__(self) -> None:
-        # The sets hold hashes, because an ID may be kilobytes long.
-        self._current: set[int] = set()
-        self._previous: set[int] = set()
-
-    def is_likely_to_recur(self, request_id: str) -> bool:
-        """Record an incoming ID, and return whether it is short or has been seen recently."""
-        if len(request_id) < MIN_UNIQUE_ID_LENGTH:
-            return True
-
-        digest = hash(request_id)
-        if digest in self._current:
-            return True
-
-        is_known = digest in self._previous
-        if len(self._current) >= MAX_RECENT_IDS:
-            self._previous = self._current
-            self._current = set()
-        self._current.add(digest)
-        return is_known
 
 
 def get_incoming_traceparent(head: bytes) -> bytes:

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 from loadbalancer.errors import UpstreamError
+from loadbalancer.proxy.core.outcomes import classify, record
 from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.routing.upstream import Upstream
@@ -45,6 +46,7 @@ async def dispatch(
             try:
                 return await attempt(upstream, route.needs_new_connection)
             except UpstreamError as error:
+                record(upstream, classify(error, has_failed_before=route.has_failed_on_replica), float)
                 if not router.should_retry(route, upstream, error, may_repeat(error)):
                     raise
                 failure = error

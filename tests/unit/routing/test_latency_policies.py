@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
+from loadbalancer.proxy.core.outcomes import classify, record
 from loadbalancer.routing.latency import (
     DECAY,
     FORGOTTEN_AFTER,
@@ -71,7 +72,7 @@ class Simulation:
 
     def _end(self) -> None:
         self.now, _, took, upstream = heapq.heappop(self._ends)
-        upstream.record_answer(500 if upstream.number in self.failing else 200, took)
+        record(upstream, classify(500 if upstream.number in self.failing else 200), lambda: self.now, took)
         upstream.release()
         self.latencies.append((took, upstream.number))
 

@@ -49,6 +49,10 @@ def test_matches_snapshot(
     lookup, in_flight = make_lookup(snapshot), list[Upstream]()
     for number in range(600):
         snapshot.upstreams[0].share = 0.0 if number > 500 else 1.0
+        if number > 100 and rng.random() < 0.1 and not limit:
+            holder = rng.choice(snapshot.upstreams)
+            holder.acquire()
+            holder.add_background(object())
         if number > 250:
             rng.choice(snapshot.upstreams).penalize(float, is_failure=True)
             if rng.random() < 0.4:

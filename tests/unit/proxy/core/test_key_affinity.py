@@ -5,7 +5,6 @@ import uuid
 
 import pytest
 
-from loadbalancer.proxy.message.request_ids import MAX_RECENT_IDS, RecentIds
 from loadbalancer.routing.snapshot import snapshot_maker
 from tests.support.proxy.rig import TRACE, parse_request, proxy_rig
 
@@ -65,28 +64,16 @@ async def test_repeated_uuid_stays_on_one_replica() -> None:
     assert await route(6, b"X-Request-Id: %b\r\n" % str(uuid.UUID(int=1)).encode()) == [0, 0, 6]
 
 
-async def test_new_ids_from_a_proxy_avoid_a_busy_replica() -> None:
+async def test_new_long_id_reaches_its_owner_in_spite_of_the_failures_of_others() -> None:
     async with proxy_rig(3) as proxy:
         make_snapshot = snapshot_maker("consistent-hash", "default", 1.25, random.Random(1))
         proxy.source.publish(make_snapshot(proxy.upstreams))
-        busy, *idle = proxy.upstreams
+        proxy.upstreams[0].acquire()
+        for _ in range(20):
+            proxy.upstreams[1].penalize(float, is_failure=True)
 
-        busy.acquire()
-        picked = set()
-        for number in range(60):
-            request = parse_request(b"GET / HTTP/1.1\r\nHost: x\r\nX-Request-Id: %032x\r\n\r\n" % number)
-            picked.add(proxy.service.dispatcher.pick_first(proxy.service.prepare_request(request)))
-        busy.release()
-        assert picked == set(idle)
-
-
-def test_only_an_id_in_use_is_remembered() -> None:
-    recent = RecentIds()
-    used, unused = "a" * 32, "b" * 32
-    assert not recent.is_likely_to_recur(used)
-    assert not recent.is_likely_to_recur(unused)
-
-    for number in range(2 * MAX_RECENT_IDS):
-        recent.is_likely_to_recur(f"{number:032}")
-        assert recent.is_likely_to_recur(used)
-    assert not recent.is_likely_to_recur(unused)
+        for key in (f"{number:032x}" for number in range(60)):
+            request = parse_request(f"GET / HTTP/1.1\r\nHost: x\r\nX-Request-Id: {key}\r\n\r\n".encode())
+            picked = proxy.service.dispatcher.pick_first(proxy.service.prepare_request(request))
+            assert picked.number == proxy.source.snapshot.ring.owner(key)
+        proxy.upstreams[0].release()

@@ -1,0 +1,38 @@
+"""Finds the *background requests* of a replica: those that stay open without delaying a new request.
+
+A WebSocket or an event stream is one from its response head on. A long poll or a download cannot be told from
+a slow page, until its replica answers a request that was sent much later. A stuck or single-threaded replica
+never does that, so its requests keep counting as load.
+
+A replica that is full of long polls looks too busy to get such a later request. So it is offered a *trial*
+now and then: until its next request, it counts as lightly loaded.
+"""
+
+from typing import Final
+
+from loadbalancer.routing.upstream import TRIAL_LOAD, Upstream
+
+OVERTAKE_SECONDS: Final = 1.0
+"""How much later the answered request must have been sent. Ordinary pages overtake each other by less."""
+
+FIRST_TRIAL_SECONDS: Final = 1.0
+"""How long a replica gets no request before a trial. The time doubles with each trial until a success,
+because a stuck replica loses those requests.
+"""
+
+
+def review_requests(upstream: Upstream, now: float) -> None:
+    """Move the overtaken requests of an upstream to the background, and offer it a trial if one is due."""
+    work = upstream.work
+    if not work.held:
+        return
+
+    for request, sent_at in work.held.items():
+        if sent_at >= work.answered_at - OVERTAKE_SECONDS:
+            break
+        if request not in work.background:
+            upstream.add_background(request)
+
+    quiet_seconds = now - next(reversed(work.held.values()))
+    if upstream.waiting > TRIAL_LOAD and quiet_seconds >= FIRST_TRIAL_SECONDS * 2**upstream.trials:
+        upstream.offer_trial()
