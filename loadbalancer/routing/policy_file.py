@@ -6,19 +6,23 @@ import math
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
+from loadbalancer.routing.keys import RandomKey
 from loadbalancer.routing.routing_file import RoutingFile, hide_key
 from loadbalancer.routing.steering import Steering
 from loadbalancer.routing.upstream import Upstream
+
+MAX_REMEMBERED_KEYS = 4096
+"""How many keys' owners a policy remembers. An owner is only needed until its request has ended."""
 
 
 class ReplicaView:
     """A replica as a policy file sees it. Two views of one replica are equal, so a policy may keep one."""
 
-    __slots__ = ("_steering", "_upstream")
+    __slots__ = ("_get_load", "_upstream")
 
-    def __init__(self, upstream: Upstream, steering: Steering) -> None:
+    def __init__(self, upstream: Upstream, get_load: Callable[[Upstream], float]) -> None:
         self._upstream = upstream
-        self._steering = steering
+        self._get_load = get_load
 
     @property
     def hostname(self) -> str:
@@ -36,7 +40,7 @@ class ReplicaView:
     @property
     def load(self) -> float:
         """The load that the built-in policies compare."""
-        return self._steering.get_load(self._upstream)
+        return self._get_load(self._upstream)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, ReplicaView) and other.hostname == self.hostname
@@ -45,7 +49,7 @@ class ReplicaView:
         return hash(self.hostname)
 
     def __repr__(self) -> str:
-        return f"<replica {self.hostname}: number={self.number}, weight={self.weight}, load={self.load:g}>"
+        return f"<replica {self.hostname}: number={self.number}, weight={self.weight}>"
 
 
 PickFunction = Callable[[str, list[ReplicaView]], object]
@@ -101,10 +105,15 @@ class FilePolicy:
         self._file = file
         self._function = function
         self._limit = limit
-        self._steering = Steering(upstreams)
+        self.steering = Steering(upstreams, {upstream.number: upstream.weight or 1 for upstream in upstreams})
+
+        self._compared: set[Upstream] = set()
+        """The upstreams whose loads the latest call of the function has read."""
+        self._owners: dict[int, Upstream | None] = {}
+        """The owner of each recent key, by the key's hash. It is None for a key that has no fixed replica."""
 
         ordered = sorted(upstreams, key=lambda upstream: upstream.number)
-        self._views = {upstream: ReplicaView(upstream, self._steering) for upstream in ordered}
+        self._views = {upstream: ReplicaView(upstream, self._read_load) for upstream in ordered}
         self._by_hostname = {upstream.hostname: upstream for upstream in upstreams}
 
     def pick(self, key: str, tried: Collection[Upstream] = ()) -> Upstream | None:
@@ -113,7 +122,24 @@ class FilePolicy:
         Raises:
             RoutingFileError: The function has raised an exception, or returned none of its replicas.
         """
-        return self._steering.pick(self._choose, key, tried)
+        return self.steering.pick(self._choose, key, tried)
+
+    def get_owner(self, key: str) -> Upstream | None:
+        """Return the upstream that the function has always chosen for a key without comparing loads.
+
+        Only that upstream sees the failures which the key itself causes, so they must not drive others away.
+        """
+        return self._owners.get(hash(key))
+
+    def _read_load(self, upstream: Upstream) -> float:
+        self._compared.add(upstream)
+        return self.steering.get_relative_load(upstream)
+
+    def _record_choice(self, key: str, chosen: Upstream | None) -> None:
+        previous = self._owners.pop(hash(key), chosen)
+        self._owners[hash(key)] = chosen if previous is chosen and len(self._compared) < 2 else None
+        if len(self._owners) > MAX_REMEMBERED_KEYS:
+            del self._owners[next(iter(self._owners))]
 
     def _choose(self, key: str, tried: Collection[Upstream]) -> Upstream | None:
         available = [
@@ -124,6 +150,7 @@ class FilePolicy:
         if not available:
             return None
 
+        self._compared.clear()
         try:
             result = self._function(str(key), [self._views[upstream] for upstream in available])
         except (Exception, SystemExit) as error:
@@ -134,4 +161,8 @@ class FilePolicy:
             problem = "pick must return one of the replicas that it was given"
             detail = f"{problem}, but returned {hide_key(repr(result), key)}"
             raise self._file.explain_function(self._function, problem, detail)
+
+        # A choice among fewer replicas says nothing about where the key belongs.
+        if len(available) == len(self._views) and not isinstance(key, RandomKey):
+            self._record_choice(key, chosen)
         return chosen

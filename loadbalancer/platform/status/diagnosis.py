@@ -379,9 +379,10 @@ def _diagnose_routing_file(inputs: DiagnosisInputs) -> Diagnosis | None:
     if failure is None:
         return None
 
-    message = f"requests have failed in {failure.summary}"
+    message = f"routing has failed in {failure.summary}"
+    detail = "" if failure.detail == failure.summary else failure.detail
     hint = "fix the file, and load it again with `apply`, SIGHUP or a restart"
-    return Diagnosis(_classify_traffic(inputs.traffic), message, hint, output=failure.detail)
+    return Diagnosis(_classify_traffic(inputs.traffic), message, hint, output=detail)
 
 
 def _diagnose_requests(inputs: DiagnosisInputs) -> Diagnosis | None:

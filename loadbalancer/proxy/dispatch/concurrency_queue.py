@@ -13,6 +13,7 @@ from typing import Final
 from loadbalancer.net.poller import Poller
 from loadbalancer.proxy.dispatch.fair_queue import FairQueue, QueueEntry
 from loadbalancer.proxy.dispatch.retry_state import RetryState
+from loadbalancer.routing.routing_file import RoutingFileError
 from loadbalancer.routing.snapshot import Snapshot, SnapshotSource
 from loadbalancer.routing.upstream import Upstream
 
@@ -137,9 +138,7 @@ class ConcurrencyQueue:
         because no suitable replica is in rotation.
         """
         if self.limit < math.inf:
-            # Only a sticky client can be waiting for a replica of weight 0.
-            snapshot = self._source.snapshot
-            for upstream in snapshot.upstreams if retry_state.cookies else snapshot.candidates:
+            for upstream in self._source.snapshot.upstreams:
                 if upstream.share > 0 and upstream not in retry_state.tried:
                     return True
         return False
@@ -242,7 +241,16 @@ class ConcurrencyQueue:
             waiter = entry.item
             if not waiter.is_waiting:
                 continue  # The request was cancelled or timed out.
-            if has_slot and (upstream := self._choose(waiter.retry_state)) is not None:
+
+            try:
+                upstream = self._choose(waiter.retry_state) if has_slot else None
+            except RoutingFileError as error:
+                # The caller is another request, which has only freed its slot.
+                waiter.retry_state.routing_error = error
+                waiter.wake()
+                continue
+
+            if upstream is not None:
                 waiter.retry_state.reserve(upstream)
                 waiter.wake()
                 self._queue.mark_served(entry)
@@ -253,11 +261,16 @@ class ConcurrencyQueue:
                 waiter.wake()
             else:
                 skipped.append(entry)
-                if not scan_all and not waiter.retry_state.tried and not waiter.retry_state.cookies:
-                    break  # This request could use any replica, so all are full.
+                if not scan_all and self._can_use_any_replica(waiter.retry_state):
+                    break  # All are full, then.
         for entry in skipped:
             self._queue.put_back(entry)
         self.queued = len(self._queue)
+
+    def _can_use_any_replica(self, retry_state: RetryState) -> bool:
+        snapshot = self._source.snapshot
+        has_zero_weight = len(snapshot.candidates) < len(snapshot.upstreams)
+        return not (retry_state.tried or retry_state.cookies or has_zero_weight)
 
     def _wake_all(self) -> None:
         while (entry := self._queue.pop()) is not None:

@@ -10,6 +10,7 @@ from loadbalancer.errors import UpstreamError
 from loadbalancer.proxy.message.raw_head import get_header_values
 from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.routing.keys import ClientKey, RandomKey
+from loadbalancer.routing.routing_file import RoutingFileError
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.request_record import RequestTimeline
 
@@ -38,6 +39,8 @@ class RetryState:
     """The upstreams on which the request has failed."""
     last_error: UpstreamError | None = None
     """The error of the most recent failed attempt."""
+    routing_error: RoutingFileError | None = None
+    """The mistake of a ring file or a policy file that has ended the request's wait in the queue."""
     held_response: HeldResponse | None = None
     """The response after which a skew retry, a hedge or `--retry-on` may still find a better one."""
     saw_close = False

@@ -56,6 +56,22 @@ def test_failing_replica_is_avoided(expression, failures):
     assert snapshot.pick("a").number == 2
 
 
+@pytest.mark.parametrize(
+    ("source", "key", "has_owner"),
+    [
+        (EXAMPLES["rendezvous"], "ada", True),
+        (EXAMPLES["tenant"], "acme", True),
+        (EXAMPLES["tenant"], "ada", False),
+        ("turns = iter(range(3))\n" + define("replicas[next(turns)]"), "ada", False),
+    ],
+    ids=["hashed", "reserved", "least-loaded", "in-turn"],
+)
+def test_only_a_key_with_a_fixed_replica_has_an_owner(source, key, has_owner):
+    snapshot = build_snapshot(source)
+    snapshot.pick(key)
+    assert snapshot.is_owner(key, snapshot.pick(key)) is has_owner
+
+
 def test_key_keeps_one_replica_during_a_slow_start():
     snapshot = build_snapshot(EXAMPLES["rendezvous"])
     snapshot.upstreams[0].share = 0.5
