@@ -14,10 +14,16 @@ releases dropped it, so the parser still returns their values and lets the calle
 """
 
 import re
+from collections import ChainMap
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from loadbalancer.config.values.validators import RESERVED_VARIABLES, is_variable_name
+
+MAX_VARIABLES = 10_000
+
+MAX_INTERPOLATED_CHARS = 4_000_000
+"""How much text the references of one file may insert. Each line can double the length of a value."""
 
 _IGNORED = re.compile(r"(?:\s|#[^\n]*)*")
 _NAME = re.compile(r"(?:export[^\S\n]+(?=[^\s=:]))?(?P<name>[^=:\n]*)(?P<sign>[=:]?)[^\S\n]*")
@@ -73,7 +79,8 @@ class ParsedEnvFile:
         names. Each warning starts with `file`.
         """
         warnings = []
-        if changed := [name for name in self.changed if warn_about_quotes or name not in self.only_unquoted]:
+        harmless = set() if warn_about_quotes else set(self.only_unquoted)
+        if changed := [name for name in self.changed if name not in harmless]:
             warnings.append(
                 f"{file}: {', '.join(changed)}: comments (#), references ($), escapes (\\) and quotes "
                 "are interpreted as in Docker Compose; use single quotes for a literal value"
@@ -125,6 +132,18 @@ class _Scope:
     variables: Mapping[str, str]
     has_unset_braced: bool = False
     has_unset_bare: bool = False
+    interpolated_chars: int = 0
+    """How much text references have inserted, in this value and the earlier ones."""
+
+    def count_insertion(self, value: str) -> str:
+        """Return the value of a reference, or raise `ValueError` if it exceeds the file's limit."""
+        self.interpolated_chars += len(value)
+        if self.interpolated_chars > MAX_INTERPOLATED_CHARS:
+            raise ValueError(
+                f"makes the file's references insert more than {MAX_INTERPOLATED_CHARS:,} characters; "
+                "use fewer references, or single quotes for a literal value"
+            )
+        return value
 
 
 def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
@@ -135,18 +154,33 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
         environ: The load balancer's environment, for interpolation and for names that have no value.
 
     Raises:
-        ValueError: A line cannot be parsed at all. The message has the line number but never the value.
+        ValueError: A line cannot be parsed at all, or exceeds a limit. The message has the line number but
+            never the value.
     """
     parsed = ParsedEnvFile()
+    variables = ChainMap(dict(environ), parsed.values)
+    scope = _Scope(variables)
+    count = 0
+
+    line, line_position = 1, 0
     position = _skip(_IGNORED, text, 0)
     while position < len(text) and (head := _NAME.match(text, position)) is not None:
-        line = text.count("\n", 0, position) + 1
+        line += text.count("\n", line_position, position)
+        line_position = position
+
+        count += 1
+        if count > MAX_VARIABLES:
+            raise ValueError(
+                f"line {line}: the file has more than {MAX_VARIABLES:,} variables; "
+                "move the data to a file that the application reads itself"
+            )
+
         name = head["name"].strip()
         if not is_variable_name(name):
             shown = repr(name) if head["sign"] else "the text"  # Without a sign, it may be part of a secret.
             raise ValueError(f"line {line}: {shown} is not a valid variable name; use a name without spaces")
 
-        scope = _Scope({**parsed.values, **environ})
+        scope = _Scope(variables, interpolated_chars=scope.interpolated_chars)
         try:
             value, raw, position = _parse_value(text, head.end(), scope)
         except ValueError as error:
@@ -262,7 +296,7 @@ def _expand(text: str, scope: _Scope, pattern: re.Pattern[str]) -> str:
         value = scope.variables.get(name)
         if not sign:
             if value is not None:
-                return value
+                return scope.count_insertion(value)
             if parts["plain"]:
                 scope.has_unset_bare = True
                 return match[0]
@@ -275,6 +309,6 @@ def _expand(text: str, scope: _Scope, pattern: re.Pattern[str]) -> str:
             return _expand(other, scope, _REFERENCES) if is_set else ""
         if sign.endswith("?") and not is_set:
             raise ValueError(f"requires {name}, which has no value")
-        return (value or "") if is_set else _expand(other, scope, _REFERENCES)
+        return scope.count_insertion(value or "") if is_set else _expand(other, scope, _REFERENCES)
 
     return pattern.sub(replace, text)

@@ -145,3 +145,21 @@ def test_error_does_not_quote_a_line_without_a_name() -> None:
     with pytest.raises(ValueError, match="line 2") as raised:
         parse_env_file("PHRASE=correct horse\nbattery secret", {})
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize("reference", ["$A", "${A}", "${A:-x}", "${B:-$A}", "${A:+$A}"])
+def test_references_cannot_grow_without_limit(reference):
+    doubling = f"A={reference}{reference}\n"
+    assert parse_env_file("A=secret\n" + doubling * 10, {}).values == {"A": "secret" * 1024}
+
+    with pytest.raises(ValueError, match=r"line 20: .*4,000,000") as raised:
+        parse_env_file("A=secret\n" + doubling * 22, {})
+    assert "secret" not in str(raised.value)
+
+
+def test_number_of_variables_is_limited():
+    text = "".join(f"A{number}=x\n" for number in range(10_000))
+    assert len(parse_env_file(text, {}).values) == 10_000
+
+    with pytest.raises(ValueError, match=r"line 10001: .*10,000"):
+        parse_env_file(text + "B=x\n", {})
