@@ -283,6 +283,12 @@ class ImageDetails(ImageSummary, total=False):
     RootFS: RootFilesystem
 
 
+class PullError(TypedDict, total=False):
+    """Why a pull has failed."""
+
+    message: str
+
+
 class PullProgress(TypedDict, total=False):
     """One message of `docker pull`. If it concerns a layer, `id` names that."""
 
@@ -290,6 +296,7 @@ class PullProgress(TypedDict, total=False):
     status: str
     progressDetail: dict[str, int]
     error: str
+    errorDetail: PullError
 
 
 class RegistryPlatform(TypedDict):

@@ -23,7 +23,7 @@ from loadbalancer.backends.docker.engine_types import (
     ImageSummary,
     PullProgress,
 )
-from loadbalancer.backends.docker.images.registry_auth import build_auth_headers
+from loadbalancer.backends.docker.images.registry_auth import build_auth_headers, describe_login
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.image_record import ImageOrigin, ImageRecord, compute_content_digest
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
@@ -271,6 +271,10 @@ async def _pull(docker: Docker, name: str) -> None:
         hint = (
             "start with --pull missing to use the local image" if local_id else describe_missing_image(name)
         )
+
+        # Registries report a missing login in many ways, and some claim that the image does not exist.
+        if "/" in name:
+            hint = f"{describe_login(name)}; otherwise, {hint}"
         raise BackendError(f"--image: {error}: {hint}", code=ErrorCode.IMAGE_PULL_FAILED) from error
 
     log.info(
@@ -289,8 +293,10 @@ async def _iter_progress(name: str, stream: AsyncIterator[PullProgress]) -> Asyn
         except TimeoutError:
             progress = {"error": f"the download has made no progress for {PULL_IDLE_TIMEOUT_SECONDS:g} s"}
 
-        if "error" in progress:
-            message = f"cannot pull the image '{name}': {progress['error']}"
+        # Version 1.48 of the Engine API deprecates `error`.
+        if "errorDetail" in progress or "error" in progress:
+            reason = (progress.get("errorDetail") or {}).get("message") or progress.get("error")
+            message = f"cannot pull the image '{name}': {reason or 'the engine gave no reason'}"
             raise BackendError(message, code=ErrorCode.IMAGE_PULL_FAILED)
         yield progress
 

@@ -169,3 +169,17 @@ async def test_stalled_pull_names_its_limit(config, monkeypatch):
 
     assert raised.value.code is ErrorCode.IMAGE_PULL_FAILED
     assert "0.125" in str(raised.value)
+
+
+@pytest.mark.parametrize("failure", [{"error": "denied"}, {"errorDetail": {"message": "denied"}}])
+async def test_refused_pull_names_the_user_who_must_log_in(config, monkeypatch, failure):
+    monkeypatch.setenv("LOGNAME", "balancer")
+
+    async def refuse(_):
+        return web.json_response(failure)
+
+    async with mock_engine(monkeypatch, refuse) as docker:
+        with pytest.raises(
+            BackendError, match=r"denied.*sudo -H -u balancer .*docker login registry\.example"
+        ):
+            await resolve_image(docker, ServiceSpec(image="registry.example/shop", pull="always"))
