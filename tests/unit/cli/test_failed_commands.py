@@ -153,6 +153,18 @@ def test_rollback_after_a_typo(rollbacks: list[Any], command: str, is_undone: bo
     assert bool(rollbacks) is is_undone
 
 
+def test_typo_that_hides_the_project_names_the_way_past_it(rollbacks: list[Any]) -> None:
+    Path("lb.toml").write_text('[project]\nname = "shop"\nx = =')
+
+    refused = CliRunner().invoke(commands, ["rollback", *URL])
+    assert (refused.exit_code, rollbacks) == (1, [])
+    assert "--url" in refused.output
+    assert "--service" in refused.output
+
+    assert run("rollback --service default") == 0
+    assert rollbacks
+
+
 @pytest.mark.parametrize(("answer", "is_undone"), [("y", True), ("", False)])
 def test_a_person_is_only_asked(
     rollbacks: list[Any], monkeypatch: pytest.MonkeyPatch, answer: str, is_undone: bool
