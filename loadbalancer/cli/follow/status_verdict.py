@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE
@@ -70,12 +71,13 @@ class StatusJudge:
             pages = self._pages.get((row["service"], row["version"]), ())
             problems = select_problems(report, row["service"])
             observation = Observation(row, problems, pages, self._proxy_failure)
-            outage = _find_present_outage(observation)
+            web_outage = _find_present_outage(_without_workers(observation))
+            outage = web_outage or _find_present_outage(observation)
 
             # The server goes by the failed requests of the last minute, and `up` by a page that works now.
             was_serving = row["level"] != "bad" and row["state"] not in _IDLE_STATES
             has_recovered = row["state"] == "failing" and observation.has_working_page
-            is_serving = (was_serving or has_recovered) and not outage
+            is_serving = (was_serving or has_recovered) and not web_outage
 
             is_corrected |= is_serving != was_serving
             if not is_serving:
@@ -109,6 +111,14 @@ class StatusJudge:
                 self._pages[row["service"], row["version"]] = checks
 
         self._next_check_at = precise_time() + CHECK_INTERVAL_SECONDS
+
+
+def _without_workers(observation: Observation) -> Observation:
+    """Return what concerns visitors. A worker that is down is a severe problem, but they are still served."""
+    row = observation.row.copy()
+    if row.get("has_web", True):
+        row["workers"] = []
+    return replace(observation, row=row)
 
 
 def _find_present_outage(observation: Observation) -> str:

@@ -112,7 +112,14 @@ def test_earlier_server_is_judged_by_the_checks_of_its_deployment(
         ({"state": "paused"}, "failed", "nginx has exited", "unchanged"),
         ({"state": "failing", "level": "bad"}, "passed", "", "Serving, but something needs attention"),
         ({"state": "failing", "level": "bad"}, "warning", "", "unchanged"),
-        ({"state": "impaired", "workers": [{"desired": 1, "up": 0}]}, "passed", "", "Not serving"),
+        ({"state": "impaired", "workers": [{"desired": 1, "up": 0}]}, "passed", "", "unchanged"),
+        ({"state": "impaired", "workers": [{"desired": 1, "up": 0}]}, "failed", "", "Not serving"),
+        (
+            {"state": "impaired", "has_web": False, "workers": [{"desired": 1, "up": 0}]},
+            "",
+            "",
+            "Not serving",
+        ),
         ({"workers": [{"desired": 1, "up": 0}]}, "passed", "", "unchanged"),
     ],
 )
