@@ -11,6 +11,7 @@ The modules, in reading order:
 - `switch`: keeps the options in effect in step with the version that serves.
 - `down_servers`: the external servers that a change of their list does not wait for. No I/O.
 - `page_checker`: compares the pages of a new version with those of the old one.
+- `cold_start`: what may run while an edit replaces a version that is stopped.
 - `old_version`: starts the old version for that comparison, after a restart.
 - `page_request`: requests one of the `check-paths` from a replica.
 - `stuck_canaries`: finds new replicas that leave requests unanswered.

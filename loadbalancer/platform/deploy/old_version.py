@@ -1,9 +1,10 @@
-"""Starts the old version of a deployment if the new one fails after a restart of the load balancer.
+"""Starts the old version for a comparison, if the new one fails after a restart of the load balancer.
 
-A restart starts the new version first. That is quick, and the old options may be the reason for the restart.
-But if a start or a page fails, only the old version can tell a broken edit from an outage. The replicas then
-return to that version. If it starts, the rollout continues from there like any other. If it does not, they
-try the new version again, so they alternate for as long as neither starts.
+Until an edit has failed, a stopped old version does no work. `cold_start` enforces that rule, so nothing here
+can give that version a request. It serves only if the deployment had already begun beside it.
+
+If a start or a page fails, only the old version can tell a broken edit from an outage. If it becomes ready,
+the new version gets one more attempt, which decides. Otherwise, the two alternate until one of them starts.
 """
 
 import asyncio
@@ -12,7 +13,7 @@ import structlog
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.fleet.model.instance import InstancePhase
+from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.rules.reason_codes import Reason
@@ -26,13 +27,21 @@ log = structlog.get_logger(__name__)
 class OldVersionStarter:
     """Lets the old version of one deployment show whether it does any better than the new one."""
 
-    def __init__(self, replica_set: ReplicaSet, old: ServiceVersion, new: ServiceVersion) -> None:
+    def __init__(
+        self,
+        replica_set: ReplicaSet,
+        old: ServiceVersion,
+        new: ServiceVersion,
+        *,
+        is_cold_start: bool = False,
+    ) -> None:
         self._replica_set = replica_set
         self._old = old
         self._new = new
+        self._is_cold_start = is_cold_start
 
-        self._served = {replica for replica in replica_set.all_members() if replica.serving_instance}
-        """The replicas that have been up since the restart, in either version."""
+        self._started = {replica for replica in replica_set.all_members() if replica.serving_instance}
+        """The replicas that have been ready since the restart, in either version."""
         self._returned: set[Replica] = set()
         """The replicas that are trying the old version."""
         self._new_failures: dict[Replica, Reason] = {}
@@ -47,19 +56,35 @@ class OldVersionStarter:
         if self.is_check_waiting and not self._has_started_for_check:
             await self._start_for_check()
 
-        # Beside a serving version with other request settings, an instance gets no further than being ready.
-        is_serving = any(replica.serving_instance for replica in self._replica_set.members())
+        # An instance is not promoted in a cold start, nor beside a version with other request settings.
+        stays_ready = self._is_cold_start or any(web.serving_instance for web in self._replica_set.members())
         for replica in list(self._returned):
-            is_ready = any(instance.phase is InstancePhase.READY for instance in replica.instances)
-            if replica.serving_instance or (is_serving and is_ready):
+            if replica.serving_instance or (stays_ready and self._find_ready_instance(replica)):
                 self.record_up(replica)
 
         return any(replica.should_run for replica in self._returned)
 
+    async def keep_in_reserve(self) -> None:
+        """Let the new version start beside the ready old instances, which a check or a rollback needs."""
+        if self._replica_set.options.copies_state:
+            return  # Its peers would take an instance in reserve for one that has left.
+
+        async with self._replica_set.lock.write():
+            for replica in self._replica_set.members():
+                if instance := self._find_ready_instance(replica):
+                    replica.keep_in_reserve(instance)
+                    self._replica_set.set_target(replica, self._new)
+
+    def _find_ready_instance(self, replica: Replica) -> Instance | None:
+        for instance in replica.instances:
+            if instance.phase is InstancePhase.READY and instance.version.number == self._old.number:
+                return instance
+        return None
+
     # Failed starts
 
     def record_up(self, replica: Replica) -> None:
-        self._served.add(replica)
+        self._started.add(replica)
         self._returned.discard(replica)
 
     def excuse_failure(self, replica: Replica) -> bool:
@@ -77,18 +102,16 @@ class OldVersionStarter:
                 replica.explain(failure.wrap(suffix=f"; version {self._old.number} did not start either"))
             return True
 
-        # A worker may count as up before it finds its database missing, so the web replicas decide first.
-        web = self._replica_set.members()
-        if replica.is_worker and web and self._served.isdisjoint(web):
-            self._served.discard(replica)
-            return True
+        # The web replicas show whether there is an outage, so their workers need no comparison.
+        if replica.is_worker and (web := self._replica_set.members()):
+            return self._started.isdisjoint(web)
 
         # An old version that was up only briefly has proved nothing.
         if replica.failed_version.number != self._new.number:
-            self._served.discard(replica)
+            self._started.discard(replica)
             return False
 
-        if replica in self._served or replica.identity.process not in self._old.spec.process_types:
+        if replica in self._started or replica.identity.process not in self._old.spec.process_types:
             return False
 
         log.info(
@@ -133,7 +156,8 @@ class OldVersionStarter:
         async with self._replica_set.lock.write():
             self._has_started_for_check = True
             for replica in self._replica_set.members():
-                self._return_to_old(replica)
+                if replica.reserve_instance is None:
+                    self._return_to_old(replica)
 
     def finish(self) -> None:
         """Let the page check continue."""

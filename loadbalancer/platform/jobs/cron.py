@@ -44,6 +44,7 @@ class CronScheduler:
     Args:
         get_version: Returns the version in which jobs run.
         start_job: Starts a job in that version.
+        must_wait: Returns whether no job may start, because it is still open which version will stay.
     """
 
     def __init__(
@@ -54,7 +55,9 @@ class CronScheduler:
         start_job: Callable[[JobRequest], Job],
         observer: CronObserver,
         wall_clock: WallClock,
+        must_wait: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._must_wait = must_wait
         self._replica_set = replica_set
         self._store = store
         self._get_version = get_version
@@ -141,9 +144,13 @@ class CronScheduler:
             return job
 
     async def _advance(self) -> bool:
-        """Carry out one plan. Return False if jobs are due but could not be recorded."""
+        """Carry out one plan. Return False if jobs are due but could not be recorded, or have to wait."""
         self._collect_results()
         jobs = get_spec(self._get_version()).cron
+        if self._must_wait():
+            await self._save_plan(jobs, may_start=False)
+            return False
+
         try:
             plan = await self._save_plan(jobs, may_start=True)
         except BackendError:  # The store has logged it, and `status` shows it.

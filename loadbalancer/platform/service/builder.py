@@ -146,7 +146,15 @@ def build_service(
     )
     startup = ServiceStartup(backend, replica_set, switch, jobs, make_preparation, wall_clock)
     deployer = Deployer(replica_set, store, make_preparation, rollouts, observer, wall_clock)
-    cron = CronScheduler(replica_set, store, lambda: deployer.version, start_job, observer, wall_clock)
+    cron = CronScheduler(
+        replica_set,
+        store,
+        lambda: deployer.version,
+        start_job,
+        observer,
+        wall_clock,
+        lambda: switch.cold_start.is_undecided,
+    )
 
     fleet = Fleet(
         backend,

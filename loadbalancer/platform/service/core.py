@@ -20,7 +20,7 @@ from loadbalancer.api.advice import MOVED_TAG
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.config.service_spec import WEB, ServiceSpec
+from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion
 from loadbalancer.config.services import FileSource, is_sample_or_variant
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError, LoadBalancerError
 from loadbalancer.fleet.core import Fleet
@@ -43,7 +43,7 @@ from loadbalancer.platform.deploy.runner import RolloutRunner
 from loadbalancer.platform.deploy.static_files import StaticFilePublisher
 from loadbalancer.platform.deploy.version_folder import keep_attached, take_over_data
 from loadbalancer.platform.jobs.cron import CronScheduler
-from loadbalancer.platform.jobs.runner import Job, JobRequest, JobRunner
+from loadbalancer.platform.jobs.runner import Job, JobKind, JobRequest, JobRunner
 from loadbalancer.platform.logs.service_logs import ServiceLogs
 from loadbalancer.platform.service.startup import ServiceStartup, explain_missing_version
 from loadbalancer.platform.state import reconfiguration
@@ -208,12 +208,12 @@ class Service:
         have passed. `env` adds to and overrides the version's variables.
 
         Raises:
-            ConflictError: The service has no version yet, or too many jobs are running.
+            ConflictError: The service has no version that may run yet, or too many jobs are running.
             ShuttingDownError: The load balancer is shutting down.
         """
         self._replica_set.check_not_closing()
         self._replica_set.check_not_quiesced()
-        version = request.runs_in.version if request.runs_in else self.fleet.version
+        version = request.runs_in.version if request.runs_in else self._choose_job_version(request.kind)
         if self._replica_set.phase is FleetPhase.OPENING or version is None:
             raise ConflictError(
                 f"there is no version to run the command in: {self.problem}",
@@ -224,6 +224,26 @@ class Service:
             spec = version.spec.model_copy(update={"env": tuple({**dict(version.spec.env), **env}.items())})
             version = version.model_copy(update={"spec": spec})
         return self.jobs.start(request, version, self._replica_set.options.timing.stop)
+
+    def _choose_job_version(self, kind: JobKind) -> ServiceVersion | None:
+        cold_start = self._switch.cold_start
+        if not cold_start.is_undecided:
+            return self.fleet.version
+
+        # A user's command, such as a migration, may be what the new version needs in order to start.
+        run = self.rollouts.run
+        if run is not None and kind is not JobKind.CRON and cold_start.may_work(run.new):
+            return run.new
+
+        command = Command("deploy", ["--status"], self.name)
+        raise ConflictError(
+            Message(
+                "the service is starting with changed options; try again when `",
+                command,
+                "` shows the result",
+            ),
+            code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
+        )
 
     # Control loop
 

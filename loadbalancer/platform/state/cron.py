@@ -139,7 +139,7 @@ def plan_cron(
         states: The saved state, by job name.
         running: The names of the jobs that this load balancer is running.
         finished: The results that are not in `states` yet, by job name.
-        may_start: False if the state cannot be saved. Times that can still fire are then left for later.
+        may_start: False if no job can start now. Times that can still fire are then left for later.
     """
     until = now if may_start else now - MAX_LATENESS
     plan = CronPlan(reports=[*finished.items()])
@@ -192,7 +192,7 @@ def _handle_due_times(
         lambda time: time <= deadline, iter_times(state.schedule, state.timezone, state.handled_until)
     )
     if missed := [*islice(overdue, MAX_COUNTED_TIMES)]:
-        reason = "did not start, because no load balancer was running or the state could not be saved"
+        reason = "did not start, because the service was not running or the state could not be saved"
         records.append(
             CronRecord(
                 status=CronStatus.MISSED, time=missed[0], count=len(missed), until=deadline, reason=reason

@@ -14,13 +14,14 @@ from typing import Any
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.option_origins import SettingsError
+from loadbalancer.config.service_spec import ServiceSpec
 from tests.support.control import change_model as model
 from tests.support.control.change_keys import EDITABLE_KEYS, SOURCE_KEYS, WORKER, TableWriter
 from tests.support.control.change_model import WORKER_COUNT, File, Result, Table
 from tests.support.control.change_observer import Observer
 from tests.support.control.change_stages import Stage, Stages, simulate_stages
 from tests.support.control.rig import ControlPlaneRig
-from tests.support.fleet.fakes import advance_time
+from tests.support.fleet.fakes import advance_time, wait_until
 
 RUNTIMES = {
     "image": "swarm",
@@ -77,6 +78,9 @@ class ChangeMachine:
         """The tables that the operator has sent last."""
         self.project = model.start(file)
         self.observer = Observer(world, writer)
+        stages.on_work = self.observer.record_work
+        self._rejected: dict[str, ServiceSpec] = {}
+        """The code of each service that has failed beside a serving version. A start merely retries it."""
         self._builds = count(2)
         self._fault: tuple[str, Stage | None] = "", None
         """The service and the stage at which the last change has failed."""
@@ -166,11 +170,23 @@ class ChangeMachine:
         self.observer.permit(before.tables, succeeded.tables)
         self.stages.follow(name or next(iter(self.file)), stage if fails else None)
 
+        specs = {
+            one: self.writer.load(one, table).settings.service_spec() for one, table in self.file.items()
+        }
+        stopped = [one for one in specs if command == "stop" and specs[one] != self._rejected.get(one)]
+        self._rejected = {}
+        self.observer.stopped_versions = {
+            one: self.world.controllers[one].service.desired.last_version for one in stopped
+        }
+
         if by:
             await self._interrupt(command, stage, by)
         else:
             await self._send(command)
+        if fails and stage is Stage.WORKER and name in stopped:
+            await self._repair_worker_after_change(name)
         await self._settle()
+        self.observer.stopped_versions = {}
 
         if not self.stages.has_struck:
             await self._expect(succeeded)
@@ -181,11 +197,18 @@ class ChangeMachine:
             assert Stage.WORKER not in self.stages.reached, "a worker has run although its version has failed"
 
         self._fault = name, stage
+        self._rejected = {one: spec for one, spec in specs.items() if one not in stopped}
         has_database_run = "db" in self.stages.started and "volume" in self.file["db"]
         staying = ["db"] if has_database_run and name != "db" else []
         await self._expect(model.fail(before, self.file, force=force, staying=staying))
         for other, versions in (await self._read_histories()).items():
             assert other in staying or versions == history[other], f"the history of {other} has changed"
+
+    async def _repair_worker_after_change(self, name: str) -> None:
+        """The edit of a stopped service must succeed while its worker still fails."""
+        deployer = self.world.controllers[name].service.deployer
+        await wait_until(lambda: self.stages.has_struck and not deployer.is_running, within=300)
+        self.stages.follow(name)
 
     def _can_merge(self) -> bool:
         """Return whether the observer can load the result of an unforced change. After a rollback, that may

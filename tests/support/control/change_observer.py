@@ -64,6 +64,8 @@ class Observer:
         self._owners: dict[RouteKey, str] = {}
         self._violations: list[str] = []
         self._autoscaled: set[str] = set()
+        self.stopped_versions: dict[str, int] = {}
+        """The last version of each service that the operator has stopped in order to edit it."""
         world.on_launch.append(self._watch)
 
     # During a change
@@ -71,6 +73,17 @@ class Observer:
     def permit(self, *files: File) -> None:
         """Name the states between which the services move from now on."""
         self._permitted = list(files)
+
+    def record_work(self, name: str, hostname: str, version: int) -> None:
+        """A stopped version must get no request, and start no worker or job, until the edit has failed."""
+        if version > self.stopped_versions.get(name, 0):
+            return
+
+        # A rollback begins before it is saved.
+        service = self._world.controllers[name].service
+        run = service.rollouts.run
+        if service.deployer.is_preparing or (run is not None and run.state_machine.is_rolling_forward):
+            self._violations.append(f"{hostname} works in the stopped version {version}")
 
     def _watch(self, lb: SimulatedLoadBalancer) -> None:
         # The proxy builds its route table in `on_change`. The registry may already hold the next settings.
@@ -99,6 +112,8 @@ class Observer:
         for name in self._permitted[-1].keys() & published.keys():
             for upstream in lb.directory.services[name].switch.snapshot.upstreams:
                 self._check_upstream(name, upstream, published[name])
+                if upstream.origin is None:
+                    self.record_work(name, upstream.hostname, upstream.version)
 
         owners = {route: name for name, service in published.items() for route in service.routes}
         for route in set.intersection(*map(self._collect_routes, self._permitted)):

@@ -135,6 +135,23 @@ def test_interrupted_change_ends_whole(how: str, seed: int) -> None:
 
 
 @pytest.mark.slow
+@seeds(3)
+def test_stopped_version_does_no_work_until_the_edit_fails(seed: int) -> None:
+    names = [["web"], ["api", "web"]][seed % 2]
+
+    async def body(machine: ChangeMachine) -> None:
+        stages = list_stages("image")
+        for stage in machine.rng.sample(stages, len(stages)):
+            machine.revert_file()
+            for name in names:
+                machine.edit_random_keys(name, 4)
+                machine.build(name, stage)
+            await machine.change("stop", "web", stage, fails=True)
+
+    run(body, "image", "apply", names, seed)
+
+
+@pytest.mark.slow
 @seeds(4)
 @pytest.mark.parametrize("failing", PROJECT)
 def test_project_changes_as_one(failing: str, seed: int) -> None:

@@ -1,10 +1,10 @@
-"""A restart undoes an edit that cannot start only if the old version can."""
+"""A restart undoes an edit that cannot start only if the old version can. Until then, that does no work."""
 
 import asyncio
 
 import pytest
 
-from tests.support.control.process_types import process_table, running, start
+from tests.support.control.process_types import JOBS, process_table, running, start
 from tests.support.control.rig import scenario, service_table
 from tests.support.fleet.fakes import advance_time, wait_until
 
@@ -13,8 +13,9 @@ LAYOUTS = {
     "three": service_table("shop", replicas=3),
     "stop-first": service_table("shop", update_order="stop-first"),
     "worker": service_table("shop") + process_table("worker"),
-    "only-worker": '[service.shop]\nimage = "shop:1"\n' + process_table("worker"),
 }
+
+CRON = '[service.shop.cron.report]\nschedule = "* * * * *"\ncommand = "0.1"\n'
 
 layouts = pytest.mark.parametrize("file", LAYOUTS.values(), ids=LAYOUTS)
 
@@ -23,15 +24,20 @@ def edit(file, number=2):
     return file.replace("shop:1", f"shop:{number}")
 
 
-def require_database(world):
-    """Make each container exit at its start, unless the test has added its version to the returned set."""
+def require_database(world, process=None):
+    """Make each container exit at its start, unless the test has added its version to the returned set.
+
+    With `process`, the other process types need no database.
+    """
     accepted = set()
     engine = world.engines["shop"]
     create = engine.create
-    engine.never_ready = lambda container: container.version.number not in accepted
+
+    def is_refused(container):
+        return container.version.number not in accepted and process in (None, container.identity.process)
 
     def connect(container):
-        if container.id in engine.running and container.version.number not in accepted:
+        if container.id in engine.running and is_refused(container):
             engine.terminate(container, f"exited with code {container.version.number}")
 
     def create_and_connect(*args, **options):
@@ -39,8 +45,34 @@ def require_database(world):
         asyncio.get_running_loop().call_later(0.5, connect, container)
         return container
 
+    engine.never_ready = is_refused
     engine.create = create_and_connect
     return accepted
+
+
+def watch_work(world):
+    """Return the set of versions that get requests, or start a worker or a job, after the next restart."""
+    versions = set()
+    engine = world.engines["shop"]
+    create = engine.create
+
+    def create_and_record(*args, **options):
+        container = create(*args, **options)
+        if container.identity.is_worker or container.identity.is_job:
+            versions.add(container.version.number)
+        return container
+
+    def watch_rotation(lb):
+        def record():
+            versions.update(
+                upstream.version for upstream in lb.directory.services["shop"].switch.snapshot.upstreams
+            )
+
+        lb.directory.on_change.append(lambda: lb.directory.services["shop"].switch.on_change.append(record))
+
+    engine.create = create_and_record
+    world.on_launch.append(watch_rotation)
+    return versions
 
 
 async def restart_without_database(world, file, edited=None):
@@ -123,3 +155,103 @@ async def test_another_edit_replaces_one_that_cannot_start(world):
     accepted.add(3)
     await world.apply(edit(LAYOUTS["one"], 3))
     await expect_version(world, 3)
+
+
+@layouts
+@pytest.mark.parametrize("second_restart", [None, "kill"])
+@scenario
+async def test_old_version_does_no_work_in_a_comparison(world, file, second_restart):
+    await start(world, file + CRON)
+    accepted = require_database(world)
+    working = watch_work(world)
+    await world.restart("stop", edit(file) + CRON)
+    await advance_time(60)
+
+    await wait_until(lambda: not running(world)["web", 1], within=30)
+    await wait_until(lambda: running(world)["web", 1], within=30)
+    accepted.update({1, 2})
+    if second_restart:
+        await world.restart(second_restart)
+
+    await expect_version(world, 2)
+    assert working == {2}
+
+
+@scenario
+async def test_old_version_does_no_work_during_a_migration(world):
+    await start(world, LAYOUTS["worker"] + CRON)
+    working = watch_work(world)
+
+    await world.restart("stop", service_table("shop", image="shop:2", release_command="70") + CRON)
+    status, _ = await world.admin_request("POST", "/lb/services/shop/cron/report/run")
+    assert status == 409
+
+    await world.settle()
+    assert working == {2}
+
+
+@pytest.mark.parametrize("number", [2, 3], ids=["same", "corrected"])
+@scenario
+async def test_old_version_does_no_work_in_a_second_attempt(world, number):
+    accepted = await restart_without_database(world, LAYOUTS["worker"])
+    accepted.add(1)
+    await expect_version(world, 1)
+
+    accepted.add(3)
+    working = watch_work(world)
+    await world.restart("stop", edit(LAYOUTS["worker"], number))
+    await expect_version(world, 3)
+    assert working == {3}
+
+
+@pytest.mark.parametrize("file", [LAYOUTS["worker"], JOBS], ids=["web", "only-worker"])
+@pytest.mark.parametrize("versions", [set(), {1}])
+@scenario
+async def test_edit_stays_although_its_worker_cannot_start(world, file, versions):
+    await start(world, file + CRON)
+    accepted = require_database(world, "worker")
+    accepted.update(versions)
+    working = watch_work(world)
+
+    await world.restart("stop", edit(file) + CRON)
+    await world.settle()
+    await world.call("POST", "/shop/cron/report/run")
+    await advance_time(1)
+    assert working == {2}
+
+    _, status = await world.admin_request("GET", "/lb/status")
+    (problem,) = status["problems"]
+    assert problem["replica"] == "shop-worker-1"
+    assert "rollback" in problem["remedy"]
+
+    accepted.add(1)
+    await world.call("POST", "/shop/rollback", {})
+    await expect_version(world, 1)
+
+
+@pytest.mark.parametrize(("process", "version"), [("web", 1), ("worker", 2)])
+@scenario
+async def test_worker_that_never_stopped_follows_the_result(world, process, version):
+    file = service_table("shop") + process_table("worker", replicas=2)
+    await start(world, file)
+    require_database(world, process).add(1)
+
+    await world.lb.kill()
+    engine = world.engines["shop"]
+    (web,) = (one for one in engine.running.values() if not one.identity.is_worker)
+    engine.terminate(web, "it was stopped")
+    await world.start(edit(file))
+
+    await expect_version(world, version)
+    assert running(world)["worker", 1] == (2 if version == 1 else 0)
+
+
+@scenario
+async def test_reboot_does_not_pass_an_edit_whose_worker_has_failed_before(world):
+    await start(world, LAYOUTS["worker"])
+    require_database(world, "worker").add(1)
+    await world.apply(edit(LAYOUTS["worker"]))
+    await world.settle()
+
+    await world.restart("reboot", edit(LAYOUTS["worker"]))
+    await expect_version(world, 1)

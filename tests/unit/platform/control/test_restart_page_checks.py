@@ -5,6 +5,7 @@ from unittest import mock
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.page_check import PageResponse
 from loadbalancer.platform.deploy import page_checker
 from tests.support.control.rig import scenario, service_table
@@ -72,6 +73,22 @@ async def test_edit_that_breaks_a_page_is_undone(world, statuses, keys, how, pat
 
     assert set(world.running_images()["web"]) == {"web:1"}
     assert list_routed_versions(world) == {1}
+
+
+@layouts
+@scenario
+async def test_old_version_gets_no_request_while_its_pages_are_compared(world, statuses, keys):
+    await start(world, **keys)
+
+    statuses.update({1: 500, 2: 500})
+    with mock.patch.object(
+        Instance, "start_serving", autospec=True, side_effect=Instance.start_serving
+    ) as spy:
+        await restart_with_edit(world, **keys)
+        await world.settle()
+
+    assert world.logged(LogCode.PAGE_CHECK_COMPARING)
+    assert {call.args[0].version.number for call in spy.call_args_list} == {2}
 
 
 @scenario
