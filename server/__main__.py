@@ -15,7 +15,13 @@ import sys
 
 try:
     from server.faults import add_fault_injection
-    from server.services import DEFAULT_SERVICE, SERVICES, ServiceConfigError, create_service_app
+    from server.services import (
+        DEFAULT_SERVICE,
+        SERVICES,
+        ServiceConfigError,
+        create_service_app,
+        import_service,
+    )
     from server.serving import serve_app
 except ModuleNotFoundError as error:
     sys.exit(f"server: {error} in {sys.executable}: use the Python of the environment of the load balancer")
@@ -83,6 +89,8 @@ def _join_cluster(service: str, url: str, port: int) -> str:
     """
     if service not in SERVICES or SERVICES[service].extra != "cluster":
         raise ServiceConfigError("--join is supported only by likes and ratings")
+
+    import_service(service)  # This explains a missing package, which the next import needs too.
     from server.replicated.standalone_cluster import join_cluster
 
     name, os.environ["FLEET_TOKEN"] = join_cluster(url, port)

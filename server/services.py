@@ -3,9 +3,11 @@
 Services are imported lazily, so the default app does not need the dependencies of the others.
 """
 
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from importlib import import_module
+from pathlib import Path
 from typing import cast
 
 from quart import Quart
@@ -46,11 +48,16 @@ def create_service_app(name: str, server_id: str) -> Quart:
     Raises:
         ServiceConfigError: The service is unknown, a dependency is missing, or a variable is invalid.
     """
+    return import_service(name)(server_id)
+
+
+def import_service(name: str) -> Callable[[str], Quart]:
+    """Return the `create_app` function of the service `name`, or raise `ServiceConfigError`."""
     if name not in SERVICES:
         raise ServiceConfigError(f"there is no service {name!r}: choose one of {', '.join(SERVICES)}")
     service = SERVICES[name]
     try:
-        create = cast(Callable[[str], Quart], import_module(service.module).create_app)
+        return cast(Callable[[str], Quart], import_module(service.module).create_app)
     except ModuleNotFoundError as error:
         package = (error.name or "").partition(".")[0]
         if package == "server":  # The traceback shows which import is misspelled.
@@ -58,6 +65,15 @@ def create_service_app(name: str, server_id: str) -> Quart:
 
         advice = "add its package to server/requirements.txt"
         if service.extra and package in _PACKAGES_OF_EXTRAS:
-            advice = f"the service '{name}' needs the extra '{service.extra}' of loadbalancer"
+            advice = (
+                f"the service '{name}' needs the extra '{service.extra}' of loadbalancer; "
+                f"in the project's folder, run: {_format_install_command(service.extra)}"
+            )
         raise ServiceConfigError(f"{error}: {advice}") from None
-    return create(server_id)
+
+
+def _format_install_command(extra: str) -> str:
+    # The Makefile leaves this file in its virtual environment, which may have no pip.
+    if Path(sys.prefix, ".installed").exists():
+        return "make .venv/.installed-server"
+    return f'pip install ".[{extra}]"'

@@ -72,6 +72,7 @@ def test_invalid_arguments_exit_with_one_line_error(
     [
         ("bookings", "sqlalchemy", "'bookings'.*'bookings'"),
         ("ratings", "msgspec", "'ratings'.*'cluster'"),
+        ("likes --join http://127.0.0.1:1", "msgspec", "make .venv/|pip install"),
         ("home", "quart", "Python"),
     ],
 )
@@ -79,7 +80,7 @@ def test_missing_library_exits_with_one_line_error(service: str, library: str, p
     without = (
         f"import runpy, sys; sys.modules[{library!r}] = None; runpy.run_module('server', run_name='__main__')"
     )
-    ended = subprocess.run([sys.executable, "-c", without, service], capture_output=True, text=True)
+    ended = subprocess.run([sys.executable, "-c", without, *service.split()], capture_output=True, text=True)
     assert ended.returncode in (1, 2)
     assert ended.stderr.startswith("server: ")
     assert library in ended.stderr
