@@ -37,16 +37,31 @@ class InteractiveSession:
         service: The service name, which appears in the prompt and in error messages.
         fallback_urls: Other load balancers of the same replicas, which take over in turn if one fails.
         is_verbose: Whether to print the replica and the timestamp of each response to standard error.
+        read_line: Shows a prompt and returns what the user types, or raises `click.Abort`.
+        build_commands: Returns commands to offer beside those of the service.
     """
 
     def __init__(
-        self, url: str, service: str, *, fallback_urls: Sequence[str] = (), is_verbose: bool = False
+        self,
+        url: str,
+        service: str,
+        *,
+        fallback_urls: Sequence[str] = (),
+        is_verbose: bool = False,
+        read_line: Callable[[str], str] = lambda prompt: click.prompt(prompt, prompt_suffix=""),
+        build_commands: Callable[["InteractiveSession"], Commands] = lambda _: {},
     ) -> None:
         self._urls = deque(each.rstrip("/") for each in (url, *fallback_urls))
         """The load balancers, starting with the one in use."""
         self._is_verbose = is_verbose
         self._service = service
         self._label = ""
+        self._read_line = read_line
+        self._build_commands = build_commands
+
+    def add_fallback(self, url: str) -> None:
+        """Add a load balancer that takes over if the others fail."""
+        self._urls.append(url.rstrip("/"))
 
     def request(self, method: str, *path: str, body: Any = None, key: str = "", query: str = "") -> Any:
         """Send a request, and return the `message` field of the response, or an error message on failure.
@@ -118,11 +133,13 @@ class InteractiveSession:
         Args:
             split_arguments: Takes the name of a command and the rest of its line, and returns the arguments.
         """
+        commands = {**commands, **self._build_commands(self)}
+
         click.echo(self.request("GET", ""))
         _print_commands(commands)
         while True:
             try:
-                name, *rest = click.prompt(self._service, prompt_suffix="> ").split(maxsplit=1) or [""]
+                name, *rest = self._read_line(f"{self._service}> ").split(maxsplit=1) or [""]
                 arguments = split_arguments(name, "".join(rest))
 
                 if name in ("exit", "quit"):

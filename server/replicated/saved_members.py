@@ -6,6 +6,7 @@ sides would have truncated their logs, and their values could no longer be merge
 
 import logging
 import os
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -43,9 +44,9 @@ class MemberFile:
     The replicas work without the file, so a failure to use it is only a warning.
     """
 
-    def __init__(self, service: str) -> None:
-        state_home = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
-        port = os.environ.get("PORT") or "5000"
+    def __init__(self, service: str, environment: Mapping[str, str] = os.environ) -> None:
+        state_home = environment.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+        port = environment.get("PORT") or "5000"
         self._path = Path(state_home, "loadbalancer-samples", f"{service}-{port}.json")
 
     def load(self) -> SavedMembers | None:

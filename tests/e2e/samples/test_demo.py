@@ -37,8 +37,12 @@ def run_demo(*arguments, **variables):
 
 
 def read_until_prompt(process):
+    return read_until(process, "ratings> ", "likes> ")
+
+
+def read_until(process, *endings):
     text = ""
-    while not text.endswith(("ratings> ", "likes> ")):
+    while not text.endswith(endings):
         character = process.stdout.read(1)
         assert character, text
         text += character
@@ -75,9 +79,39 @@ def test_client_outlives_a_front_end_and_a_replica():
 
 def test_statuses_change_until_the_terminal_closes():
     with run_demo("likes", "--replicas", "1", "--status-seed", "17") as process:
-        (_, port), _ = read_servers(process)
-        eventually(lambda: request(port, "GET", "/heartbeat").headers["X-Load"] == "overloaded", "it changes")
+        read_until(process, "Server-1 is overloaded")
         process.send_signal(signal.SIGHUP)
+
+
+def test_later_servers_take_part_and_their_gossip_appears():
+    with run_demo("likes", "--replicas", "1", GOSSIP_LOG="on") as process:
+        (replica, replica_port), (front_end, port) = read_servers(process)
+
+        def wait_for_response_from(name):
+            eventually(lambda: request(port, "GET", "/").headers["X-Served-By"] == name, f"{name} serves")
+
+        enter(process, "add replica")
+        wait_for_response_from("Server-2")
+
+        join = [sys.executable, "-m", "server", "likes", "--join", f"http://127.0.0.1:{replica_port}"]
+        with subprocess.Popen(join) as outsider:
+            try:
+                read_until(process, "Server-3\n")
+                wait_for_response_from("Server-3")
+            finally:
+                outsider.kill()
+
+        assert request(replica_port, "POST", "/likes/cats").status < 300
+        read_until(process, "Server-2 | gossip from Server-1")
+
+        os.kill(front_end, signal.SIGKILL)
+        os.kill(replica, signal.SIGKILL)
+        enter(process, "add front-end")
+        assert "cats: 1" in enter(process, "show cats")
+
+        assert f":{replica_port}" in enter(process, "add replica")
+        process.stdin.close()
+    assert process.returncode == 0
 
 
 def test_replica_that_cannot_start_gives_its_reason(tmp_path):
