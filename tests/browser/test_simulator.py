@@ -457,6 +457,13 @@ async def test_student_types_a_solution_to_the_first_exercise(simulator: Page) -
     await expect(simulator.locator("#ladder .done")).to_contain_text("copies")
 
 
+async def test_builtin_algorithm_opens_at_its_node_class(simulator: Page) -> None:
+    await simulator.set_viewport_size({"width": 1366, "height": 768})
+    await choose_algorithm(simulator, "raft")
+
+    await expect(simulator.locator("#code .ace_line", has_text="class Raft(")).to_be_in_viewport()
+
+
 async def test_editor_indents_undoes_searches_and_lets_go(simulator: Page) -> None:
     await expect(simulator.locator("#code .ace_keyword").first).to_have_text("from")
     lines = site.EXAMPLE_SOURCE.splitlines(keepends=True)

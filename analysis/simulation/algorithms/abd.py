@@ -1,22 +1,26 @@
 """ABD: leaderless, multi-writer replicated registers.
 
-Based on Attiya, Bar-Noy and Dolev, "Sharing Memory Robustly in Message-Passing Systems", JACM 42(1), 1995, in
-the multi-writer form of Lynch and Shvartsman, "Robust Emulation of Shared Memory Using Dynamic
+Based on Attiya, Bar-Noy and Dolev, "Sharing Memory Robustly in
+Message-Passing Systems", JACM 42(1), 1995, in the multi-writer form of
+Lynch and Shvartsman, "Robust Emulation of Shared Memory Using Dynamic
 Quorum-Acknowledged Broadcasts", FTCS 1997.
 
-Each value has a version, made of a number and the writing node's ID. A read queries a majority for the newest
-value and writes it back to a majority before returning. A write queries a majority for the newest version and
-stores its value at a majority under a higher one. Any two majorities intersect, so a read observes every
-completed write and read.
+Each value has a version, made of a number and the writing node's ID. A
+read queries a majority for the newest value and writes it back to a
+majority before returning. A write queries a majority for the newest
+version and stores its value at a majority under a higher one. Any two
+majorities intersect, so a read observes every completed write and read.
 
-Promise: the registers are linearizable despite message delay, loss, duplication, partitions, and crashes that
-preserve storage. Operations complete while a majority of the nodes is up and connected.
+Promise: the registers are linearizable despite message delay, loss,
+duplication, partitions, and crashes that preserve storage. Operations
+complete while a majority of the nodes is up and connected.
 
 It breaks
 
-- when nodes lose their storage, because a majority may then have forgotten a completed write,
-- when a client request is executed twice, because the duplicate may overwrite a later write. Clients
-  therefore do not retry,
+- when nodes lose their storage, because a majority may then have
+  forgotten a completed write,
+- when a client request is executed twice, because the duplicate may
+  overwrite a later write. Clients therefore do not retry,
 - for compare-and-set, which requires consensus (see `raft`).
 """
 
@@ -34,8 +38,10 @@ class Version(NamedTuple):
     """The version of a value. Newer versions compare greater.
 
     Args:
-        number: Greater than every version number that the writer has seen.
-        node: ID of the node that executed the write, used to break ties.
+        number: Greater than every version number that the writer has
+            seen.
+        node: ID of the node that executed the write, used to break
+            ties.
     """
 
     number: int = 0
@@ -81,13 +87,17 @@ class Registers(Client):
 
 
 class Abd(Node):
-    """A node that stores a copy of each register and coordinates client reads and writes."""
+    """A node that stores a copy of each register and coordinates client
+    reads and writes.
+    """
 
     client: ClassVar[type[Client]] = Registers
 
     @property
     def majority(self) -> int:
-        """The smallest quorum size at which any two quorums intersect."""
+        """The smallest quorum size at which any two quorums
+        intersect.
+        """
         return (len(self.others) + 1) // 2 + 1
 
     # Local copies
@@ -112,19 +122,25 @@ class Abd(Node):
 
     @endpoint(Read)
     async def read(self, message: Read, sender: str) -> Any:
-        """Return the newest value after writing it back to a majority."""
+        """Return the newest value after writing it back to a
+        majority.
+        """
         newest = await self.newest(message.key)
         await self.spread(message.key, newest)
         return newest.value
 
     @endpoint(Write)
     async def write(self, message: Write, sender: str) -> None:
-        """Write a value to a majority, under a version that is greater than all completed ones."""
+        """Write a value to a majority, under a version that is greater
+        than all completed ones.
+        """
         newest = await self.newest(message.key)
         await self.spread(message.key, Versioned(self.next_version(newest.version), message.value))
 
     def next_version(self, newest: Version) -> Version:
-        """Return a version above `newest`. It is unique, as this node stores it before it picks another."""
+        """Return a version above `newest`. It is unique, as this node
+        stores it before it picks another.
+        """
         return Version(newest.number + 1, self.id)
 
     # Quorum operations
@@ -144,7 +160,8 @@ class Abd(Node):
         """Store a value at a majority.
 
         Raises:
-            RefusedError: Too few nodes responded. Some may have stored the value.
+            RefusedError: Too few nodes responded. Some may have stored
+                the value.
         """
         self.store(Store(key, entry), self.id)
         requests = [self.ask(other, Store(key, entry)) for other in self.others]

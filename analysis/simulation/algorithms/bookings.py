@@ -1,24 +1,33 @@
-"""Bookings: stateless nodes sell seats that are stored in one central database.
+"""Bookings: stateless nodes sell seats that are stored in one central
+database.
 
-This models the transactions of `server/bookings` and uses its capacity and hold rules
-(`server.bookings.rules`). The database is a separate node (`analysis.simulation.database`). To prevent
-deadlocks, all transactions acquire locks in the same order: key, offer, booking.
+This models the transactions of `server/bookings` and uses its capacity
+and hold rules (`server.bookings.rules`). The database is a separate
+node (`analysis.simulation.database`). To prevent deadlocks, all
+transactions acquire locks in the same order: key, offer, booking.
 
-Each booking has an idempotency key, which is stored with the response in the same transaction. If a commit is
-not acknowledged, the node retries the transaction, which either finds the key or books for the first time. A
-booking starts as a hold that expires by the database clock.
+Each booking has an idempotency key, which is stored with the response
+in the same transaction. If a commit is not acknowledged, the node
+retries the transaction, which either finds the key or books for the
+first time. A booking starts as a hold that expires by the database
+clock.
 
-Promise: each offer is linearizable. It is never overbooked, and a booking counts once however often it is
-sent. This holds despite message delay, loss, duplication, partitions, and crashes that preserve storage. No
-booking succeeds while the database is unreachable.
+Promise: each offer is linearizable. It is never overbooked, and a
+booking counts once however often it is sent. This holds despite message
+delay, loss, duplication, partitions, and crashes that preserve storage.
+No booking succeeds while the database is unreachable.
 
 It breaks
 
-- when a read treats a hold as expired without recording that. A confirmation may still be in flight, and the
-  read then reports seats that never become free,
-- when the database loses its storage, and with it acknowledged bookings,
-- when the database clock runs fast or slow, so that holds expire earlier or later than HOLD,
-- when a client retries a booking with a different key, which creates a second booking.
+- when a read treats a hold as expired without recording that. A
+  confirmation may still be in flight, and the read then reports seats
+  that never become free,
+- when the database loses its storage, and with it acknowledged
+  bookings,
+- when the database clock runs fast or slow, so that holds expire
+  earlier or later than HOLD,
+- when a client retries a booking with a different key, which creates a
+  second booking.
 """
 
 from collections import deque
@@ -96,12 +105,16 @@ class Offers(Database):
 
 
 class BookingClient(Client):
-    """A client that books seats, then confirms, cancels or abandons each booking. It retries requests."""
+    """A client that books seats, then confirms, cancels or abandons
+    each booking. It retries requests.
+    """
 
     def __init__(self, world: "World", id: str, role: Role) -> None:
         super().__init__(world, id, role)
         self.mine: deque[tuple[str, str, str]] = deque()
-        """Offer, key and ID of each booking that is not yet confirmed or cancelled."""
+        """Offer, key and ID of each booking that is not yet confirmed
+        or cancelled.
+        """
         self.number = 0
 
     async def operate(self) -> None:
@@ -128,7 +141,9 @@ class BookingClient(Client):
 
     @classmethod
     def judge(cls, check: str, history: Sequence[Operation]) -> Verdict:
-        """Check each offer's history, taking hold expiry into account."""
+        """Check each offer's history, taking hold expiry into
+        account.
+        """
         if check != "linearizable":
             return super().judge(check, history)
         steps = HOLD * STEPS_PER_SECOND
@@ -156,13 +171,16 @@ class Bookings(Node):
     companions: ClassVar[Mapping[str, type[Node]]] = {DATABASE: Offers}
 
     async def transact(self, work: Callable[[str], Awaitable[tuple[Any, Writes]]]) -> Any:
-        """Run a transaction, retrying if the database aborts it or does not respond.
+        """Run a transaction, retrying if the database aborts it or does
+        not respond.
 
         Args:
-            work: Given a transaction ID, acquires the locks and returns the result and the writes.
+            work: Given a transaction ID, acquires the locks and returns
+                the result and the writes.
 
         Raises:
-            RefusedError: All attempts failed. The last one may still have committed.
+            RefusedError: All attempts failed. The last one may still
+                have committed.
         """
         for _ in range(TRIES):
             name = f"{self.id}.{self.rng.getrandbits(48):012x}"
@@ -176,13 +194,17 @@ class Bookings(Node):
         raise RefusedError("the database does not respond")
 
     async def lock(self, name: str, row: Row) -> tuple[Any, int]:
-        """Lock a row. Return the row and the database time at which the lock was granted."""
+        """Lock a row. Return the row and the database time at which the
+        lock was granted.
+        """
         rows: Rows = await self.ask(DATABASE, Lock(name, row))
         return rows.rows[row], rows.now
 
     @endpoint(Book)
     async def book(self, message: Book, sender: str) -> str:
-        """Book seats. Return the booking ID, or an empty string if the offer is sold out."""
+        """Book seats. Return the booking ID, or an empty string if the
+        offer is sold out.
+        """
         key, offer = ("key", message.key), ("offer", message.offer)
 
         async def work(name: str) -> tuple[str, Writes]:
@@ -207,7 +229,9 @@ class Bookings(Node):
         return str(await self.transact(work))
 
     def release_expired(self, selected: Rows, inventory: Inventory) -> tuple[Inventory, Writes]:
-        """Release the seats of expired holds. Return the new inventory and the rows to write."""
+        """Release the seats of expired holds. Return the new inventory
+        and the rows to write.
+        """
         writes: Writes = {}
         for row, value in selected.rows.items():
             if row[0] == "booking" and value[1] is State.HELD:
@@ -252,14 +276,18 @@ class Bookings(Node):
 
     @endpoint(Left)
     async def left(self, message: Left, sender: str) -> int:
-        """Return the number of available seats, after recording any expired holds."""
+        """Return the number of available seats, after recording any
+        expired holds.
+        """
         selected: Rows = await self.ask(DATABASE, select(message.offer))
         inventory = Inventory(*selected.rows["offer", message.offer])
         _, expired = self.release_expired(selected, inventory)
         return await self.mark_expired(message.offer) if expired else inventory.left
 
     async def mark_expired(self, offer: str) -> int:
-        """Record an offer's expired holds and return the number of available seats."""
+        """Record an offer's expired holds and return the number of
+        available seats.
+        """
 
         async def work(name: str) -> tuple[int, Writes]:
             await self.lock(name, ("offer", offer))

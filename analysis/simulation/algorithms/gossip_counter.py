@@ -1,19 +1,25 @@
-"""Gossip counter: a grow-only counter (CRDT) that nodes update locally and spread by gossip.
+"""Gossip counter: a grow-only counter (CRDT) that nodes update locally
+and spread by gossip.
 
-This is the state-based counter of Shapiro, Preguiça, Baquero and Zawirski, "Conflict-free Replicated Data
-Types", SSS 2011. The state holds one sum per node. Merging takes the maximum of each sum, so duplication and
-reordering are harmless. A node responds immediately from its local state.
+This is the state-based counter of Shapiro, Preguiça, Baquero and
+Zawirski, "Conflict-free Replicated Data Types", SSS 2011. The state
+holds one sum per node. Merging takes the maximum of each sum, so
+duplication and reordering are harmless. A node responds immediately
+from its local state.
 
-Promise: once additions stop, all nodes converge on a count that includes each acknowledged addition exactly
-once. A node's count never decreases, and an isolated node stays available.
+Promise: once additions stop, all nodes converge on a count that
+includes each acknowledged addition exactly once. A node's count never
+decreases, and an isolated node stays available.
 
 It breaks
 
-- for readers who expect the latest count, because a read misses additions that have not propagated. The
-  history is neither linearizable nor sequentially consistent, and a client that switches nodes may see the
-  count decrease,
-- when a node loses its storage. Unpropagated additions are lost, and its new additions are masked by the
-  larger sum that other nodes remember for it.
+- for readers who expect the latest count, because a read misses
+  additions that have not propagated. The history is neither
+  linearizable nor sequentially consistent, and a client that switches
+  nodes may see the count decrease,
+- when a node loses its storage. Unpropagated additions are lost, and
+  its new additions are masked by the larger sum that other nodes
+  remember for it.
 """
 
 from dataclasses import dataclass
@@ -28,7 +34,9 @@ from server.cluster.node import Node
 
 @dataclass(frozen=True, slots=True)
 class Sums:
-    """Gossip message with the sum of the additions made at each node."""
+    """Gossip message with the sum of the additions made at each
+    node.
+    """
 
     sums: dict[str, int]
 

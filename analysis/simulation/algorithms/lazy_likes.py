@@ -1,16 +1,19 @@
-"""Lazy replication of counters: runs the replicas of the likes sample service in the simulator.
+"""Lazy replication of counters: runs the replicas of the likes sample
+service in the simulator.
 
-This is `lazy_replication` with the value type of `server.likes`: a count per topic that supports like and
-unlike.
+This is `lazy_replication` with the value type of `server.likes`: a
+count per topic that supports like and unlike.
 
-Promise (docs/learning/sample-services.md): with at most FAULTS replicas lost at once
+Promise (docs/learning/sample-services.md): with at most FAULTS replicas
+lost at once
 
-- after the last change, all replicas count each acknowledged like and unlike once, however often it is
-  retried,
-- a client that sends its label sees its own likes, and never sees the count decrease on a topic without
-  unlikes.
+- after the last change, all replicas count each acknowledged like and
+  unlike once, however often it is retried,
+- a client that sends its label sees its own likes, and never sees the
+  count decrease on a topic without unlikes.
 
-It breaks in the same cases as `lazy_replication`. An unacknowledged change may or may not be counted.
+It breaks in the same cases as `lazy_replication`. An unacknowledged
+change may or may not be counted.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -31,7 +34,9 @@ if TYPE_CHECKING:
 TRIES = 10
 """Maximum attempts for a client request."""
 LIKED, MOODY = "cats", "dogs"
-"""A topic that only receives likes, and one that also receives unlikes."""
+"""A topic that only receives likes, and one that also receives
+unlikes.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,14 +65,18 @@ class Count:
 
 @dataclass(frozen=True, slots=True)
 class Counted:
-    """Response with the count and the vector timestamp for the client's next request."""
+    """Response with the count and the vector timestamp for the client's
+    next request.
+    """
 
     count: int
     label: dict[str, int]
 
 
 class Fan(Client):
-    """A client that keeps a causal session with a vector timestamp. It only retracts its own likes."""
+    """A client that keeps a causal session with a vector timestamp. It
+    only retracts its own likes.
+    """
 
     check: ClassVar[str] = "converges"
 
@@ -76,7 +85,9 @@ class Fan(Client):
         self.seen: dict[str, int] = {}
         """The session label, a vector timestamp."""
         self.given = 0
-        """Number of this client's likes on `MOODY` that it can still retract."""
+        """Number of this client's likes on `MOODY` that it can still
+        retract.
+        """
         self.number = 0
 
     async def operate(self) -> None:
@@ -98,7 +109,9 @@ class Fan(Client):
 
     @classmethod
     def judge_end(cls, history: Sequence[Operation], states: Mapping[str, Any]) -> Verdict:
-        """Check that each change counts once, and that no session sees a count fall."""
+        """Check that each change counts once, and that no session sees
+        a count fall.
+        """
         counts: dict[str, int] = next(iter(states.values()), {})
         for topic in (LIKED, MOODY):
             known, uncertain = {LIKE: 0, UNLIKE: 0}, {LIKE: 0, UNLIKE: 0}
@@ -115,7 +128,9 @@ class Fan(Client):
 
 
 def _find_count_regressions(history: Sequence[Operation]) -> Iterator[Verdict]:
-    """Yield a violation for each count that is below an earlier one or misses the client's own like."""
+    """Yield a violation for each count that is below an earlier one or
+    misses the client's own like.
+    """
     for chain in by_client(operation for operation in history if operation.completed):
         seen, last = 0, None
         for operation in chain.operations:
@@ -143,12 +158,16 @@ class LazyLikes(Container):
 
     @endpoint(Count)
     async def count(self, message: Count, sender: str) -> Counted:
-        """Return a count that reflects every update that the client has already seen."""
+        """Return a count that reflects every update that the client has
+        already seen.
+        """
         await self.catch_up(message.label)
         return self.counted(message.topic, message.label)
 
     def counted(self, topic: str, label: Mapping[str, int]) -> Counted:
-        """Build a response from the local count and the vector timestamp for the client's next request."""
+        """Build a response from the local count and the vector
+        timestamp for the client's next request.
+        """
         value = self.replica.replica.value
         assert isinstance(value, Likes)  # noqa: S101 - for the type checker
         return Counted(value.counts.get(topic, 0), self.next_label(label))

@@ -1,24 +1,29 @@
-"""Lazy replication: runs the replicas of the ratings sample service in the simulator.
+"""Lazy replication: runs the replicas of the ratings sample service in
+the simulator.
 
-Each node is a container (`analysis.simulation.container`) that runs the unmodified
-`server.replicated.node.ReplicatedNode` with the value type of `server.ratings`.
+Each node is a container (`analysis.simulation.container`) that runs the
+unmodified `server.replicated.node.ReplicatedNode` with the value type
+of `server.ratings`.
 
-Each client keeps a session: it passes the label from each response to its next request, and retries a write
-with the same idempotency key.
+Each client keeps a session: it passes the label from each response to
+its next request, and retries a write with the same idempotency key.
 
-Promise (docs/learning/sample-services.md): with at most FAULTS replicas lost at once
+Promise (docs/learning/sample-services.md): with at most FAULTS replicas
+lost at once
 
 - no acknowledged write is lost, nor any state that a client has read,
-- a client that sends its label sees its own writes and never an older state (causal consistency),
+- a client that sends its label sees its own writes and never an older
+  state (causal consistency),
 - a write takes effect once, however often it is retried,
 - after the last write, all replicas converge.
 
 It breaks
 
 - for clients without a label, which may see a value revert,
-- for readers who expect the latest write, because the history is not linearizable,
-- when more than FAULTS replicas are lost at once, or before a replacement has joined. Writes may then be
-  lost.
+- for readers who expect the latest write, because the history is not
+  linearizable,
+- when more than FAULTS replicas are lost at once, or before a
+  replacement has joined. Writes may then be lost.
 """
 
 from collections.abc import Mapping, Sequence
@@ -69,20 +74,26 @@ class Look:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """Response with the rating and the vector timestamp for the client's next request."""
+    """Response with the rating and the vector timestamp for the
+    client's next request.
+    """
 
     rating: int | None
     label: dict[str, int]
 
 
 class Session(Client):
-    """A client that keeps a causal session with a vector timestamp. Each rating that it writes is unique."""
+    """A client that keeps a causal session with a vector timestamp.
+    Each rating that it writes is unique.
+    """
 
     check: ClassVar[str] = "converges"
     movies: ClassVar[str] = "xyz"
     """The films that all clients rate."""
     rare: ClassVar[float] = 0.2
-    """Fraction of writes that go to a fresh movie, so that a lost write shows in the final state."""
+    """Fraction of writes that go to a fresh movie, so that a lost write
+    shows in the final state.
+    """
 
     def __init__(self, world: "World", id: str, role: Role) -> None:
         super().__init__(world, id, role)
@@ -108,7 +119,9 @@ class Session(Client):
 
     @classmethod
     def judge_end(cls, history: Sequence[Operation], states: Mapping[str, Any]) -> Verdict:
-        """Check the sessions, and that no acknowledged rating is lost."""
+        """Check the sessions, and that no acknowledged rating is
+        lost.
+        """
         dumped: list[Any] = next(iter(states.values()), [])
         final = {movie: halves for _, movie, halves, *_ in dumped}
         return causal.check(history) and causal.check_final(history, final)
@@ -132,12 +145,16 @@ class LazyReplication(Container):
 
     @endpoint(Look)
     async def look(self, message: Look, sender: str) -> Seen:
-        """Return a rating that reflects every update that the client has already seen."""
+        """Return a rating that reflects every update that the client
+        has already seen.
+        """
         await self.catch_up(message.label)
         return self.seen(message.movie, message.label)
 
     def seen(self, movie: str, label: Mapping[str, int]) -> Seen:
-        """Build a response from the local rating and the vector timestamp for the client's next request."""
+        """Build a response from the local rating and the vector
+        timestamp for the client's next request.
+        """
         value = self.replica.replica.value
         assert isinstance(value, Ratings)  # noqa: S101 - for the type checker
         return Seen(value.get(USER, movie), self.next_label(label))

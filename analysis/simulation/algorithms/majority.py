@@ -1,16 +1,20 @@
-"""Majority: a write reads the newest version from a majority and stores the next version at a majority.
+"""Majority: a write reads the newest version from a majority and stores
+the next version at a majority.
 
-A read returns the newest value in a majority. Any two sets of n // 2 + 1 nodes intersect, including for even
-n and for one or two nodes, so a read observes every completed write.
+A read returns the newest value in a majority. Any two sets of n // 2 +
+1 nodes intersect, including for even n and for one or two nodes, so a
+read observes every completed write.
 
-Promise: with a single client, reads return the last written value while a majority of the nodes is up and
-connected.
+Promise: with a single client, reads return the last written value while
+a majority of the nodes is up and connected.
 
 It breaks
 
-- with two clients. Concurrent writes may choose the same version, and nodes then disagree permanently about
-  its value. Also, a read during a write may return the new value, while a later read from another majority
-  returns the old one. `abd` fixes both by adding the writer's ID to versions and by writing back on reads,
+- with two clients. Concurrent writes may choose the same version, and
+  nodes then disagree permanently about its value. Also, a read during a
+  write may return the new value, while a later read from another
+  majority returns the old one. `abd` fixes both by adding the writer's
+  ID to versions and by writing back on reads,
 - when nodes lose their storage.
 """
 
@@ -63,7 +67,9 @@ class Majority(Register):
             self.storage["register"] = message.entry
 
     async def read(self) -> Any:
-        """Query a majority of the nodes, and return the newest value."""
+        """Query a majority of the nodes, and return the newest
+        value.
+        """
         return (await self.newest()).value
 
     async def write(self, value: Any) -> None:
@@ -72,12 +78,15 @@ class Majority(Register):
         await self.of_majority(Store(Versioned(newest.version + 1, value)))
 
     async def newest(self) -> Versioned:
-        """Query a majority of the nodes, and return the copy with the highest version."""
+        """Query a majority of the nodes, and return the copy with the
+        highest version.
+        """
         copies: list[Versioned] = await self.of_majority(Query())
         return max(copies, key=lambda copy: copy.version)
 
     async def of_majority(self, message: Any) -> list[Any]:
-        """Send a request to all nodes, including this one, and return the responses of a majority.
+        """Send a request to all nodes, including this one, and return
+        the responses of a majority.
 
         Raises:
             RefusedError: Too few nodes responded.

@@ -1,19 +1,25 @@
-"""Primary-backup replication: one node serves clients and copies each write to the others before responding.
+"""Primary-backup replication: one node serves clients and copies each
+write to the others before responding.
 
-Based on Alsberg and Day, "A Principle for Resilient Sharing of Distributed Resources", ICSE 1976, with
-heartbeats in place of a perfect failure detector. Each primary starts a view with a higher number. When the
-primary's heartbeats stop, the backup with the lowest ID merges the state of all backups and starts the next
-view. A restarted node fetches the primary's state before it becomes a backup again.
+Based on Alsberg and Day, "A Principle for Resilient Sharing of
+Distributed Resources", ICSE 1976, with heartbeats in place of a perfect
+failure detector. Each primary starts a view with a higher number. When
+the primary's heartbeats stop, the backup with the lowest ID merges the
+state of all backups and starts the next view. A restarted node fetches
+the primary's state before it becomes a backup again.
 
-Promise: the register is linearizable as long as all messages arrive within SILENCE and each crash is detected
-before the next one occurs. Under these conditions, even loss of storage is tolerated.
+Promise: the register is linearizable as long as all messages arrive
+within SILENCE and each crash is detected before the next one occurs.
+Under these conditions, even loss of storage is tolerated.
 
 It breaks
 
-- in a partition (split brain): each side declares the other dead and serves clients with its own primary,
-- when the primary is paused, or its heartbeats are lost, for longer than SILENCE. It then briefly acts as
-  primary alongside its successor,
-- when the last node with the latest state crashes and a stale node takes over.
+- in a partition (split brain): each side declares the other dead and
+  serves clients with its own primary,
+- when the primary is paused, or its heartbeats are lost, for longer
+  than SILENCE. It then briefly acts as primary alongside its successor,
+- when the last node with the latest state crashes and a stale node
+  takes over.
 
 Majority quorums prevent the first two cases; see `raft`.
 """
@@ -48,7 +54,9 @@ class Role(Enum):
 
 
 class Entry(NamedTuple):
-    """A register's value, with the primary's view number and the sequence number of the write."""
+    """A register's value, with the primary's view number and the
+    sequence number of the write.
+    """
 
     view: int = 0
     number: int = 0
@@ -72,14 +80,18 @@ class Beat:
 
 @dataclass(frozen=True, slots=True)
 class Fetch:
-    """Requests all registers. If `joins` is set, the sender also asks to become a backup."""
+    """Requests all registers. If `joins` is set, the sender also asks
+    to become a backup.
+    """
 
     joins: bool
 
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """State transfer of all registers. A node that receives it from a primary becomes a backup."""
+    """State transfer of all registers. A node that receives it from a
+    primary becomes a backup.
+    """
 
     view: int
     entries: dict[Hashable, Entry]
@@ -101,7 +113,9 @@ class RegisterClient(Client):
     """A client of one register."""
 
     def harmless(self, refusal: str) -> bool:
-        """Treat a rejection by a non-primary node as having had no effect."""
+        """Treat a rejection by a non-primary node as having had no
+        effect.
+        """
         return refusal == NOT_PRIMARY or super().harmless(refusal)
 
 
@@ -125,9 +139,13 @@ class PrimaryBackup(Node):
         self.heard: dict[str, tuple[float, Role]] = {}
         """The time and role of each peer's last heartbeat."""
         self.backups: set[str] = set()
-        """The backups that are up to date with this node, while it is the primary."""
+        """The backups that are up to date with this node, while it is
+        the primary.
+        """
         self.number = 0
-        """Sequence number of the last write since this node became the primary."""
+        """Sequence number of the last write since this node became the
+        primary.
+        """
 
     # Persistent state
 
@@ -143,7 +161,9 @@ class PrimaryBackup(Node):
         return entries
 
     def keep(self, entries: dict[Hashable, Entry]) -> None:
-        """Merge entries into storage, keeping the later write of each register."""
+        """Merge entries into storage, keeping the later write of each
+        register.
+        """
         mine = self.entries()
         newer = {key: entry for key, entry in entries.items() if entry[:2] > mine.get(key, Entry())[:2]}
         if newer:
@@ -152,7 +172,9 @@ class PrimaryBackup(Node):
     # Failure detection and failover
 
     def alive(self, *roles: Role) -> list[str]:
-        """Return the peers in the given roles that sent a heartbeat within `SILENCE`."""
+        """Return the peers in the given roles that sent a heartbeat
+        within `SILENCE`.
+        """
         earliest = self.now() - SILENCE
         return [
             other
@@ -162,13 +184,17 @@ class PrimaryBackup(Node):
 
     @OverridableProperty
     def deadline(self) -> float | None:
-        """The time at which this backup gives up on the primary. The web page counts down to it."""
+        """The time at which this backup gives up on the primary. The
+        web page counts down to it.
+        """
         beats = [time for time, role in self.heard.values() if role in (Role.PRIMARY, Role.TAKING_OVER)]
         return max(beats) + SILENCE if beats and self.role is Role.BACKUP else None
 
     @timer(BEAT)
     def beat(self) -> None:
-        """Send a heartbeat, and consider taking over if no primary is alive."""
+        """Send a heartbeat, and consider taking over if no primary is
+        alive.
+        """
         self.send(self.others, Beat(self.view, self.role, frozenset(self.backups)))
         if self.role is Role.PRIMARY:
             self.backups &= {*self.alive(Role.BACKUP, Role.JOINING)}
@@ -177,7 +203,9 @@ class PrimaryBackup(Node):
             self.succeed()
 
     def succeed(self) -> None:
-        """Take over as the live backup with the lowest ID. If no backup appears, the lowest node does."""
+        """Take over as the live backup with the lowest ID. If no backup
+        appears, the lowest node does.
+        """
         backups = self.alive(Role.BACKUP)
         if self.role is Role.JOINING and self.now() - self.started > 2 * SILENCE and not backups:
             rivals = self.alive(Role.JOINING)
@@ -190,7 +218,9 @@ class PrimaryBackup(Node):
             self.run(self.take_over(rivals), "take_over")
 
     async def take_over(self, others: list[str]) -> None:
-        """Merge the state of the other nodes and start the next view."""
+        """Merge the state of the other nodes and start the next
+        view.
+        """
         for state in await self.wait_all([self.ask(other, Fetch(joins=False)) for other in others]):
             if state is not None:
                 self.keep(state.entries)
@@ -209,7 +239,9 @@ class PrimaryBackup(Node):
 
     @endpoint(Beat)
     def hear(self, message: Beat, sender: str) -> None:
-        """Record a heartbeat, and join the primary if it does not list this node as a backup."""
+        """Record a heartbeat, and join the primary if it does not list
+        this node as a backup.
+        """
         self.heard[sender] = self.now(), message.role
         if message.view > self.view:
             self.storage["view"] = message.view
@@ -226,11 +258,15 @@ class PrimaryBackup(Node):
 
     @endpoint(State)
     def become_backup(self, message: State, sender: str) -> bool:
-        """Install a primary's state and return whether this node is now its backup."""
+        """Install a primary's state and return whether this node is now
+        its backup.
+        """
         if message.view < self.view:
             return False
         if message.view == self.view and self.role is Role.BACKUP:
-            return True  # An earlier response already installed the state, and writes may have followed.
+            # An earlier response already installed the state, and
+            # writes may have followed.
+            return True
         self.heard[sender] = self.now(), Role.PRIMARY
         self.storage["view"] = message.view
         self.storage["entries"] = message.entries
@@ -239,7 +275,9 @@ class PrimaryBackup(Node):
 
     @endpoint(Fetch)
     def fetch(self, message: Fetch, sender: str) -> State:
-        """Return all registers, and register a joining sender as a backup."""
+        """Return all registers, and register a joining sender as a
+        backup.
+        """
         if message.joins:
             if self.role is not Role.PRIMARY:
                 raise RefusedError(NOT_PRIMARY)
@@ -250,14 +288,18 @@ class PrimaryBackup(Node):
 
     @endpoint(Read)
     def read(self, message: Read, sender: str) -> Any:
-        """Return the primary's value. Every backup has that value too."""
+        """Return the primary's value. Every backup has that value
+        too.
+        """
         if self.role is not Role.PRIMARY:
             raise RefusedError(NOT_PRIMARY)
         return self.entries().get(message.key, Entry()).value
 
     @endpoint(Write)
     async def write(self, message: Write, sender: str) -> None:
-        """Replicate a write to all backups, and only then make it visible to reads."""
+        """Replicate a write to all backups, and only then make it
+        visible to reads.
+        """
         if self.role is not Role.PRIMARY:
             raise RefusedError(NOT_PRIMARY)
         view = self.view
@@ -274,7 +316,9 @@ class PrimaryBackup(Node):
 
     @endpoint(Copy)
     def copy(self, message: Copy, sender: str) -> bool:
-        """Store a replicated write. Return False unless this node is a backup in the write's view."""
+        """Store a replicated write. Return False unless this node is a
+        backup in the write's view.
+        """
         if message.view != self.view or self.role is not Role.BACKUP:
             return False
         self.keep({message.key: message.entry})

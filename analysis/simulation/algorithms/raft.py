@@ -1,21 +1,27 @@
-"""Raft: leader-based consensus on a command log that drives a replicated map.
+"""Raft: leader-based consensus on a command log that drives a
+replicated map.
 
-Based on Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", USENIX ATC 2014:
-elections (section 5.2), log replication (5.3), safety (5.4) and client interaction (8). Membership changes
-and snapshots are not implemented, so the log grows for the whole simulation.
+Based on Ongaro and Ousterhout, "In Search of an Understandable
+Consensus Algorithm", USENIX ATC 2014: elections (section 5.2), log
+replication (5.3), safety (5.4) and client interaction (8). Membership
+changes and snapshots are not implemented, so the log grows for the
+whole simulation.
 
-Each command carries a client ID and a sequence number. Nodes remember each client's last command and result,
-so a retried command is executed once. Reads go through the log like any other command.
+Each command carries a client ID and a sequence number. Nodes remember
+each client's last command and result, so a retried command is executed
+once. Reads go through the log like any other command.
 
-Promise: the map is linearizable and each command is executed once, despite message delay, loss, duplication,
-partitions, and crashes that preserve storage. Commands complete while a majority of the nodes is up and
-connected and message delays stay below the election timeout.
+Promise: the map is linearizable and each command is executed once,
+despite message delay, loss, duplication, partitions, and crashes that
+preserve storage. Commands complete while a majority of the nodes is up
+and connected and message delays stay below the election timeout.
 
 It breaks
 
-- when nodes lose their storage: a node may vote twice in a term, and a majority may forget a committed
-  command,
-- when a client does not number its commands, or starts one before the previous one has finished.
+- when nodes lose their storage: a node may vote twice in a term, and a
+  majority may forget a committed command,
+- when a client does not number its commands, or starts one before the
+  previous one has finished.
 """
 
 import asyncio
@@ -52,7 +58,8 @@ class Entry:
 
     Args:
         term: Term of the leader that received the command.
-        command: The command, or None for the no-op entry with which a leader starts its term.
+        command: The command, or None for the no-op entry with which a
+            leader starts its term.
     """
 
     term: int
@@ -61,7 +68,9 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class RequestVote:
-    """A candidate's vote request. The last index and term show how up to date its log is."""
+    """A candidate's vote request. The last index and term show how up
+    to date its log is.
+    """
 
     term: int
     last_index: int
@@ -78,7 +87,8 @@ class Vote:
 
 @dataclass(frozen=True, slots=True)
 class Append:
-    """The AppendEntries request. Without entries, it serves as a heartbeat.
+    """The AppendEntries request. Without entries, it serves as a
+    heartbeat.
 
     Args:
         term: The leader's term.
@@ -100,8 +110,10 @@ class Appended:
 
     Args:
         term: The follower's term.
-        matches: Whether the follower had the entry at `after` and therefore accepted the entries.
-        index: On a match, the index of the last accepted entry; otherwise the index after which to retry.
+        matches: Whether the follower had the entry at `after` and
+            therefore accepted the entries.
+        index: On a match, the index of the last accepted entry;
+            otherwise the index after which to retry.
     """
 
     term: int
@@ -112,12 +124,15 @@ class Appended:
 class Raft(Node):
     """A Raft server.
 
-    The term, the vote and the log are persistent. All other state is lost in a crash.
+    The term, the vote and the log are persistent. All other state is
+    lost in a crash.
     """
 
     client: ClassVar[type[Client]] = MapClient
     shown_attributes = ("role", "committed")
-    """The attributes that the web page draws beside the storage. Without this line, it draws all."""
+    """The attributes that the web page draws beside the storage.
+    Without this line, it draws all.
+    """
 
     def __init__(self, surroundings: Surroundings) -> None:
         super().__init__(surroundings)
@@ -129,18 +144,28 @@ class Raft(Node):
         self.map = Map()
         self.votes: set[str] = set()
         self.next: dict[str, int] = {}
-        """For each other node, the index of the next entry to send (while leader)."""
+        """For each other node, the index of the next entry to send
+        (while leader).
+        """
         self.match: dict[str, int] = {}
-        """For each other node, the highest index known to be replicated there (while leader)."""
+        """For each other node, the highest index known to be replicated
+        there (while leader).
+        """
         self.open: dict[int, asyncio.Future[Any]] = {}
-        """Commands that wait to be committed, by index (while leader)."""
+        """Commands that wait to be committed, by index (while
+        leader).
+        """
         self.deadline = 0.0
-        """The time at which the election timeout expires. The web page counts down to it."""
+        """The time at which the election timeout expires. The web page
+        counts down to it.
+        """
         self.wait_for_leader()
 
     @property
     def majority(self) -> int:
-        """The smallest quorum size at which any two quorums intersect."""
+        """The smallest quorum size at which any two quorums
+        intersect.
+        """
         return (len(self.others) + 1) // 2 + 1
 
     # Persistent state
@@ -153,24 +178,32 @@ class Raft(Node):
 
     @property
     def voted_for(self) -> str | None:
-        """The candidate that this node voted for in the current term."""
+        """The candidate that this node voted for in the current
+        term.
+        """
         voted: str | None = self.storage.get("voted for")
         return voted
 
     @property
     def log(self) -> tuple[Entry, ...]:
-        """The log. Raft indexes start at 1, so entry i is at position i - 1."""
+        """The log. Raft indexes start at 1, so entry i is at position i
+        - 1.
+        """
         log: tuple[Entry, ...] = self.storage.get("log", ())
         return log
 
     def term_at(self, index: int) -> int:
-        """Return the term of the entry at an index, or 0 for index 0."""
+        """Return the term of the entry at an index, or 0 for index
+        0.
+        """
         return self.log[index - 1].term if index else 0
 
     # Terms and elections
 
     def wait_for_leader(self) -> None:
-        """Reset the election timeout, which is randomized to avoid split votes."""
+        """Reset the election timeout, which is randomized to avoid
+        split votes.
+        """
         self.deadline = self.now() + self.rng.uniform(*ELECTION)
 
     def see(self, term: int) -> None:
@@ -181,7 +214,9 @@ class Raft(Node):
             self.follow()
 
     def follow(self) -> None:
-        """Become a follower. Pending commands fail with an unknown outcome."""
+        """Become a follower. Pending commands fail with an unknown
+        outcome.
+        """
         self.role, self.leader = Role.FOLLOWER, None
         for future in self.open.values():
             if not future.done():
@@ -207,7 +242,9 @@ class Raft(Node):
 
     @endpoint(RequestVote)
     def request_vote(self, message: RequestVote, sender: str) -> None:
-        """Grant at most one vote per term, and only to a candidate whose log is up to date."""
+        """Grant at most one vote per term, and only to a candidate
+        whose log is up to date.
+        """
         self.see(message.term)
         granted = message.term == self.term and self.may_vote(sender) and self.is_current(message)
         if granted:
@@ -216,11 +253,15 @@ class Raft(Node):
         self.send(sender, Vote(self.term, granted))
 
     def may_vote(self, candidate: str) -> bool:
-        """Whether this node has not voted for another candidate in this term."""
+        """Whether this node has not voted for another candidate in this
+        term.
+        """
         return self.voted_for in (None, candidate)
 
     def is_current(self, message: RequestVote) -> bool:
-        """Whether a candidate's log is at least as up to date as this node's (section 5.4.1)."""
+        """Whether a candidate's log is at least as up to date as this
+        node's (section 5.4.1).
+        """
         last = len(self.log)
         return (message.last_term, message.last_index) >= (self.term_at(last), last)
 
@@ -239,7 +280,9 @@ class Raft(Node):
         self.role, self.leader = Role.LEADER, self.id
         self.next = dict.fromkeys(self.others, len(self.log) + 1)
         self.match = dict.fromkeys(self.others, 0)
-        self.add(None)  # A no-op in this term commits the entries of earlier terms (section 8).
+        # A no-op in this term commits the entries of earlier terms
+        # (section 8).
+        self.add(None)
         self.announce()
 
     def announce(self) -> None:
@@ -249,7 +292,9 @@ class Raft(Node):
     # Log replication
 
     def add(self, command: Command | None) -> None:
-        """Add an entry to the leader's log, and send it to the others."""
+        """Add an entry to the leader's log, and send it to the
+        others.
+        """
         self.storage["log"] = (*self.log, Entry(self.term, command))
         for other in self.others:
             self.replicate(other)
@@ -271,7 +316,9 @@ class Raft(Node):
 
     @endpoint(Append)
     def append(self, message: Append, sender: str) -> None:
-        """Accept the leader's entries if the preceding entry matches the local log."""
+        """Accept the leader's entries if the preceding entry matches
+        the local log.
+        """
         self.see(message.term)
         if message.term < self.term:
             self.send(sender, Appended(self.term, False, 0))
@@ -288,7 +335,9 @@ class Raft(Node):
         self.send(sender, Appended(self.term, True, last))
 
     def take(self, after: int, entries: tuple[Entry, ...]) -> None:
-        """Write entries to the log, truncating it at the first conflicting entry."""
+        """Write entries to the log, truncating it at the first
+        conflicting entry.
+        """
         log = self.log
         for place, entry in enumerate(entries, after):
             if place >= len(log) or log[place].term != entry.term:
@@ -311,7 +360,9 @@ class Raft(Node):
             self.replicate(sender)
 
     def commit(self) -> None:
-        """Advance the commit index. Entries of earlier terms commit only through one of this term (5.4.2)."""
+        """Advance the commit index. Entries of earlier terms commit
+        only through one of this term (5.4.2).
+        """
         ends = sorted([len(self.log), *self.match.values()], reverse=True)
         index = ends[self.majority - 1]
         if index > self.committed and self.may_commit(index):
@@ -319,11 +370,15 @@ class Raft(Node):
             self.execute()
 
     def may_commit(self, index: int) -> bool:
-        """Whether the leader may commit an entry once a majority stores it."""
+        """Whether the leader may commit an entry once a majority stores
+        it.
+        """
         return self.term_at(index) == self.term
 
     def execute(self) -> None:
-        """Apply committed commands in log order and complete their pending requests."""
+        """Apply committed commands in log order and complete their
+        pending requests.
+        """
         while self.executed < self.committed:
             self.executed += 1
             command = self.log[self.executed - 1].command
@@ -336,10 +391,12 @@ class Raft(Node):
 
     @endpoint(Command)
     def command(self, message: Command, sender: str) -> "asyncio.Future[Any]":
-        """Append a command to the log, and respond with its result once it is committed.
+        """Append a command to the log, and respond with its result once
+        it is committed.
 
         Raises:
-            RefusedError: This node is not the leader, or loses leadership.
+            RefusedError: This node is not the leader, or loses
+                leadership.
         """
         if self.role is not Role.LEADER:
             raise RefusedError(f"{self.id} does not lead")

@@ -1,13 +1,17 @@
-"""Write all: a write completes when every node has acknowledged it, and reads are local.
+"""Write all: a write completes when every node has acknowledged it, and
+reads are local.
 
-Promise: when no operation is in progress and no message was lost, all nodes have the last written value.
+Promise: when no operation is in progress and no message was lost, all
+nodes have the last written value.
 
 It breaks
 
-- with two clients. During a write, one client may read the new value, and a later read at another node may
-  return the old one. Concurrent writes may also arrive in different orders, and the nodes then diverge
+- with two clients. During a write, one client may read the new value,
+  and a later read at another node may return the old one. Concurrent
+  writes may also arrive in different orders, and the nodes then diverge
   permanently,
-- when one node is down or unreachable. No write succeeds, although some nodes store its value.
+- when one node is down or unreachable. No write succeeds, although some
+  nodes store its value.
 """
 
 from dataclasses import dataclass

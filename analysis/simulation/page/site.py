@@ -110,7 +110,7 @@ def load_stories() -> list[dict[str, Any]]:
 
 
 def _extract_summary(code: str) -> str:
-    return (ast.get_docstring(ast.parse(code)) or "").partition("\n\n")[0]
+    return (ast.get_docstring(ast.parse(code)) or "").partition("\n\n")[0].replace("\n", " ")
 
 
 class StaticFileHandler(SimpleHTTPRequestHandler):

@@ -2,6 +2,9 @@
 
 const { ace } = window;
 
+/** The editor shows at least this many rows without scrolling. */
+const TOP_ROWS = 16;
+
 export class Editor {
   /** @param {function} edited called after the user has changed the code */
   constructor(element, edited) {
@@ -11,7 +14,7 @@ export class Editor {
       enableKeyboardAccessibility: true,
       showPrintMargin: false,
       showFoldWidgets: false,
-      fontSize: 13,
+      fontSize: 12.5, // At 1366 px, 72 columns then fit beside the scroll bars.
     });
     this.marker = null;
 
@@ -44,6 +47,17 @@ export class Editor {
     const session = ace.createEditSession(text, "ace/mode/python");
     session.setOptions({ tabSize: 4, useSoftTabs: true, wrap: true, newLineMode: "unix", useWorker: false });
     this.ace.setSession(session);
+  }
+
+  /** Scroll to the last class, which is the node of a built-in algorithm, unless it starts near the top. */
+  revealLastClass() {
+    const row = this.text.split("\n").findLastIndex((line) => line.startsWith("class "));
+    if (row < TOP_ROWS) return;
+
+    // The position depends on how the lines above wrap, which Ace works out only when it draws.
+    this.refresh();
+    this.ace.moveCursorTo(row, 0);
+    this.ace.scrollToLine(row, false, false);
   }
 
   /** Draw the code again. Ace does not draw while it is hidden. */

@@ -167,6 +167,7 @@ function chooseExercise() {
 
 function showDraft() {
   editor.text = page.drafts.text;
+  if (page.drafts.builtin) editor.revealLastClass();
   listDrafts();
 }
 
