@@ -5,6 +5,7 @@ The modules, in reading order:
 
 - `loop`: asyncio event loop with virtual time.
 - `completion_order`: makes `asyncio.as_completed` deterministic.
+- `blocking_sleep`: skips `time.sleep`, which would stall a run.
 - `network`: simulated network that delays, drops, duplicates and reorders messages.
 - `messages`: message types shared by several algorithms.
 - `message_copy`: copies messages so that nodes share no mutable state.

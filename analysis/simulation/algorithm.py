@@ -24,6 +24,7 @@ from importlib.machinery import ModuleSpec
 from pathlib import Path
 from typing import Any
 
+from analysis.simulation.blocking_sleep import install_sleep_guard
 from analysis.simulation.clients import Client
 from analysis.simulation.completion_order import install_ordered_as_completed
 from analysis.simulation.error_messages import describe_error
@@ -140,7 +141,10 @@ def compile_algorithm(source: str, path: str, name: str) -> Algorithm:
     Raises:
         AlgorithmError: The code is invalid or defines no node class.
     """
-    install_ordered_as_completed()  # The source may import the function by name.
+    # The source may import these functions by name.
+    install_ordered_as_completed()
+    install_sleep_guard()
+
     module = types.ModuleType(f"simulated_{name}")
     module.__file__ = path
     module.__spec__ = ModuleSpec(module.__name__, Loader())  # Python 3.15 needs a loader for tracebacks.

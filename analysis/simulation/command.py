@@ -264,7 +264,7 @@ def run_trials(planned: list[trials.Trial], echo: Printer) -> tuple[SimulationOu
         summary = (
             f"no {findings[0].missing_success} has completed in any run, so the search is inconclusive. "
             "Look at one run without --complete, or raise --effort if the search has stopped early"
-        )
+        ) + trials.describe_warnings(findings)
 
     echo(f"fails: {summary}" if last.grade is trials.TrialGrade.FAILS else summary)
     result = {

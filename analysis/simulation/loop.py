@@ -41,6 +41,8 @@ class VirtualTimeLoop(asyncio.BaseEventLoop):
         """Hook that runs before each scheduled call."""
         self.after_event: Callable[[], None] | None = None
         """Hook that runs after each scheduled call and the callbacks that it made ready."""
+        self.on_blocking_sleep: Callable[[], None] | None = None
+        """Hook that runs in place of `time.sleep`. See `blocking_sleep`."""
         self._calls: list[tuple[float, int, Callable[[Any], object], Any]] = []
         self._sequence = 0
         self._soon: deque[asyncio.Handle] = deque()

@@ -1,8 +1,9 @@
 """Runs one simulation and returns its trace, operation history and verdict."""
 
+import math
 import textwrap
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -35,6 +36,8 @@ SIMULATION_ERRORS = (
 )
 """The exceptions from `simulate` that are shown to the user as a message instead of a traceback."""
 MAX_REASON_CHARS = 300
+READ_AFTER_UPDATE = "read after an update"
+"""How a verdict names the operations of `list_reads_after_update`."""
 
 
 @dataclass(frozen=True)
@@ -47,8 +50,8 @@ class CheckResult:
         sentence: Human-readable summary.
         operations: Numbers of the conflicting operations.
         code: The kind of violation, if the checker can tell.
-        is_empty: Whether the check is inconclusive only because no operation, no read or no update has
-            completed. Faults can cause that in a correct algorithm.
+        is_empty: Whether the check is inconclusive only because too few operations have completed.
+            Faults can cause that in a correct algorithm.
     """
 
     check: str
@@ -224,12 +227,29 @@ def _count_successes(world: World) -> Counter[str]:
 
 
 def _find_missing_success(world: World) -> str | None:
-    return name_missing_success(
+    completed, reads = _count_successes(world), set(world.algorithm.client.reads)
+    missing = name_missing_success(
         called=set(world.calls),
-        completed=set(_count_successes(world)),
+        completed=set(completed),
         unknown={operation.kind for _, operation in world.history if not operation.completed},
-        reads=set(world.algorithm.client.reads),
+        reads=reads,
     )
+    if missing:
+        return missing
+
+    # Reads of the initial value succeed even in an algorithm that can never return a written one.
+    has_lost_read = any(completed[kind] < world.calls[kind] for kind in reads)
+    if has_lost_read and completed.keys() - reads:
+        later_reads = list_reads_after_update([operation for _, operation in world.history], reads)
+        if not any(read.completed for read in later_reads):
+            return READ_AFTER_UPDATE
+    return None
+
+
+def list_reads_after_update(history: Collection[Operation], reads: Collection[str]) -> list[Operation]:
+    """Return the reads that were called once an update had completed. `reads` has their kinds."""
+    updated_at = min((entry.returned for entry in history if entry.kind not in reads), default=math.inf)
+    return [entry for entry in history if entry.kind in reads and entry.called >= updated_at]
 
 
 def name_missing_success(

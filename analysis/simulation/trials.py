@@ -125,6 +125,7 @@ class TrialResult:
         cost: The fields of the measured `cost.Cost`, or None.
         events: Number of events that the trial has simulated.
         missing_success: See `ExhaustiveSearch.missing_success`. It does not affect the grade.
+        warnings: Likely mistakes that the runs have shown. They do not affect the grade either.
     """
 
     grade: TrialGrade
@@ -138,6 +139,7 @@ class TrialResult:
     cost: dict[str, Any] | None = None
     events: int = 0
     missing_success: str | None = None
+    warnings: Sequence[str] = ()
 
 
 def exercise_trials(name: str, file: str, extra_seeds: int = 0) -> list[Trial]:
@@ -278,6 +280,7 @@ def _run_random_trial(
     trial: Trial, draw: Callable[[int], Settings], algorithm: Algorithm
 ) -> Iterator[TrialResult]:
     effort = nodes = operations = 0
+    warnings: Sequence[str] = ()
     for seed in range(1, trial.seeds + 1):
         settings = draw(seed)
         simulate = partial(run.simulate, settings, algorithm=algorithm, record=False, explain=False)
@@ -294,7 +297,10 @@ def _run_random_trial(
         effort += shrink.estimate_effort(outcome)
         nodes, operations = max(nodes, settings.nodes), max(operations, len(outcome.history) + outcome.failed)
         sentence = f"right in {format_count(seed, 'random run')} of {trial}"
-        yield TrialResult(TrialGrade.RIGHT, sentence, runs=seed, nodes=nodes, operations=operations)
+        warnings = warnings or outcome.warnings
+        yield TrialResult(
+            TrialGrade.RIGHT, sentence, runs=seed, nodes=nodes, operations=operations, warnings=warnings
+        )
         if effort >= trial.effort and seed >= trial.min_seeds:
             return
 
@@ -326,6 +332,7 @@ def _run_exhaustive_trial(trial: Trial, algorithm: Algorithm) -> Iterator[TrialR
             complete=is_complete and exhaustive.has_answered_all,
             nodes=trial.settings.nodes,
             missing_success=exhaustive.missing_success,
+            warnings=tuple(exhaustive.transitions.warnings.values()),
         )
 
     with closing(exhaustive.transitions):
@@ -361,6 +368,16 @@ def _run_exhaustive_trial(trial: Trial, algorithm: Algorithm) -> Iterator[TrialR
 
 def summarize_results(results: Sequence[TrialResult]) -> str:
     """Summarize in one line what the trials covered, or why the last one did not pass."""
+    return _describe_grade(results) + describe_warnings(results)
+
+
+def describe_warnings(results: Sequence[TrialResult]) -> str:
+    """Return the end of a summary, with the warnings of the last trial that had any."""
+    warnings = next((result.warnings for result in reversed(results) if result.warnings), ())
+    return "".join(f". Warning: {text}" for text in warnings)
+
+
+def _describe_grade(results: Sequence[TrialResult]) -> str:
     last = results[-1]
     if last.grade is not TrialGrade.RIGHT:
         return last.sentence + (f". A guess at the cause: {last.mistake}" if last.mistake else "")
@@ -384,18 +401,20 @@ def _find_problem(trial: Trial, outcome: run.SimulationOutcome, algorithm: Algor
 
     An inconclusive check is ignored if it only lacks completed operations, which faults may have blocked.
     """
+    problem = partial(TrialResult, run=outcome.settings, warnings=outcome.warnings)
+
     if outcome.errors:
-        return TrialResult(TrialGrade.FAILS, outcome.errors[0].partition(", ")[2], outcome.settings)
+        return problem(TrialGrade.FAILS, outcome.errors[0].partition(", ")[2])
     if outcome.verdict.holds is False:
         settings = outcome.settings
         if not settings.exercise:
-            return TrialResult(TrialGrade.WRONG, f"wrong in a run of {trial}", settings)
+            return problem(TrialGrade.WRONG, f"wrong in a run of {trial}")
         size = format_count(len(outcome.history) + outcome.failed, "operation")
         sentence = f"wrong in a run with {settings.nodes} nodes and {size}; {outcome.verdict.sentence}"
         guess = guess_cause(outcome, algorithm)
-        return TrialResult(TrialGrade.WRONG, sentence, settings, guess.hint if guess else "")
+        return problem(TrialGrade.WRONG, sentence, mistake=guess.hint if guess else "")
     if outcome.verdict.is_empty:
         return None
     if outcome.verdict.holds is None and any(operation.completed for operation in outcome.history.values()):
-        return TrialResult(TrialGrade.FAILS, outcome.verdict.sentence, outcome.settings)
+        return problem(TrialGrade.FAILS, outcome.verdict.sentence)
     return None

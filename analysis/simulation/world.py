@@ -71,6 +71,7 @@ class World:
         self.loop = self.make_loop(STEPS_PER_SECOND)
         self.loop.set_exception_handler(self._on_loop_error)
         self.loop.before_event = algorithm.meter.count_event
+        self.loop.on_blocking_sleep = self._report_blocking_sleep
         self.network = self.make_network(self.loop, settings, recorder)
         node_ids = [f"n{number}" for number in range(1, settings.nodes + 1)]
         self.nodes = (*node_ids, *algorithm.companions)
@@ -414,11 +415,19 @@ class World:
         if recipient in self.network.parties:
             return
 
+        text = f"there is no node {recipient!r}, so the message is lost. Use one of {', '.join(self.nodes)}"
+        self._warn(node, text)
+
+    def _report_blocking_sleep(self) -> None:
+        text = "time.sleep() lets no simulated time pass, so it is skipped. Use await self.sleep(seconds)"
+        self._warn("world", text)
+
+    def _warn(self, node: str, text: str) -> None:
+        """Record a warning about the running line of the algorithm, unless that line already has one."""
         line = find_running_line(self.algorithm.path)
         if line in self.warnings:
             return
 
-        text = f"there is no node {recipient!r}, so the message is lost. Use one of {', '.join(self.nodes)}"
         self.warnings[line] = f"line {line}: {text}" if line else text
         self._record({"e": "warning", "node": node, "text": self.warnings[line]})
 

@@ -110,6 +110,7 @@ class ExhaustiveSearch:
         self._bits: dict[tuple[InternedMessage, int], int] = {}
         self._settled: set[Hashable] = set()
         self._effort = 0
+        self._is_exhausted = False
         self._operation_kinds: defaultdict[str, set[str]] = defaultdict(set)
         """The kinds of operations that any run has seen, by event: `called`, `ok` or `failed`."""
 
@@ -137,6 +138,8 @@ class ExhaustiveSearch:
             self.runs += before == (self.runs, len(frontier))
             yield self._effort + CODE_EXECUTION_COST * self.transitions.event_count
 
+        self._is_exhausted = True
+
     @property
     def has_answered_all(self) -> bool:
         """Whether at least one explored run completed every operation of the script."""
@@ -153,12 +156,25 @@ class ExhaustiveSearch:
             return None
 
         kinds = self._operation_kinds
-        return run.name_missing_success(
+        missing = run.name_missing_success(
             called=kinds["called"],
             completed=kinds["ok"],
             unknown=kinds["called"] - kinds["failed"],
             reads=set(self._algorithm.client.reads),
         )
+
+        # Reads that follow an update complete only in long runs, which the search reaches last.
+        if missing or not self._is_exhausted:
+            return missing
+
+        later_reads = [
+            read
+            for seen in self.histories.values()
+            for read in run.list_reads_after_update(seen.operations.values(), self._algorithm.client.reads)
+        ]
+        if later_reads and not any(read.completed for read in later_reads):
+            return run.READ_AFTER_UPDATE
+        return None
 
     def _initial_state(self) -> GlobalState:
         """Start all nodes and clients, run them for `warmup_seconds`, and return the resulting state."""

@@ -80,6 +80,46 @@ def test_exhaustive_search_says_that_it_grades_no_exercise(simulate, script, exi
     assert "does not grade" in result.stderr
 
 
+@pytest.mark.parametrize(
+    "options",
+    [
+        ["--script=n1:read,n1:write,n1:read"],
+        ["--search=5", "--delay=2"],
+        ["--complete", "--script=n1:write/n1:read"],
+    ],
+    ids=["run", "search", "complete"],
+)
+def test_check_is_inconclusive_if_only_the_initial_value_can_be_read(simulate, options):
+    code = PRIMARY.replace(READ, f'{READ} and await self.ask("n0", Get())')
+
+    assert simulate(code, *options).exit_code == 2
+    assert simulate(PRIMARY, *options).exit_code == 0
+
+
+@pytest.mark.parametrize("options", [[], ["--complete"]])
+def test_script_need_not_read_after_its_write(simulate, options):
+    assert simulate(PRIMARY, "--script=n1:read,n1:write", *options).exit_code == 0
+
+
+@pytest.mark.parametrize("options", [[], ["--search=2", "--delay=2"], ["--complete", "--script=n1:read"]])
+@pytest.mark.parametrize("call", ["time.sleep", "sleep"])
+def test_blocking_sleep_is_skipped_with_a_warning(simulate, call, options):
+    code = PRIMARY.replace(READ, f"{call}(3600); {READ}") + "import time\nfrom time import sleep\n"
+    result = simulate(code, *options)
+
+    assert result.exit_code == 0
+    assert result.output.count("line 14:") == result.output.count("self.sleep") == 1
+
+
+@pytest.mark.slow
+def test_grade_includes_the_warning(tmp_path):
+    (tmp_path / "mine.py").write_text(PRIMARY.replace('"n1", Get', '"n0", Get'))
+    result = CliRunner().invoke(commands, ["grade", str(tmp_path), "--exercise=copies"])
+
+    assert result.stdout.split()[:2] == ["mine.py", "wrong"]
+    assert result.stdout.count("line 14:") == result.stdout.count("'n0'") == 1
+
+
 @pytest.mark.parametrize("role", ["reader", "writer"])
 def test_operation_that_nobody_tries_need_not_succeed(simulate, role):
     assert simulate(PRIMARY, "--roles", role).exit_code == 0
