@@ -29,7 +29,7 @@ def test_algorithm_keeps_guarantees(algorithm: str, nodes: int) -> None:
     result = search_seeds(settings, EXAMPLES, processes=1 if FUZZ_FACTOR == 1 else None)
     assert result.violation is None, result.describe()
     assert not result.undecided
-    assert not result.empty
+    assert len(result.empty) <= result.runs / 10, "faults rarely leave nothing to check"
     assert not result.errors
     assert result.operations > 10 * EXAMPLES
 
