@@ -10,6 +10,7 @@ import { element, setChildren, setText } from "./format.js";
  * @property {string} state
  * @property {string | null} id
  * @property {string} [load]
+ * @property {number} [weight]
  * @property {string | null} [condition]
  */
 
@@ -21,12 +22,12 @@ const RESULT_NAMES = { p: "passed", u: "not ready", m: "missed", d: "went down" 
  * @param {HTMLElement} badge
  * @param {Replica} replica
  */
-export function showBadge(badge, { state, load, condition }) {
+export function showBadge(badge, { state, load, condition, weight }) {
   const isLoaded = state === "up" && (load === "busy" || load === "overloaded");
   const word = condition ?? (isLoaded ? load : state);
 
   if (badge.dataset.state !== word) badge.dataset.state = word;
-  setText(badge, word);
+  setText(badge, word === "up" && weight === 0 ? "weight 0" : word);
   return word;
 }
 
