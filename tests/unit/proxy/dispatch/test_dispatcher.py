@@ -368,10 +368,10 @@ async def test_disconnect_frees_queue_slot() -> None:
 async def test_reports_outcomes_to_upstream() -> None:
     one, refused = make_upstream(1), []
     one.on_refusal = lambda: refused.append(1)
-    for error in (UpstreamRefusedError, UpstreamTimeoutError, UpstreamError):
+    for error in (UpstreamRefusedError, UpstreamConnectTimeoutError, UpstreamTimeoutError, UpstreamError):
         with pytest.raises(UpstreamError):
             await dispatch_with_outcomes(FakePublisher(one), error, may_repeat=lambda error: False)
-    assert (len(refused), one.consecutive_failures) == (1, 2)
+    assert (len(refused), one.consecutive_failures) == (1, 3)
 
 
 @scenario
