@@ -6,6 +6,7 @@ kernel. This module therefore has its own numbers, and lets the kernel decide.
 
 import errno
 import fcntl
+import math
 import os
 import socket
 import struct
@@ -28,6 +29,10 @@ _OPTION_NUMBERS: dict[TcpOption, int] = (
 
 _SOCKET_TYPE: Final[Any] = socket.SocketType
 """Its subclass `socket.socket` is several times slower to create."""
+
+_TCP_INFO: Final = 11
+_ROUND_TRIP_FIELD: Final = struct.Struct("68xI")
+"""Linux's `struct tcp_info` up to `tcpi_rtt`, which is in microseconds."""
 
 _UNIX: Final = int(socket.AF_UNIX)
 _STREAM: Final = int(socket.SOCK_STREAM)
@@ -97,6 +102,19 @@ def start_connecting(sock: socket.SocketType, address: Any) -> bool:
     if code and code not in (errno.EINPROGRESS, errno.EALREADY):
         raise OSError(code, os.strerror(code))
     return not code
+
+
+def get_round_trip(sock: socket.SocketType) -> float:
+    """Return a connection's round trip in seconds as the kernel has measured it, or infinity if unknown."""
+    if not _IS_LINUX:
+        return math.inf
+
+    try:
+        info = sock.getsockopt(socket.IPPROTO_TCP, _TCP_INFO, _ROUND_TRIP_FIELD.size)
+        microseconds: int = _ROUND_TRIP_FIELD.unpack(info)[0]
+    except (OSError, struct.error):
+        return math.inf
+    return microseconds / 1e6 if microseconds else math.inf
 
 
 def set_reset_on_close(sock: socket.SocketType, is_enabled: bool) -> None:

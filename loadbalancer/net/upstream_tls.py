@@ -2,7 +2,6 @@
 
 import asyncio
 import errno
-import os
 import socket
 import ssl
 from contextlib import suppress
@@ -10,9 +9,9 @@ from functools import lru_cache
 from typing import Any
 
 from loadbalancer.net.client_identity import pack_address
+from loadbalancer.net.handshake_queue import DISTANT_PACE, HandshakeQueue
 from loadbalancer.net.hostnames import is_ip_address
 from loadbalancer.net.poller import get_poller
-from loadbalancer.net.sockets import make_stream_socket, start_connecting
 from loadbalancer.net.tcp_transport import TcpTransport
 from loadbalancer.net.tls_transport import TlsTransport
 from loadbalancer.routing.origin import Origin
@@ -33,6 +32,7 @@ async def connect(
     *,
     http2: bool = False,
     previous: ssl.SSLObject | None = None,
+    queue: HandshakeQueue | None = None,
 ) -> Any:
     """Connect an asyncio protocol to a server, and return its transport. The caller sets the timeout.
 
@@ -40,17 +40,18 @@ async def connect(
         origin: The TLS settings of an external server, or None for a replica of our own.
         http2: Whether TLS negotiates HTTP/2 instead of HTTP/1.1.
         previous: An earlier TLS connection to the same server, whose session is resumed if the server agrees.
+        queue: Paces the TCP handshakes with this server.
 
     Raises:
         OSError: The connection failed. A failed handshake raises the subclass `ssl.SSLError`.
     """
     if origin is None or not origin.tls_name:
-        return await _connect_tcp(protocol, host, port)
+        return await _connect_tcp(protocol, host, port, queue)
     context = _get_context(origin.ca, http2)
     # The session is read only now, because TLS 1.3 sends its tickets after the handshake.
     session = previous.session if previous is not None and previous.context is context else None
     tls: Any = TlsTransport(context, protocol, SHUTDOWN_TIMEOUT_SECONDS, origin.tls_name, session)
-    await _connect_tcp(tls, host, port)
+    await _connect_tcp(tls, host, port, queue)
     try:
         error = await tls.handshake_ended
     except asyncio.CancelledError:
@@ -61,35 +62,19 @@ async def connect(
     if session is None:
         raise error
     # Some servers fail the handshake instead of declining the session.
-    return await connect(protocol, host, port, origin, http2=http2)
+    return await connect(protocol, host, port, origin, http2=http2, queue=queue)
 
 
-async def connect_address(protocol: Any, family: int, address: Any) -> TcpTransport:
+async def connect_address(
+    protocol: Any, family: int, address: Any, queue: HandshakeQueue | None = None
+) -> TcpTransport:
     """Connect an asyncio protocol to a resolved address or a Unix socket, without TLS."""
-    sock = make_stream_socket(family)
-    try:
-        is_connected = start_connecting(sock, address)
-        if not is_connected:
-            await _finish_connecting(sock)
-    except BaseException:
-        sock.close()
-        raise
-    transport = TcpTransport(get_poller(), sock, protocol, is_connected)
+    queue = queue or HandshakeQueue(DISTANT_PACE)
+    sock, is_immediate = await queue.connect(family, address)
+
+    transport = TcpTransport(get_poller(), sock, protocol, is_immediate)
     transport.start()
     return transport
-
-
-async def _finish_connecting(sock: socket.SocketType) -> None:
-    """Wait for the handshake that `start_connecting` has begun. Raise `OSError` if it fails."""
-    loop = asyncio.get_running_loop()
-    writable = asyncio.Event()
-    loop.add_writer(sock.fileno(), writable.set)
-    try:
-        await writable.wait()
-    finally:
-        loop.remove_writer(sock.fileno())
-    if code := sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
-        raise OSError(code, os.strerror(code))
 
 
 async def _resolve(host: str, port: int) -> list[tuple[int, Any]]:
@@ -100,15 +85,15 @@ async def _resolve(host: str, port: int) -> list[tuple[int, Any]]:
     return [(family, address) for family, _, _, _, address in found]
 
 
-async def _connect_tcp(protocol: Any, host: str, port: int) -> TcpTransport:
+async def _connect_tcp(protocol: Any, host: str, port: int, queue: HandshakeQueue | None) -> TcpTransport:
     """Try the addresses of a host in order. If all fail, raise the error of the first, preferred one."""
     first, *others = await _resolve(host, port)
     try:
-        return await connect_address(protocol, *first)
+        return await connect_address(protocol, *first, queue)
     except OSError as error:
         for other in others:
             with suppress(OSError):
-                return await connect_address(protocol, *other)
+                return await connect_address(protocol, *other, queue)
         # EADDRNOTAVAIL means a lack of local ports, which is temporary, or of a local address, which is not.
         if error.errno in (errno.ENETUNREACH, errno.EAFNOSUPPORT) or (
             error.errno == errno.EADDRNOTAVAIL and _lacks_source_address(host, port)

@@ -55,14 +55,19 @@ class ConnectAttempts:
         name: The replica's name, used in messages.
         timeout: The maximum seconds for an attempt.
         on_ended: Called with the outcome of every attempt, and with whether the attempt has been abandoned.
+        max_extension: The most seconds that `restart_timeouts` may add to an attempt.
     """
 
-    def __init__(self, name: str, timeout: float, on_ended: Callable[[object, bool], None]) -> None:
+    def __init__(
+        self, name: str, timeout: float, on_ended: Callable[[object, bool], None], max_extension: float = 0.0
+    ) -> None:
         self.pending: dict[asyncio.Task[Any], ConnectAttempt] = {}
         """The attempts by their tasks, in the order of their deadlines."""
         self._name = name
         self._timeout = timeout
         self._on_ended = on_ended
+        self._max_extension = max_extension
+        self._restarted_deadline = 0.0
         self._has_timer = False
 
     def start(self, opening: Coroutine[Any, Any, Any], on_outcome: OutcomeCallback) -> ConnectAttempt:
@@ -75,6 +80,10 @@ class ConnectAttempts:
         if not self._has_timer:
             self._set_timer(attempt.deadline)
         return attempt
+
+    def restart_timeouts(self) -> None:
+        """Count the timeouts from now, because the attempts wait for a replica that is making progress."""
+        self._restarted_deadline = asyncio.get_running_loop().time() + self._timeout
 
     def fail_all(self, error: LoadBalancerError) -> None:
         for attempt in self.pending.values():
@@ -115,7 +124,9 @@ class ConnectAttempts:
         self._has_timer = False
         message = f"{self._name} did not accept the connection within {self._timeout:g} s"
         for attempt in self.pending.values():
-            if attempt.deadline > now:
-                self._set_timer(attempt.deadline)
+            extended = min(self._restarted_deadline, attempt.deadline + self._max_extension)
+            deadline = max(attempt.deadline, extended)
+            if deadline > now:
+                self._set_timer(deadline)
                 return
             attempt.fail(UpstreamConnectTimeoutError(message))
