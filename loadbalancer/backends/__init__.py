@@ -9,5 +9,6 @@ The shared modules, in reading order:
 - `fleet_parts`: what `loadbalancer destroy` removes.
 - `replica_env`: the environment variables that identify a replica.
 - `output_logger`: copies the output of a replica to the load balancer's log.
+- `read_pacing`: decides how long that output collects between two reads.
 - `procfs`: reads process and socket information from /proc.
 """

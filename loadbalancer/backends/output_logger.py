@@ -6,6 +6,8 @@ from collections.abc import Sequence
 import structlog
 
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.backends.read_pacing import MAX_PAUSE_SECONDS
+from loadbalancer.telemetry.logs import log_lines
 
 LOG_BURST_LINES, LOG_LINES_PER_SECOND = 1000, 300
 """The rate limit for logging each replica's output: burst size and sustained rate."""
@@ -31,11 +33,16 @@ class LineRateLimiter:
         self._rate = rate
         self._updated_at = 0.0
 
-    def acquire(self, requested: int, now: float) -> int:
-        """Take up to `requested` tokens, one for each line, and return how many were taken. `now` is the
-        current time in seconds.
+    def acquire(self, requested: int, now: float, pause: float = 0.0) -> int:
+        """Take up to `requested` tokens, one for each line, and return how many were taken.
+
+        Args:
+            now: The current time in seconds.
+            pause: For how many seconds the lines were left to collect. The tokens of that time count even if
+                the bucket was full, so a pause costs no line.
         """
-        self._tokens = min(self._burst, self._tokens + (now - self._updated_at) * self._rate)
+        capacity = self._burst + pause * self._rate
+        self._tokens = min(capacity, self._tokens + (now - self._updated_at) * self._rate)
         self._updated_at = now
         granted = min(requested, int(self._tokens))
         self._tokens -= granted
@@ -58,13 +65,11 @@ class OutputLogger:
             heartbeats: The access log lines of heartbeats, which only the level `debug` shows.
             dropped: The number of lines that the caller has already dropped.
         """
-        for line in heartbeats:
-            log.debug("output", code=LogCode.REPLICA_OUTPUT, replica=self._hostname, line=line)
+        log_lines(log.debug, "output", heartbeats, code=LogCode.REPLICA_OUTPUT, replica=self._hostname)
 
         loop = asyncio.get_running_loop()
-        logged = self._limiter.acquire(len(lines), loop.time())
-        for line in lines[:logged]:
-            log.info("output", code=LogCode.REPLICA_OUTPUT, replica=self._hostname, line=line)
+        logged = self._limiter.acquire(len(lines), loop.time(), MAX_PAUSE_SECONDS)
+        log_lines(log.info, "output", lines[:logged], code=LogCode.REPLICA_OUTPUT, replica=self._hostname)
 
         dropped += len(lines) - logged
         if dropped and not self._dropped_lines:

@@ -49,11 +49,18 @@ class LineWriter:
             # Poll first, because another process may have made the descriptor non-blocking.
             if not self._poller.poll(None if get_timeout is None else max(0.0, get_timeout()) * 1000):
                 raise TimeoutError("the reader is not consuming the output")
-            # A writable pipe accepts PIPE_BUF bytes without blocking (POSIX, poll and write).
-            chunk = self.unwritten if self.is_regular else self.unwritten[: select.PIPE_BUF]
+            chunk = self.unwritten if self.is_regular else _cut_for_pipe(self.unwritten)
             size = os.write(self.fd, chunk)
             self._has_partial_line = not chunk.endswith(b"\n", 0, size)
             self.unwritten = self.unwritten[size:]
+
+
+def _cut_for_pipe(lines: bytes) -> bytes:
+    """Return as much as a writable pipe accepts without blocking (POSIX, poll and write). The part ends with
+    a whole line if it can, because another process may write next.
+    """
+    end = lines.rfind(b"\n", 0, select.PIPE_BUF) + 1
+    return lines[: end or select.PIPE_BUF]
 
 
 def _ends_with_partial_line(fd: int) -> bool:

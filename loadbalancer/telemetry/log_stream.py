@@ -41,15 +41,20 @@ class LogStream:
         self._thread = WriterThread("log")
 
     def write(self, text: str) -> None:
-        """Queue complete lines for writing, or drop them if the buffer is full."""
+        """Queue complete lines for writing, and drop those that do not fit into the buffer."""
         data = text.encode(self._encoding, "backslashreplace")
         with self._lock:
-            if self._buffered_bytes + len(data) > MAX_BUFFERED_BYTES:
-                self._dropped, self._drop_reason = self._dropped + 1, "the reader is not consuming the output"
+            room = MAX_BUFFERED_BYTES - self._buffered_bytes
+            if len(data) > room:
+                end = data.rfind(b"\n", 0, room) + 1
+                self._dropped += data.count(b"\n", end)
+                self._drop_reason = "the reader is not consuming the output"
                 self._cause = DropCause.BUFFER_FULL
-                return
+                data = data[:end]
             self._buffered_bytes += len(data)
-        self._thread.submit(self._write, data)
+
+        if data:
+            self._thread.submit(self._write, data)
 
     def flush(self) -> None:
         """Do nothing, because logging must not block."""
@@ -72,7 +77,8 @@ class LogStream:
         with self._lock:
             self._buffered_bytes -= len(data)
             if failure:
-                self._dropped, self._drop_reason = self._dropped + 1, failure
+                self._dropped += data[-len(self._file.unwritten) :].count(b"\n")
+                self._drop_reason = failure
                 self._cause = DropCause.WRITE_FAILED
                 return
             if self._buffered_bytes > MAX_BUFFERED_BYTES // 2:

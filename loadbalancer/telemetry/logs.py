@@ -3,8 +3,10 @@
 import logging
 import os
 import sys
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from json.encoder import encode_basestring_ascii
 from typing import Literal, TextIO, cast
 
 import structlog
@@ -12,6 +14,7 @@ from structlog.typing import EventDict
 
 from loadbalancer.telemetry.log_stream import get_stderr_stream
 from loadbalancer.telemetry.text_log import TextStyle, format_record
+from loadbalancer.util.printable import make_printable
 
 TRACEBACK_TRANSFORMER = structlog.tracebacks.ExceptionDictTransformer(show_locals=False)
 """Renders tracebacks without local variables, which may contain a private key, a header or a token."""
@@ -23,6 +26,15 @@ somebody who tries the samples is watching its log.
 
 COMPOSE_COLUMNS = 100 - len("postgresql-1  | ")
 """What remains of a terminal of 100 columns beside the longest prefix that Compose adds for the samples."""
+
+_LINE_PLACEHOLDER = "<the line>"
+
+
+@dataclass(frozen=True, slots=True)
+class _LineBatch:
+    """A value of the field `line` that stands for one record for each of `lines`."""
+
+    lines: Sequence[str]
 
 
 class _Renderer:
@@ -38,6 +50,17 @@ class _Renderer:
         self._render_json = structlog.processors.JSONRenderer()
 
     def __call__(self, logger: object, method: str, record: EventDict) -> str | bytes:
+        batch = record.get("line")
+        if not isinstance(batch, _LineBatch):
+            return self._render(logger, method, record)
+
+        # The records differ only in their line, so everything around it is rendered once.
+        template = str(self._render(logger, method, {**record, "line": _LINE_PLACEHOLDER}))
+        escape = encode_basestring_ascii if self.text_style is None else make_printable
+        start, _, end = template.partition(escape(_LINE_PLACEHOLDER))
+        return start + f"{end}\n{start}".join(map(escape, batch.lines)) + end
+
+    def _render(self, logger: object, method: str, record: EventDict) -> str | bytes:
         style = self.text_style
         if style is None:
             return self._render_json(logger, method, self._expand_exception(logger, method, record))
@@ -97,6 +120,17 @@ def configure(log_format: Literal["auto", "text", "json"], level: str, *, runs_s
         )
     )
     logging.basicConfig(handlers=[handler], level=max(level_number, logging.WARNING), force=True)
+
+
+def log_lines(log_method: Callable[..., object], event: str, lines: Sequence[str], **fields: object) -> None:
+    """Log a record with the field `line` for each line of a program's output, at about the cost of one."""
+    if len(lines) > 1 and _renderer in structlog.get_config()["processors"]:
+        log_method(event, **fields, line=_LineBatch(lines))
+        return
+
+    # A program that embeds the load balancer may have its own renderer, which knows no batches.
+    for line in lines:
+        log_method(event, **fields, line=line)
 
 
 def is_text_for_samples() -> bool:

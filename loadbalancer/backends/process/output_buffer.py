@@ -8,11 +8,11 @@ import asyncio
 from bisect import bisect_left
 from collections import deque
 from collections.abc import AsyncIterator
-from itertools import islice
+from itertools import islice, repeat
 
 from loadbalancer.fleet.model.instance import Lines, OutputSource
 
-MAX_LINES, MAX_BYTES = 1024, 2**20
+MAX_LINES, MAX_BYTES = 2048, 2**20
 """The buffer's capacity, in lines and in characters. The largest batch must fit, with the line that marks the
 gap before it.
 """
@@ -34,10 +34,17 @@ class OutputBuffer:
         self._clock = asyncio.get_running_loop().time
 
     def append(self, line: str) -> None:
-        self._lines.append(line)
-        self._times.append(self._clock())
-        self._next_index += 1
-        self._size += len(line)
+        self.extend([line])
+
+    def extend(self, lines: Lines) -> None:
+        if not lines:
+            return
+
+        self._lines.extend(lines)
+        self._times.extend(repeat(self._clock(), len(lines)))
+        self._next_index += len(lines)
+        self._size += sum(map(len, lines))
+
         while len(self._lines) > MAX_LINES or self._size > MAX_BYTES:
             self._size -= len(self._lines.popleft())
             self._times.popleft()
@@ -67,7 +74,7 @@ class OutputBuffer:
         position = max(self._next_index - tail, self._first_index)
         while True:
             dropped = self._first_index - position
-            lines = list(islice(self._lines, max(-dropped, 0), None))
+            lines = list(islice(reversed(self._lines), self._next_index - position))[::-1]
             position = self._next_index
             if dropped > 0:
                 lines.insert(0, f"(at least {dropped} lines dropped: they were not read in time)")

@@ -32,8 +32,17 @@ class HeartbeatLogFilter:
         to a heartbeat.
         """
 
+    def are_all_regular(self, lines: Lines) -> bool:
+        """Return True if `partition` would certainly return the lines as they are. This is much cheaper."""
+        text = "\n".join(lines)
+        may_be_heartbeat = USER_AGENT in text or (self._path and self._path in text)
+        return not (self._pending or may_be_heartbeat or _ERROR_PREAMBLE.search(text))
+
     def partition(self, lines: Lines) -> tuple[Lines, Lines]:
         """Split the next lines of the output, and return them as (regular lines, heartbeat lines)."""
+        if self.are_all_regular(lines):
+            return lines, []
+
         regular: list[str] = []
         heartbeats: list[str] = []
         for line in lines:

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
+from functools import cached_property
 
 from loadbalancer.fleet.model.output_feed import NANOSECONDS_PER_SECOND, TimedLine
 from loadbalancer.util.clock_and_random import to_datetime
@@ -36,7 +37,7 @@ class OutputOrigin:
     instance: str
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Chunk:
     """Consecutive lines of one instance. There is at least one."""
 
@@ -44,7 +45,7 @@ class Chunk:
     lines: Sequence[TimedLine]
     kind: OutputKind = OutputKind.REGULAR
 
-    @property
+    @cached_property
     def size(self) -> int:
         """The approximate size in bytes."""
         return CHUNK_OVERHEAD + sum(len(line.text) + LINE_OVERHEAD for line in self.lines)

@@ -45,6 +45,9 @@ EVENT_PREFIX = '{"event": '
 CLOSE_TIMEOUT_SECONDS = 0.2
 """How long `close` waits for the lines that a backend has already read."""
 
+_Run = tuple[OutputKind, Sequence[TimedLine]]
+"""Consecutive lines of one kind."""
+
 
 class BufferedFeed:
     """An `OutputFeed` for a backend that has only an `OutputSource`. A line's time is that of its arrival."""
@@ -173,32 +176,47 @@ class _LineClassifier:
         )
         self._last_time = 0
 
-    def classify(self, lines: Iterable[TimedLine]) -> Iterator[tuple[OutputKind, TimedLine]]:
-        for line in lines:
-            self._last_time = line.time
-            regular, heartbeats = self._filter.partition([line.text]) if self._filter else ([line.text], ())
-            for text in regular:
-                yield self._kind, TimedLine(line.time, text)
-            for text in heartbeats:
-                yield OutputKind.HEARTBEAT, TimedLine(line.time, text)
+    def classify(self, lines: Sequence[TimedLine]) -> Iterator[_Run]:
+        """Yield the lines in their order, in runs of one kind."""
+        if not lines:
+            return
+        self._last_time = lines[-1].time
 
-    def finish(self) -> list[tuple[OutputKind, TimedLine]]:
+        if self._filter is None or self._filter.are_all_regular([line.text for line in lines]):
+            yield self._kind, lines
+        elif len(lines) > 1:
+            # Heartbeats are rare among many lines, so halving finds them with few checks.
+            middle = len(lines) // 2
+            yield from self.classify(lines[:middle])
+            yield from self.classify(lines[middle:])
+        else:
+            yield from self._classify_line(self._filter, lines[0])
+
+    def finish(self) -> list[_Run]:
         """Return the last line if the filter has held it back. An empty line makes the filter release it."""
         return [*self.classify([TimedLine(self._last_time, "")])][:-1]
 
+    def _classify_line(self, heartbeat_filter: HeartbeatLogFilter, line: TimedLine) -> Iterator[_Run]:
+        regular, heartbeats = heartbeat_filter.partition([line.text])
+        for text in regular:
+            yield self._kind, [TimedLine(line.time, text)]
+        for text in heartbeats:
+            yield OutputKind.HEARTBEAT, [TimedLine(line.time, text)]
 
-def _group(origin: OutputOrigin, lines: Iterable[tuple[OutputKind, TimedLine]]) -> Iterator[Chunk]:
+
+def _group(origin: OutputOrigin, runs: Iterable[_Run]) -> Iterator[Chunk]:
     """Join consecutive lines of one kind into chunks."""
     collected: list[TimedLine] = []
     collected_kind = OutputKind.REGULAR
     size = 0
-    for kind, line in lines:
-        if collected and (kind is not collected_kind or size >= MAX_CHUNK_BYTES):
-            yield Chunk(origin, collected, collected_kind)
-            collected = []
-            size = 0
-        collected.append(line)
-        collected_kind = kind
-        size += len(line.text) + LINE_OVERHEAD
+    for kind, lines in runs:
+        for line in lines:
+            if collected and (kind is not collected_kind or size >= MAX_CHUNK_BYTES):
+                yield Chunk(origin, collected, collected_kind)
+                collected = []
+                size = 0
+            collected.append(line)
+            collected_kind = kind
+            size += len(line.text) + LINE_OVERHEAD
     if collected:
         yield Chunk(origin, collected, collected_kind)

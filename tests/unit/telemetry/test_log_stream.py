@@ -122,3 +122,13 @@ def test_reports_dropped_lines_on_close(
             stream.write("any line\n")
         stream.close()
     assert told == [(3, DropCause.WRITE_FAILED, "No space left on device")]
+
+
+def test_batch_loses_only_the_lines_that_do_not_fit(pipe, told, monkeypatch) -> None:
+    stream, reader = pipe
+    monkeypatch.setattr(log_stream, "MAX_BUFFERED_BYTES", 12)
+    stream.write("line\n" * 5)
+
+    assert reader.read(100) == b"line\n" * 2
+    stream.close()
+    assert [lines for lines, _, _ in told] == [3]
