@@ -79,7 +79,9 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument(
         "--connections", type=int, nargs="+", default=[64, 1000], help="connection counts to test"
     )
-    parser.add_argument("--many", type=int, default=10_000, help="number of connections for the 'memory' row")
+    parser.add_argument(
+        "--many", type=int, default=10_000, help="connections for the 'memory' and 'burst' rows"
+    )
     parser.add_argument("--clients", type=int, default=1_000, help="number of clients for the 'crowd' row")
     parser.add_argument("--kills", type=int, default=30, help="number of kills for the 'kills' row")
     parser.add_argument("--body", type=int, default=1024, help="body size in MiB for the 'bodies' row")

@@ -1,6 +1,7 @@
 """Starts the load balancers that the benchmark compares (called peers), each in front of the same replicas.
 
-All peers are pinned to one CPU core. The replicas and the load generator are pinned to another.
+All peers are pinned to one CPU core. The replicas and the load generator are pinned to another. Where the
+replicas are the subject, `running_alone` gives a peer its own, and pins nothing.
 """
 
 import contextlib
@@ -13,6 +14,7 @@ import socket
 import ssl
 import subprocess
 import sys
+import tempfile
 import time
 import urllib.request
 import zlib
@@ -353,6 +355,72 @@ def running_peers(
         yield [peer for peer in peers if peer.name in wanted]
 
 
+def list_peers(builds: Mapping[str, Path]) -> dict[str, Path | None]:
+    """Return the names of the available load balancers, each with the folder of its build if it has one."""
+    peers: dict[str, Path | None] = {FAST_LANE_NAME: None}
+    if COMPILED_FOLDER.is_dir():
+        peers[COMPILED_NAME] = COMPILED_FOLDER
+
+    peers |= {**builds, NGINX_NAME: None}
+    if shutil.which("haproxy"):
+        peers[HAPROXY_NAME] = None
+    return peers
+
+
+@contextlib.contextmanager
+def running_alone(
+    name: str, folder: Path | None, replica: Sequence[str] = (), *, image: str = "", haproxy_limit: int = 0
+) -> Iterator[ComparedProxy]:
+    """Run one load balancer of `list_peers` with its own replicas, for the duration of a `with` block.
+
+    Args:
+        replica: The command of a replica, which reads PORT from its environment and serves `/home`.
+        image: The image of a replica, in place of the command. Only this project can run it.
+        haproxy_limit: HAProxy's `maxconn` for each replica, or 0 for no limit.
+    """
+    with contextlib.ExitStack() as stack:
+        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        directory.chmod(0o755)
+
+        def start(port: int, argv: Sequence[str], **variables: str) -> ComparedProxy:
+            output = stack.enter_context((directory / f"{port}.log").open("wb"))
+            env = {**os.environ, "XDG_STATE_HOME": str(directory), **variables}
+
+            # Linux shares the CPU among sessions first, and each of our replicas has its own.
+            process = subprocess.Popen(argv, stdout=output, stderr=output, env=env, start_new_session=True)
+            stack.callback(_stop_peer, name, process)
+
+            peer = ComparedProxy(name, port, process.pid)
+            _wait_until_responding(peer, process, Path(output.name), "/home")
+            return peer
+
+        if name not in (NGINX_NAME, HAPROXY_NAME):
+            port = _find_free_port()
+            argv = [sys.executable, "-P", "-m", "loadbalancer", "serve", "--host=127.0.0.1", f"--port={port}"]
+            argv += [f"--fleet=bench-{port}", f"--backend={'docker' if image else 'process'}"]
+            argv += [f"--image={image}" if image else f"--command={shlex.join(replica)}"]
+
+            peer = start(port, argv, PYTHONPATH=str(folder.resolve()) if folder else "")
+            _wait_for_replica_addresses(peer)
+            yield peer
+            return
+
+        setup = ComparisonSetup(max_concurrency=haproxy_limit)
+        addresses = []
+        for _ in range(setup.replicas):
+            port = _find_free_port()
+            start(port, replica, HOST="127.0.0.1", PORT=str(port), SERVER_ID=str(port))
+            addresses.append(f"127.0.0.1:{port}")
+
+        port = _find_free_port()
+        if name == NGINX_NAME:
+            config = _write_nginx_config(directory, port, addresses, setup, None)
+            yield start(port, ["nginx", "-e", "/dev/null", "-c", str(config)])
+        else:
+            config = _write_haproxy_config(directory, port, addresses, setup, None)
+            yield start(port, ["haproxy", "-f", str(config)])
+
+
 def _stop_peer(name: str, process: "subprocess.Popen[bytes]") -> None:
     process.terminate()
     try:
@@ -475,7 +543,7 @@ def _write_haproxy_config(
             features=HAPROXY_TRUSTED_PROXIES * setup.trusts_proxies
             + HAPROXY_RATE_LIMIT * setup.limits_rate
             + HAPROXY_GZIP * setup.compresses,
-            connections=_haproxy_connection_limit(),
+            connections=get_haproxy_connection_limit(),
             balance=by_cookie if setup.cookie else "balance random",
             log=HAPROXY_LOG if setup.access_log else "",
             tls=f"ssl crt {certificate} alpn h2,http/1.1" if certificate else "",
@@ -495,7 +563,7 @@ def _write_certificate(directory: Path) -> Path:
     return file
 
 
-def _haproxy_connection_limit() -> int:
+def get_haproxy_connection_limit() -> int:
     """Return the `maxconn` value that fits the open file limit, up to 10,000. HAProxy needs two file
     descriptors per connection, and 200 for itself.
     """
@@ -509,11 +577,13 @@ def _get(peer: ComparedProxy, path: str) -> bytes:
         return body
 
 
-def _wait_until_responding(peer: ComparedProxy, process: "subprocess.Popen[bytes]", log: Path) -> None:
+def _wait_until_responding(
+    peer: ComparedProxy, process: "subprocess.Popen[bytes]", log: Path, path: str = PROBE_PATH
+) -> None:
     deadline = time.monotonic() + START_TIMEOUT_SECONDS
     while True:
         try:
-            _get(peer, PROBE_PATH)
+            _get(peer, path)
             return
         except OSError as error:
             if time.monotonic() > deadline or process.poll() is not None:

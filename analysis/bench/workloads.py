@@ -20,8 +20,10 @@ from analysis.bench import (
     instructions,
     large_deployments,
     latency_memory_bodies,
+    logging_replicas,
     operational_costs,
     replica_kills,
+    request_burst,
     summary,
     traffic,
     unread_downloads,
@@ -33,6 +35,7 @@ from analysis.bench.compared_proxies import (
     HAPROXY_NAME,
     NGINX_NAME,
     ComparisonSetup,
+    list_peers,
     running_peers,
 )
 from analysis.bench.turns import PAUSE_SECONDS, GeneratorTimeoutError
@@ -89,7 +92,7 @@ class BenchmarkOptions:
         runs: The number of runs per load balancer. The load balancers take turns.
         seconds: The duration of each run.
         connections: The connection counts to test.
-        many: The number of connections for the `memory` workload.
+        many: The number of connections for the `memory` and `burst` workloads.
         clients: The number of clients for the `crowd` workload.
         kills: The number of replicas to kill in the `kills` workload.
         body: The body size for the `bodies` workload, in MiB.
@@ -489,6 +492,12 @@ ROWS: dict[str, BenchmarkWorkload] = {
         (DOWNLOAD_CONNECTIONS,),
     ),
     "crowd": _measure_connection_burst,
+    "burst": lambda options: request_burst.measure_bursts(
+        list_peers(options.builds), options.many, options.runs, options.log
+    ),
+    "logging": lambda options: logging_replicas.measure_logging(
+        list_peers(options.builds), options.runs, options.log
+    ),
     "tail": _measure_tail_latency,
     "tls": ThroughputWorkload(
         "HTTP/1.1 over TLS; each request has a different path and query (h2load).",
