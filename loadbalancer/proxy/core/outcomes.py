@@ -20,6 +20,7 @@ from typing import Final
 from loadbalancer.errors import (
     UpstreamBusyError,
     UpstreamClosedError,
+    UpstreamConnectTimeoutError,
     UpstreamError,
     UpstreamOvertakenError,
     UpstreamProtocolError,
@@ -66,7 +67,7 @@ RATE_LIMITED: Final = Outcome(PenaltyCause.RATE_LIMITS, success=True)
 """A 429. It may be the client's fault, but a replica that sheds its load this way must not look idle."""
 
 FAILED: Final = Outcome(PenaltyCause.FAILURES, failure=True)
-"""A 5xx, a connection that the replica closes without a response, or a response that breaks off."""
+"""A 5xx, a connect timeout, a connection that closes without a response, or a response that breaks off."""
 
 FAILED_LATE: Final = Outcome(PenaltyCause.FAILURES, failure=True, unanswered=True)
 """A 5xx after a second or more, as from an application that has waited in vain for its database."""
@@ -75,7 +76,7 @@ MALFORMED: Final = Outcome(PenaltyCause.FAILURES)
 """An invalid response. A client may be able to provoke one, so it leads to no ejection."""
 
 REFUSED: Final = Outcome(PenaltyCause.FAILURES, refusal=True)
-"""The replica has not accepted the connection."""
+"""The replica has refused the connection."""
 
 TIMED_OUT: Final = Outcome(PenaltyCause.UNANSWERED, failure=True, unanswered=True, overdue=True)
 """No response has begun within `response-timeout`."""
@@ -148,6 +149,8 @@ def _classify_error(error: UpstreamError, has_failed_before: bool, is_responding
         return IGNORED
     if isinstance(error, UpstreamClosedError) and has_failed_before:
         return IGNORED
+    if isinstance(error, UpstreamConnectTimeoutError):
+        return FAILED  # The replica may be listening, with a full backlog.
     if isinstance(error, UpstreamRefusedError):
         return REFUSED
     if isinstance(error, UpstreamProtocolError):
