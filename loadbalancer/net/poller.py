@@ -40,6 +40,10 @@ class Poller:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, *, uses_epoll: bool) -> None:
         self.loop = loop
+        self.latest_events = 0
+        """How many sockets were ready when epoll was last asked."""
+        self.total_events = 0
+        """The sum of all values of `latest_events` so far."""
         self._uses_epoll = uses_epoll
         self._epoll: Any = None
         """Opened with the first socket, because a simulated event loop cannot watch it."""
@@ -108,6 +112,9 @@ class Poller:
         watchers = self._watchers
         # Timeouts assume that one iteration reads from every socket that has data.
         ready: list[tuple[int, int]] = self._epoll.poll(0, len(watchers) + 1)
+        self.latest_events = len(ready)
+        self.total_events += len(ready)
+
         self._is_dispatching = True
         try:
             for fd, events in ready:

@@ -11,5 +11,6 @@ The modules, in reading order:
 - `unsent_limit`: lets the kernel queue more of a large file.
 - `spool`: holds a body in memory and on disk, between a fast and a slow peer.
 - `batching`: batches reads and writes within an event loop iteration.
+- `burst_queue`: spreads the first requests of many connections over several iterations.
 - `http2_transport`: the write path shared by downstream and upstream HTTP/2 connections.
 """
