@@ -107,6 +107,7 @@ class HeartbeatSender:
 
         return Reason(
             f"the heartbeat timed out with {in_flight} requests in flight "
-            "(if that is an overload, add replicas or set --max-concurrency)",
+            "(if that is an overload, add replicas, "
+            "or set --max-concurrency with --queue-size and --queue-timeout)",
             ReasonCode.HEALTH_CHECK_TIMEOUT,
         )

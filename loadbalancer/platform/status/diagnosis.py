@@ -409,9 +409,10 @@ def _diagnose_requests(inputs: DiagnosisInputs) -> Diagnosis | None:
             "start the authentication service, or fix --forward-auth; the log has the reason",
         )
     if not last_failure.replica:
-        return Diagnosis(
-            ServiceStatus.IMPAIRED, f"{message} because no replica was free", _suggest_scale_up(inputs)
+        remedies = Remedies(
+            _suggest_scale_up(inputs), "or raise --queue-size and --queue-timeout, so that a burst can wait"
         )
+        return Diagnosis(ServiceStatus.IMPAIRED, f"{message} because no replica was free", remedies)
 
     hint = _choose_hint(inputs, "", last_failure.replica, inputs.output)
     if last_failure.status == HTTPStatus.GATEWAY_TIMEOUT:
@@ -448,7 +449,11 @@ def _diagnose_retries(inputs: DiagnosisInputs) -> Diagnosis | None:
 
 
 def _suggest_for_overload(inputs: DiagnosisInputs) -> str:
-    return Remedies(_suggest_scale_up(inputs), "or set --max-concurrency to what one replica can handle")
+    return Remedies(
+        _suggest_scale_up(inputs),
+        "or set --max-concurrency to what one replica can handle, "
+        "with --queue-size and --queue-timeout for the requests that then wait",
+    )
 
 
 def _classify_traffic(traffic: TrafficStats) -> ServiceStatus:
