@@ -325,8 +325,9 @@ follow(handlers);
 await playground.refresh(); // The page would jump if the playground appeared after the other panels.
 showServices((current, lastMinute, hasProblems) => {
   if (current.service === "default") playground.refresh();
-  // No event announces that a replica has become stuck or unhealthy, or that this has ended.
-  if (hasProblems || [...state.replicas.values()].some((row) => row.condition)) refreshRows();
+  // No event announces that a replica has become stuck, unhealthy or avoided, or that this has ended.
+  const isAnyMarked = [...state.replicas.values()].some((row) => row.condition || row.avoided);
+  if (hasProblems || isAnyMarked || current.traffic.requests) refreshRows();
   state.lastMinute = lastMinute ?? {};
   state.maintenance = current.front.some((entry) => entry.rule === "maintenance");
   // No event announces the build and release commands with which a deployment begins.

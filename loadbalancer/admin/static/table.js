@@ -52,6 +52,12 @@ function describeAbandoned(traffic) {
   return `Requests abandoned in the last minute: ${number(traffic.abandoned)} of ${number(traffic.requests)}`;
 }
 
+const AVOIDANCE_TEXTS = { failures: "failed", rate_limits: "got 429", unanswered: "got no timely response" };
+
+function describeAvoidance({ avoided }) {
+  return avoided ? `Avoided for now, because its latest requests ${AVOIDANCE_TEXTS[avoided]}.` : "";
+}
+
 function describeZeroWeight(record, inFlight, traffic) {
   if (record.weight !== 0) return "";
 
@@ -234,7 +240,7 @@ class Row {
     setText(cells.age, duration((now - Date.parse(record.since)) / 1000));
     const trouble = formatReason(describeTrouble(record, state, fleet.failures.get(hostname), now));
     const lastMinute = fleet.lastMinute[hostname];
-    const notes = [trouble, describeZeroWeight(record, inFlight, lastMinute), describeAbandoned(lastMinute)];
+    const notes = [trouble, describeAvoidance(record), describeZeroWeight(record, inFlight, lastMinute), describeAbandoned(lastMinute)];
     setText(cells.reason, notes.filter(Boolean).join("\n"));
     const busy = record.state === "starting" || record.state === "draining";
     const restart = cells.actions.querySelector("[data-act=restart]");

@@ -71,7 +71,7 @@ def test_health_state_metrics_and_openapi(lb: LoadBalancer) -> None:
     one = response["message"]["replicas"][0]
     assert list(one) == [
         "hostname", "number", "state", "address", "id", "version", "image", "in_flight", "requests",
-        "failures", "missed", "restarts", "since", "load", "reason", "node", "condition", "weight",
+        "failures", "missed", "restarts", "since", "load", "reason", "node", "condition", "weight", "avoided",
     ]  # fmt: skip
 
     def counted(series: str, label: str = "") -> float:
