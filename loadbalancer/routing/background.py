@@ -15,6 +15,9 @@ from loadbalancer.routing.upstream import TRIAL_LOAD, Upstream
 OVERTAKE_SECONDS: Final = 1.0
 """How much later the answered request must have been sent. Ordinary pages overtake each other by less."""
 
+OVERTAKE_FACTOR: Final = 4
+"""The same as a multiple of its own duration, because slow requests overtake each other by more."""
+
 FIRST_TRIAL_SECONDS: Final = 1.0
 """How long a replica gets no request before a trial. The time doubles with each trial until a success,
 because a stuck replica loses those requests.
@@ -27,8 +30,9 @@ def review_requests(upstream: Upstream, now: float) -> None:
     if not work.held:
         return
 
+    margin = max(OVERTAKE_SECONDS, OVERTAKE_FACTOR * work.answer_seconds)
     for request, sent_at in work.held.items():
-        if sent_at >= work.answered_at - OVERTAKE_SECONDS:
+        if sent_at >= work.answered_at - margin:
             break
         if request not in work.background:
             upstream.add_background(request)

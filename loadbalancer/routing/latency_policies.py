@@ -194,8 +194,11 @@ class Prequal:
         for _ in range(PROBES if self._upstreams else 0):
             upstream = self._upstreams[int(self._rng.random() * len(self._upstreams))]
             in_flight = self.steering.get_relative_load(upstream)
-            self._recent_loads.append(in_flight)
-            insort(loads, in_flight)
+
+            # The quantile is that of real requests. Among few upstreams, one penalty would raise it.
+            real_load = in_flight - self.steering.get_penalty(upstream)
+            self._recent_loads.append(real_load)
+            insort(loads, real_load)
             if len(loads) > REMEMBERED:
                 del loads[bisect_left(loads, self._recent_loads.popleft())]
             latency = self._latencies[upstream].estimate(int(in_flight))

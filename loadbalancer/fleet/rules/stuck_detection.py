@@ -30,6 +30,10 @@ class StallHistory:
     """The request counts of all replicas, sampled whenever one replica has left more requests unanswered.
 
     In these counts, a failure is an unanswered request.
+
+    `UnansweredHistory` cannot take its place. That one judges replicas that serve some pages, so it must
+    ignore clients that leave within a second, and would never eject a replica whose clients all do. It also
+    adds up the other replicas, so that two stuck ones hide each other, and lose about twice as many requests.
     """
 
     def __init__(self) -> None:

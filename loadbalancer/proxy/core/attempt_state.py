@@ -161,12 +161,14 @@ class Attempt:
     # Evidence about the replica
 
     def record_response(self, status: int) -> None:
-        outcome = self.session.record_result(self.upstream, status, self.seconds)
+        seconds = self.seconds
+        outcome = self.session.record_result(self.upstream, status, seconds)
         self.has_failed_late = outcome is FAILED_LATE
 
         sent_at = self._work.held.get(self.session)
         if outcome is SERVED and sent_at is not None and sent_at > self._work.answered_at:
             self._work.answered_at = sent_at
+            self._work.answer_seconds = seconds
 
     def record_abandoned(self) -> None:
         """Record that the client has left."""
