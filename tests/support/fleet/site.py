@@ -9,7 +9,7 @@ from functools import partial
 
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.util.waiting import wait_for_first
-from tests.support.fleet.fakes import FakeBackend, advance_time, now, running_fleet
+from tests.support.fleet.fakes import FakeBackend, advance_time, now, running_service
 from tests.support.proxy.rig import proxy_rig
 from tests.support.proxy.skew import response
 
@@ -20,10 +20,10 @@ QUICK = (0.02, 200)
 class Site:
     """`behave(is_suspect, path)` returns the delay and the status of a response. None closes instead."""
 
-    def __init__(self, fleet, recorder, rig, behave):
-        self.fleet, self.rig, self.behave = fleet, rig, behave
+    def __init__(self, service, recorder, rig, behave):
+        self.service, self.fleet, self.rig, self.behave = service, service.fleet, rig, behave
         self.events = recorder.hostnames_for
-        self.suspect = fleet.snapshot.upstreams[1]
+        self.suspect = self.fleet.snapshot.upstreams[1]
 
     def follow_fleet(self):
         for upstream in self.fleet.snapshot.upstreams:
@@ -80,11 +80,12 @@ class Site:
 @asynccontextmanager
 async def running_site(behave, policy="consistent-hash", backend=None, proxy=None, **options):
     async with (
-        running_fleet(backend or FakeBackend(), **options) as (fleet, recorder),
+        running_service(backend or FakeBackend(), **options) as (service, recorder),
         proxy_rig(0, **(proxy or {})) as rig,
     ):
         rig.service.accounting.clock = now
-        site = Site(fleet, recorder, rig, behave)
+        fleet = service.fleet
+        site = Site(service, recorder, rig, behave)
         make_snapshot = snapshot_maker(policy, "default", 1.25, random.Random(1), clock=now)
         fleet.replica_set.options = replace(fleet.replica_set.options, make_snapshot=make_snapshot)
         fleet.publisher.on_change.append(site.follow_fleet)

@@ -167,3 +167,11 @@ def test_idle_replica_in_slow_start_attracts_no_further_requests():
     rotation = Rotation()
     rotation.upstreams[3].share = 0.2
     assert rotation.route(make_keys(), overlap=True).count(3) < 16
+
+
+@pytest.mark.parametrize("policy", ["consistent-hash", "least-connections", "power-of-two"])
+def test_overloaded_replica_gets_half_its_share(policy):
+    rotation = Rotation(policy)
+    rotation.upstreams[3].share = 0.5
+    numbers = rotation.route(map(RandomKey, range(600)), overlap=True)
+    assert numbers.count(3) / 600 == pytest.approx(0.18, abs=0.03)

@@ -1,0 +1,104 @@
+"""A replica is not blamed for a few bad keys, and one that fails every key still is."""
+
+import asyncio
+
+import pytest
+
+from loadbalancer.cli.follow.status_render import list_avoided
+from loadbalancer.fleet.api_views import describe_fleet
+from loadbalancer.routing.penalty import PENALTY_SECONDS
+from loadbalancer.telemetry.metrics import ServiceMetrics
+from tests.support.fleet.fakes import advance_time, run, scenario
+from tests.support.fleet.site import NEVER, QUICK, running_site
+
+BY_PATH = {"hash_on": "path"}
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_broken_pages_eject_no_replica_but_count_as_failures(count):
+    async def body():
+        async with running_site(
+            lambda _, path: (0.001, 500) if "bad" in path else QUICK, proxy=BY_PATH
+        ) as site:
+            broken = site.list_paths_of_suspect("/bad")[:count]
+            await asyncio.gather(site.visit(10, rate=20), site.visit(10, broken, rate=3))
+
+            assert site.events("ejected") == []
+            assert site.suspect.failures == 30
+
+    run(body())
+
+
+@pytest.mark.parametrize("symptom", [(0.001, 429), (0.001, 500), NEVER], ids=str)
+def test_one_client_does_not_idle_its_replica(symptom):
+    async def body():
+        async with running_site(lambda _, path: symptom if path == "/api" else QUICK) as site:
+            await site.visit(2, rate=10, patience=0.1)
+            header = f"X-Request-Id: {site.list_paths_of_suspect('client')[0]}\r\n"
+            for _ in range(8):
+                await site.request("GET /api", header, patience=0.1)
+
+            before = site.suspect.successes
+            await site.visit(9, rate=10, patience=0.1)
+            assert site.events("ejected") == []
+            assert site.suspect.successes - before >= 10
+
+    run(body())
+
+
+@pytest.mark.parametrize(("keys", "max_failures"), [(20, 6), (2, 6), (1, 26)])
+def test_replica_that_fails_all_its_keys_is_ejected(keys, max_failures):
+    async def body():
+        async with running_site(lambda *_: QUICK, proxy=BY_PATH, eject=60) as site:
+            paths = site.list_paths_of_suspect("/page")[:keys]
+            await site.visit(2, paths, patience=0.1)
+
+            site.behave = lambda is_suspect, _: (0.001, 500) if is_suspect else QUICK
+            assert await site.visit(20, paths, rate=2) <= max_failures
+            assert site.events("ejected") == ["Server-2"]
+
+    run(body())
+
+
+@pytest.mark.parametrize(("header", "replica"), [("", b"Server-2"), ("X-Request-Id: a\r\n", b"Server-1")])
+def test_redirect_of_a_hedge_wins_only_without_a_key(header, replica):
+    def behave(is_second, _):
+        return (0.01, 302) if is_second else (1, 200)
+
+    async def body():
+        async with running_site(behave, "round-robin", proxy={"hedge_after": 0.2}) as site:
+            assert (await site.request(header=header)).endswith(replica)
+
+    run(body())
+
+
+@pytest.mark.parametrize(
+    ("symptom", "reason"), [((0.001, 500), "failures"), ((0.001, 429), "rate_limits"), (NEVER, "unanswered")]
+)
+def test_operator_sees_why_a_replica_is_avoided(symptom, reason):
+    async def body():
+        async with running_site(lambda is_suspect, _: symptom if is_suspect else QUICK) as site:
+            metrics = ServiceMetrics()
+            metrics.attach_fleet(site.fleet.describe_gauges, list)
+            await site.visit(6, rate=10)
+
+            replicas = describe_fleet(site.fleet.replica_set)["replicas"]
+            assert [replica["avoided"] for replica in replicas] == [None, reason, None]
+            assert [line.partition(":")[0] for line in list_avoided(replicas)] == ["Server-2"]
+            assert metrics.registry.get_sample_value(
+                "lb_replica_avoided", {"replica": "Server-2", "reason": reason}
+            )
+
+            await advance_time(PENALTY_SECONDS)
+            assert site.fleet.describe_gauges().avoided == {}
+
+    run(body())
+
+
+@scenario
+async def test_round_robin_avoids_nobody():
+    async with running_site(
+        lambda is_suspect, _: (0.001, 429) if is_suspect else QUICK, "round-robin"
+    ) as site:
+        assert await site.visit(3) == 5
+        assert site.fleet.describe_gauges().avoided == {}

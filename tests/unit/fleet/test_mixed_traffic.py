@@ -1,0 +1,20 @@
+"""A seeded search for traffic that balancing serves worse than round robin does."""
+
+import pytest
+
+from loadbalancer.routing.policy_table import POLICIES
+from tests.support.fleet.fakes import run
+from tests.support.fleet.mixed_traffic import run_mixed_traffic
+
+# `least-connections` counts open requests on purpose.
+STEERED = [name for name, policy in POLICIES.items() if policy.uses_load and name != "least-connections"]
+
+
+@pytest.mark.slow
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("seed", range(40))
+def test_healthy_replicas_with_spare_capacity_serve_every_page(seed):
+    for policy in ["round-robin", *STEERED]:
+        traffic = run(run_mixed_traffic(policy, seed))
+        assert traffic.violations == [], policy
+        assert len(traffic.served) >= 3
