@@ -35,8 +35,8 @@ export const FAULT_NAMES = { freeze: "frozen", slow: "slow", fail: "failing" };
 const AVOIDANCE_REASONS = {
   failures: "its latest requests failed",
   rate_limits: "it responds with 429",
-  unanswered: "it left requests unanswered",
-  load_bound: "too many requests are waiting",
+  unanswered: "unanswered requests",
+  load_bound: "it is at its load bound",
 };
 
 /** A lane has room for this many dots. The number below them counts all waiting requests. */

@@ -217,8 +217,9 @@ export class Playground {
     this.#isResetting = true;
     this.show();
 
-    this.#command("DELETE", "/lb/playground");
+    // A reset takes seconds, so it stays out of the queue, and the polls show its progress.
     await this.#queue;
+    await this.#send("DELETE", "/lb/playground");
     await this.refresh();
 
     this.#isResetting = false;
@@ -233,13 +234,22 @@ export class Playground {
   #command(method, path, body) {
     this.#queuedCommands++;
     this.#queue = this.#queue.then(async () => {
-      this.#refusal = null;
-      await call(method, path, body).catch((/** @type {Error} */ error) => {
-        this.#refusal = { kind: "refusal", level: "bad", text: toSentence(error.message), time: Date.now() / 1000 };
-        this.#refusedAt = performance.now();
-      });
+      await this.#send(method, path, body);
       this.#queuedCommands--;
       this.refresh();
+    });
+  }
+
+  /**
+   * @param {string} method
+   * @param {string} path
+   * @param {object} [body]
+   */
+  async #send(method, path, body) {
+    this.#refusal = null;
+    await call(method, path, body).catch((/** @type {Error} */ error) => {
+      this.#refusal = { kind: "refusal", level: "bad", text: toSentence(error.message), time: Date.now() / 1000 };
+      this.#refusedAt = performance.now();
     });
   }
 

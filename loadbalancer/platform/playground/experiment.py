@@ -21,6 +21,8 @@ REQUESTS = 10_000
 CONCURRENCY = 50
 """The load bound acts only on requests that overlap. Many more would slow the page down."""
 
+UNWATCHED_SLEEP_SECONDS = 0.2
+
 REQUEST_IDS = range(100_000, 1_000_000)
 """The coursework's IDs have six digits."""
 
@@ -78,15 +80,16 @@ class Experiment:
     def is_running(self) -> bool:
         return self._state == "running"
 
-    async def run(self, traffic: TrafficGenerator, may_continue: Callable[[], bool]) -> None:
-        """Send the requests, until `may_continue` returns false or `stop` is called."""
+    async def run(self, traffic: TrafficGenerator, is_watched: Callable[[], bool]) -> None:
+        """Send the requests, but none while `is_watched` returns false."""
         rng = new_rng()
 
         async def run_client() -> None:
             while self.is_running and self._sent < REQUESTS:
-                if not may_continue():
-                    self.stop()
-                    return
+                # The page may have closed, or this very load may be delaying its polls. Waiting suits both.
+                if not is_watched():
+                    await asyncio.sleep(UNWATCHED_SLEEP_SECONDS)
+                    continue
 
                 self._sent += 1
                 self._count(*await traffic.fetch(str(rng.choice(REQUEST_IDS))))

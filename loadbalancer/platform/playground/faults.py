@@ -82,7 +82,7 @@ class FaultClient:
         # Light traffic avoids a replica until its penalty expires, so healing would seem to have no effect.
         for instance in running:
             if instance.upstream is not None:
-                instance.upstream.penalty = None
+                instance.upstream.forget_failures()
 
     async def _try_send(self, instance: Instance, fault: Fault) -> None:
         with suppress(ConflictError):

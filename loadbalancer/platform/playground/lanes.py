@@ -3,13 +3,17 @@ itself is waiting for. All of it is read from the fleet and from the policy in e
 """
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from loadbalancer.fleet.model.instance import InstancePhase
 from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica_health import explain_avoidance
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.routing.keys import ClientKey
+from loadbalancer.platform.playground.story import Step
+from loadbalancer.routing.keys import RequestIdKey
+from loadbalancer.routing.routing_file import RoutingFileError
 from loadbalancer.routing.snapshot import Snapshot
 
 
@@ -26,32 +30,42 @@ class Lane:
     avoided: str | None
 
 
-def describe_lanes(replica_set: ReplicaSet, users: Iterable[str]) -> dict[str, Lane]:
+def describe_lanes(replica_set: ReplicaSet, users: Sequence[str]) -> dict[str, Lane]:
     """Return each replica's lane, by hostname. `users` are the keys that the traffic repeats."""
-    full = _find_full_owners(replica_set.publisher.snapshot, users)
+    snapshot = replica_set.publisher.snapshot
+    skipped = _find_skipped_owners(snapshot, users)
 
     lanes = {}
     for replica in replica_set.replicas:
         waiting = sum(instance.upstream.in_flight for instance in replica.instances if instance.upstream)
-        lanes[replica.hostname] = Lane(waiting, "load_bound" if replica.number in full else None)
+        avoided = explain_avoidance(replica, snapshot)
+
+        # Users on a ring may stay with a replica despite its penalty, and may leave one that has none.
+        if skipped is not None:
+            avoided = (avoided or "load_bound") if replica.number in skipped else None
+        lanes[replica.hostname] = Lane(waiting, avoided)
     return lanes
 
 
-def _find_full_owners(snapshot: Snapshot, users: Iterable[str]) -> set[int]:
-    """Return the numbers of the replicas whose own users the policy would now send elsewhere."""
+def _find_skipped_owners(snapshot: Snapshot, users: Sequence[str]) -> set[int] | None:
+    """Return the numbers of the replicas whose own users the policy would now send elsewhere, or None if no
+    user has an owner.
+    """
     ring = snapshot.ring
-    if ring is None or not ring.numbers:
-        return set()
+    if ring is None or not ring.numbers or not users:
+        return None
 
-    full = set()
+    skipped = set()
     for user in users:
-        owner, picked = ring.owner(user), snapshot.policy.pick(ClientKey(user))
-        if picked is not None and picked.number != owner:
-            full.add(owner)
-    return full
+        # The request of that user reports a mistake in a ring file.
+        with suppress(RoutingFileError):
+            owner, picked = ring.owner(user), snapshot.policy.pick(RequestIdKey(user))
+            if picked is not None and picked.number != owner:
+                skipped.add(owner)
+    return skipped
 
 
-def describe_waits(replica_set: ReplicaSet, now: float) -> list[str]:
+def describe_waits(replica_set: ReplicaSet, ejections: Mapping[Replica, Step], now: float) -> list[str]:
     """Return a sentence for each thing that the load balancer waits for. Replicas may share a sentence."""
     subjects: dict[str, list[str]] = {}
     for replica in replica_set.members():
@@ -59,6 +73,11 @@ def describe_waits(replica_set: ReplicaSet, now: float) -> list[str]:
             subjects.setdefault(predicate, []).append(subject)
 
     waits = [f"Waiting for {', '.join(names)} {predicate}." for predicate, names in subjects.items()]
+
+    for replica, step in ejections.items():
+        if replica.is_ejected and replica.is_member:
+            waits.append(f"Waiting for an ejection to end ({now - step.at:.0f} s so far): {step.text}")
+
     if (seconds := replica_set.publisher.snapshot.paused_until - now) > 0 and math.isfinite(seconds):
         waits.append(f"Waiting for the pause to end in {math.ceil(seconds)} s.")
     return waits
@@ -75,7 +94,7 @@ def _list_waits(replica: Replica, response_timeout: float, now: float) -> Iterat
             continue
 
         subject = f"{name} ({now - instance.probe_history.first_missed_at:.0f} s so far)"
-        long_request = f"to respond, as a long request may take {response_timeout:g} s"
+        long_request = f"to respond, for up to {response_timeout:g} s, in case a request is just long"
 
         if instance.problem:
             yield subject, f"to respond: {instance.problem}"

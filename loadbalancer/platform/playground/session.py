@@ -32,8 +32,8 @@ from loadbalancer.util.waiting import wait_for_first
 IDLE_SECONDS = 10.0
 """A session ends when no page has polled for this long."""
 
-EXPERIMENT_IDLE_SECONDS = 3.0
-"""An experiment stops sooner, because it takes all the CPU time that it can get."""
+EXPERIMENT_IDLE_SECONDS = 2.0
+"""An experiment sends nothing while no page has polled for this long, because it takes much CPU time."""
 
 STORY_SECONDS = 300.0
 """Without a session, the page shows only the steps of this long."""
@@ -165,7 +165,7 @@ class PlaygroundSession:
             raise ConflictError("an experiment is running; wait for its result, or stop it")
 
     def start_experiment(self, number: int, is_watched: Callable[[], bool]) -> Experiment:
-        """Replace the steady traffic with an experiment, which runs for as long as it is watched."""
+        """Replace the steady traffic with an experiment, which sends only while a page is watching."""
         self.stop_requests()
         self._experiment = experiment = Experiment(number, self.controller, self.faults.get_serving_faults())
         self._story.add(Step("experiment", "busy", f"You started run {number} of the experiment."))
@@ -260,7 +260,7 @@ class Playground:
             "now": now,
             "session": session.describe(after if session.id == session_id else 0) if session else None,
             "steps": [step for step in self._story.steps if session or now - step.at < STORY_SECONDS],
-            "waits": describe_waits(replica_set, now),
+            "waits": describe_waits(replica_set, self._story.ejections, now),
             "lanes": describe_lanes(replica_set, USERS if has_user_keys else ()),
             "queued": self._control.context.registry.metrics.waiting,
             "experiments": [experiment.describe() for experiment in self._experiments],

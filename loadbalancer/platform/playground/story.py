@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from operator import attrgetter
 from typing import Literal
+from weakref import WeakKeyDictionary
 
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.fleet.model.instance import InstancePhase
@@ -53,6 +54,8 @@ class Story:
 
     def __init__(self) -> None:
         self.steps: list[Step] = []
+        self.ejections: WeakKeyDictionary[Replica, Step] = WeakKeyDictionary()
+        """The step of each replica's latest ejection, which may last longer than `steps` reaches back."""
 
     def add(self, step: Step) -> None:
         # Only a replica's latest count of missed heartbeats is kept, so that their cause stays in view.
@@ -67,6 +70,8 @@ class Story:
     def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
         if not replica.is_worker and (step := describe_event(event, replica, strip_log_tail(reason or ""))):
             self.add(step)
+            if event == "ejected":
+                self.ejections[replica] = step
 
 
 def describe_event(event: str, replica: Replica, cause: str) -> Step | None:

@@ -63,6 +63,10 @@ def get_run(lb):
     return call(lb, "GET")["experiments"][-1]
 
 
+def list_avoidance(lb):
+    return {name: lane["avoided"] for name, lane in call(lb, "GET")["lanes"].items() if lane["avoided"]}
+
+
 def count_requests(lb):
     metrics = lb.call("GET", "/lb/metrics", headers=ADMIN).body.decode()
     counts = re.findall(r'^lb_requests_total{replica="(.+)",status="200"} (\S+)$', metrics, re.MULTILINE)
@@ -94,9 +98,20 @@ def test_healing_ends_the_penalty(lb):
 
     inject(lb, "Server-1", "fail")
     send_requests()
+    assert list_avoidance(lb) == {"Server-1": "failures"}
 
     inject(lb, "Server-1", "none")
+    assert list_avoidance(lb) == {}
     assert len(send_requests()) == 2
+
+
+def test_lane_at_its_load_bound_is_avoided(lb):
+    inject(lb, "Server-1", "freeze")
+    call(lb, "POST", sending=True, rate=50)
+    eventually(lambda: list_avoidance(lb).get("Server-1") == "load_bound", "its users go elsewhere")
+
+    call(lb, "POST", bounded=False)
+    assert list_avoidance(lb) == {}
 
 
 def test_hedging_lasts_until_the_reset(lb):
@@ -121,6 +136,7 @@ def test_reset_gives_a_first_start():
         inject(lb, "Server-3", "fail")
         call(lb, "POST", sending=True, policy="round-robin", ring="classic")
         lb.wait_for(LogCode.REPLICA_EJECTED)
+        assert ["Server-3" in wait and "300 s" in wait for wait in call(lb, "GET")["waits"]] == [True]
         call(lb, "POST", "/lb/pause", seconds=300)
 
         call(lb, "DELETE")
