@@ -6,12 +6,13 @@ takes to run, and `make run` installs neither.
 
 import sys
 from importlib import import_module
+from pathlib import Path
 from pkgutil import iter_modules
 from typing import cast
 
 import click
 
-from analysis import CLONE_ONLY_MESSAGE, IS_CLONE, experiments, format_command
+from analysis import CLONE_ONLY_MESSAGE, IS_CLONE, format_command
 
 COMMAND_PATHS = {
     "bookings-rate": "analysis.scenarios.throughput:bookings_a_second",
@@ -28,7 +29,10 @@ COMMAND_PATHS = {
 }
 """The import path of each subcommand that has a module of its own."""
 
-EXPERIMENTS = {*(module.name for module in iter_modules(experiments.__path__)), "peers", "report"}
+# Importing that package would load the load balancer, without which the simulator must run.
+_EXPERIMENTS_FOLDER = str(Path(__file__).with_name("experiments"))
+
+EXPERIMENTS = {*(module.name for module in iter_modules([_EXPERIMENTS_FOLDER])), "peers", "report"}
 """The subcommands that `analysis.commands` defines."""
 
 HELP_SECTIONS = {
