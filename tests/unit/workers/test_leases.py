@@ -116,6 +116,27 @@ def test_reports_consecutive_failures_immediately() -> None:
     run(main())
 
 
+def test_reports_avoidance_and_isolated_failures() -> None:
+    async def main() -> None:
+        pair = WorkerRig()
+        pair.follower.update_settings(Settings.model_validate({"policy": "least-connections"}))
+        pair.fleet.snapshot = pair.fleet.make([Upstream(f"r{n}", n, "127.0.0.1", n) for n in (1, 2)])
+        pair.send_rotation()
+        upstream, original = pair.first(), pair.fleet.snapshot.upstreams[0]
+
+        upstream.penalize(float, is_failure=True)
+        upstream.record_isolated_failures(2)
+        pair.follower.report(0)
+        assert pair.fleet.snapshot.explain_avoidance(original) == "failures"
+
+        upstream.end_penalty()
+        pair.follower.report(0)
+        assert pair.fleet.snapshot.explain_avoidance(original) is None
+        assert (original.failures, original.isolated_failures, pair.failed) == (2, 2, [])
+
+    run(main())
+
+
 def test_verdict_of_a_proxy_process_on_a_server_is_not_undone() -> None:
     async def main() -> None:
         pair = WorkerRig()

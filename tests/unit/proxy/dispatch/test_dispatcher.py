@@ -137,7 +137,7 @@ async def test_failures_after_stale_connection_count() -> None:
     one = make_upstream(1)
     with pytest.raises(UpstreamClosedError):
         await dispatch_with_outcomes(
-            FakePublisher(one), UpstreamStaleError, UpstreamStaleError, UpstreamClosedError
+            FakePublisher(one), UpstreamStaleError, UpstreamClosedError, UpstreamClosedError
         )
     assert one.consecutive_failures == 1, "the second close may be the fault of the request"
     source = FakePublisher(make_upstream(1), make_upstream(2), make_upstream(3))
