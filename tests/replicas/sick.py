@@ -2,6 +2,7 @@
 
 The page /page/NUMBER?SECONDS takes that long, even if its client leaves. The path /bad always gives 500. The
 second argument is the number of requests, including heartbeats, that are handled at once, or 0 for no limit.
+The event stream /events stays open, and costs nothing.
 
 The file's keys are:
 
@@ -66,6 +67,13 @@ async def serve(reader, writer):
     with closing(writer), suppress(OSError, EOFError):
         while True:
             head = (await reader.readuntil(b"\r\n\r\n")).lower()
+            if head.startswith(b"get /events "):
+                writer.write(
+                    b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nX-Accel-Buffering: no\r\n\r\n:\n"
+                )
+                await reader.read()
+                return
+
             status = await handle(head.split()[1])
             writer.write(b"HTTP/1.1 %d Status\r\nContent-Length: 0\r\n\r\n" % status)
             if b"connection: close" in head or b"http/1.0" in head:

@@ -1,5 +1,8 @@
 """Starts each load balancer of the comparison in front of its own replicas.
 
+With their defaults, the peers use round robin, or hash the path if the scenario does. HAProxy also checks
+/heartbeat, which nginx cannot.
+
 The tuned ones get the same remedies, as far as they have them: they retry idempotent requests after an error
 status, and keep serving when all replicas look unhealthy. HAProxy and nginx take a replica out at its first
 failure. With a higher limit, HAProxy loses many more POSTs.
@@ -8,6 +11,7 @@ failure. With a higher limit, HAProxy loses many more POSTs.
 import os
 import shlex
 import shutil
+import socket
 import subprocess
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -20,9 +24,11 @@ from analysis.harness.load_balancer import LoadBalancer, eventually, free_port, 
 from loadbalancer.routing.policy_table import POLICIES
 
 DEFAULTS_NAME, OPTIONS_NAME = "this, defaults", "this, options"
-CONTENDERS = (DEFAULTS_NAME, OPTIONS_NAME, HAPROXY_NAME, NGINX_NAME)
+PLAIN_HAPROXY_NAME, PLAIN_NGINX_NAME = f"{HAPROXY_NAME}, defaults", f"{NGINX_NAME}, defaults"
+CONTENDERS = (DEFAULTS_NAME, PLAIN_HAPROXY_NAME, PLAIN_NGINX_NAME, OPTIONS_NAME, HAPROXY_NAME, NGINX_NAME)
 
 PEER_PROGRAMS = {HAPROXY_NAME: "haproxy", NGINX_NAME: "nginx"}
+_PROGRAMS = {**PEER_PROGRAMS, PLAIN_HAPROXY_NAME: "haproxy", PLAIN_NGINX_NAME: "nginx"}
 
 POLICY_PREFIX = "this, "
 """With a value of `--policy`, this names a contender that differs from our defaults only in the policy."""
@@ -78,16 +84,50 @@ http {{
 """
 """With `proxy_ignore_client_abort`, an abandoned request still counts as load, as it does in HAProxy."""
 
+PLAIN_HAPROXY_CONFIG = """
+global
+  nbthread 1
+  maxconn 400
+listen site
+  mode http
+  bind 127.0.0.1:{port}
+  timeout connect 3s
+  timeout client 75s
+  timeout server {timeout}s
+  balance {policy}
+  option httpchk GET /heartbeat
+{servers}
+"""
+
+PLAIN_NGINX_CONFIG = """
+daemon off; master_process off; pid nginx.pid;
+events {{ worker_connections 1000; }}
+http {{
+  access_log off;
+  client_body_temp_path .; proxy_temp_path .; fastcgi_temp_path .; uwsgi_temp_path .; scgi_temp_path .;
+  upstream replicas {{ {policy} {servers} }}
+  server {{
+    listen 127.0.0.1:{port};
+    location / {{ proxy_pass http://replicas; proxy_read_timeout {timeout}s; }}
+  }}
+}}
+"""
+
 
 def list_missing_peers() -> list[str]:
-    return [name for name, program in PEER_PROGRAMS.items() if shutil.which(program) is None]
+    return [name for name, program in _PROGRAMS.items() if shutil.which(program) is None]
 
 
 def start_contender(name: str, scenario: Scenario, fault_file: Path, stack: ExitStack) -> int:
     """Start a load balancer and its replicas, and return its port on 127.0.0.1. `stack` stops them."""
     command = f"{replica_command('sick')} {shlex.quote(str(fault_file))} {scenario.workers}"
-    if name not in (HAPROXY_NAME, NGINX_NAME):
-        return stack.enter_context(_build_ours(name, scenario, command)).port
+    if name not in _PROGRAMS:
+        ours = stack.enter_context(_build_ours(name, scenario, command))
+        if scenario.open_streams:
+            _open_streams(ours.port, scenario.open_streams, stack)
+            if request(ours.port, "POST", "/add", body=b'{"n": 1}').status != 200:
+                raise ComparisonError("the load balancer could not add a replica; try a calmer machine")
+        return ours.port
 
     folder = fault_file.parent
 
@@ -97,15 +137,32 @@ def start_contender(name: str, scenario: Scenario, fault_file: Path, stack: Exit
     for number, port in enumerate(replica_ports, 1):
         _start_server(argv, port, folder, stack, PORT=str(port), SERVER_ID=f"Server-{number}")
 
+    # A peer cannot start a replica, so it knows the late one's address from the beginning.
+    late_ports = [free_port()] if scenario.open_streams else []
     port = free_port()
     config = folder / "peer.conf"
-    if name == HAPROXY_NAME:
-        config.write_text(_format_haproxy_config(scenario, port, replica_ports))
+    config.write_text(_format_config(name, scenario, port, replica_ports + late_ports))
+    if _PROGRAMS[name] == "haproxy":
         _start_server(["haproxy", "-db", "-f", str(config)], port, folder, stack)
     else:
-        config.write_text(_format_nginx_config(scenario, port, replica_ports))
         _start_server(["nginx", "-p", str(folder), "-e", "stderr", "-c", str(config)], port, folder, stack)
+
+    for late in late_ports:
+        _open_streams(port, scenario.open_streams, stack)
+        _start_server(argv, late, folder, stack, PORT=str(late), SERVER_ID=f"Server-{scenario.replicas + 1}")
     return port
+
+
+def _open_streams(port: int, count: int, stack: ExitStack) -> None:
+    # A peer may refuse a few before its checks have found that the late replica is down.
+    opened = 0
+    for _ in range(2 * count):
+        client = stack.enter_context(socket.create_connection(("127.0.0.1", port), timeout=10))
+        client.sendall(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        opened += client.recv(4096).startswith(b"HTTP/1.1 200")
+        if opened == count:
+            return
+    raise ComparisonError(f"only {opened} of {count} event streams could be opened")
 
 
 def _build_ours(name: str, scenario: Scenario, command: str) -> LoadBalancer:
@@ -122,6 +179,23 @@ def _build_ours(name: str, scenario: Scenario, command: str) -> LoadBalancer:
 
     # The harness would otherwise allow heartbeats more time than the default does.
     return LoadBalancer(*options, replicas=scenario.replicas, env={"LB_HEARTBEAT_TIMEOUT": ""})
+
+
+def _format_config(name: str, scenario: Scenario, port: int, replica_ports: Sequence[int]) -> str:
+    if name == HAPROXY_NAME:
+        return _format_haproxy_config(scenario, port, replica_ports)
+    if name == NGINX_NAME:
+        return _format_nginx_config(scenario, port, replica_ports)
+
+    if name == PLAIN_HAPROXY_NAME:
+        template, server = PLAIN_HAPROXY_CONFIG, "  server s{0} 127.0.0.1:{0} check"
+        policy = "uri" if scenario.hashes_path else "roundrobin"
+    else:
+        template, server = PLAIN_NGINX_CONFIG, "server 127.0.0.1:{0};"
+        policy = "hash $uri;" if scenario.hashes_path else ""
+
+    servers = "\n".join(map(server.format, replica_ports))
+    return template.format(port=port, timeout=scenario.response_timeout, policy=policy, servers=servers)
 
 
 def _format_haproxy_config(scenario: Scenario, port: int, replica_ports: Sequence[int]) -> str:

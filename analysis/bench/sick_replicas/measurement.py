@@ -23,6 +23,9 @@ PAGES = 1000
 SETTLE_SECONDS = 2
 """The time before the fault, in which every load balancer sees its replicas pass a health check."""
 
+JOIN_SECONDS = 10
+"""The further time in which the peers take a late replica into rotation."""
+
 MAX_STALL_SHARE = 0.25
 """A stall of the clients for more than this fraction of their timeout could itself make requests fail."""
 
@@ -95,7 +98,7 @@ async def _measure_longest_stall(runs: asyncio.Future[list[Outcome]]) -> float:
 
 async def _run(site: _Site, delay: float) -> Outcome:
     scenario, seed, fault_file = site.scenario, site.seed, site.fault_file
-    await asyncio.sleep(delay)
+    await asyncio.sleep(delay + (JOIN_SECONDS if scenario.open_streams else 0))
 
     # The file appears at once, so that no replica reads half of it.
     draft = fault_file.with_suffix(".draft")

@@ -20,7 +20,8 @@ PAGE_WIDTH = 140
 
 FAILURES_HEADING = """## Failed requests
 
-Each cell has the median of the traffic seeds, and their range if they differ."""
+Each cell has the median of the traffic seeds, and their range if they differ.
+The columns "HAProxy" and "nginx" are tuned, as "this, options" is."""
 
 LATENCY_HEADING = """## Latency
 
@@ -103,7 +104,7 @@ def write_report(folder: Path, results: Mapping[str, Outcomes], method: str) -> 
 
     title = "Failed requests and latency: median and range of the traffic seeds (less is better)"
     figure, panels = plots.create_panels(
-        math.ceil(len(results) / CHART_COLUMNS), CHART_COLUMNS, title, height=1.7
+        math.ceil(len(results) / CHART_COLUMNS), CHART_COLUMNS, title, height=2.1
     )
     for unused in panels[len(results) :]:
         unused.set_visible(False)

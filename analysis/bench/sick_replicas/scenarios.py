@@ -22,6 +22,7 @@ class Scenario:
         page_seconds: The time that a page takes, or a function that draws it.
         workers: The requests that a replica handles at once, or 0 for no limit.
         hedge_after: The value of `--hedge-after` among our options, or 0 for no hedges.
+        open_streams: The event streams that stay open. If there are any, a further replica joins after them.
         measures_latency: Whether the result is the latency rather than the failed requests.
         is_mostly_idle: Whether the scenario needs so little CPU that it can run beside others.
     """
@@ -43,6 +44,7 @@ class Scenario:
     hedge_after: float = 0
     measures_latency: bool = False
     is_mostly_idle: bool = False
+    open_streams: int = 0
 
     @property
     def requests(self) -> int:
@@ -103,6 +105,10 @@ SCENARIOS = {
     # Three replicas with four workers each finish 15 requests per second.
     "overload": Scenario(
         "Twice the capacity", {}, rate=30, page_seconds=0.8, workers=4, client_timeout=5, max_concurrency=8
+    ),
+    # The pages need half of the capacity of three replicas, which is more than the added one has.
+    "scale-out": Scenario(
+        "A replica joins beside 150 open streams", {}, rate=15, page_seconds=0.1, workers=1, open_streams=150
     ),
     "slow-one": _SLOW,
     "pauses": replace(_SLOW, title="Each pauses for 1 s in 10", fault={"pause_every": 10}),
