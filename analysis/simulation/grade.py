@@ -25,7 +25,7 @@ import click
 
 import analysis
 from analysis.simulation import algorithm as algorithms
-from analysis.simulation import exercises, replay, run, trials
+from analysis.simulation import blocking_sleep, exercises, replay, run, trials
 from analysis.simulation.click_helpers import option
 from analysis.simulation.watchdog import (
     STALL_TIMEOUT_SECONDS,
@@ -233,6 +233,8 @@ def _wait_for_timeout(seconds: int) -> str:
             time.sleep(idle / IDLE_CHECKS)
             _postpone_cpu_limit(seconds)
             frame = sys._current_frames()[threading.main_thread().ident or 0]
+            if frame.f_code.co_filename == blocking_sleep.__file__:
+                frame = frame.f_back or frame  # The student needs the line that has called `time.sleep`.
             positions.add((frame.f_code, frame.f_lasti))
         if len(positions) == 1 and time.process_time() < before + idle / MAX_WALL_TO_CPU_RATIO:
             return f"it hangs in {frame.f_code.co_filename}, line {frame.f_lineno}"

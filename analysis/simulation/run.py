@@ -238,11 +238,10 @@ def _find_missing_success(world: World) -> str | None:
         return missing
 
     # Reads of the initial value succeed even in an algorithm that can never return a written one.
-    has_lost_read = any(completed[kind] < world.calls[kind] for kind in reads)
-    if has_lost_read and completed.keys() - reads:
-        later_reads = list_reads_after_update([operation for _, operation in world.history], reads)
-        if not any(read.completed for read in later_reads):
-            return READ_AFTER_UPDATE
+    ended = [*(operation for _, operation in world.history), *world.unanswered]
+    later_reads = list_reads_after_update(ended, reads)
+    if later_reads and not any(read.completed for read in later_reads):
+        return READ_AFTER_UPDATE
     return None
 
 
