@@ -4,6 +4,9 @@ A snapshot is an immutable view of the replicas (upstreams) that can receive a s
 service replaces its snapshot with one that selects no upstream. The pause feature therefore adds no
 per-request cost, and paused requests queue like any others that wait for a replica. A pause expires
 automatically, whereas maintenance mode does not.
+
+Like `config`, this module belongs to neither the control plane nor the data plane. It passes data from the
+first to the second, and neither may import the other.
 """
 
 import asyncio

@@ -1,4 +1,9 @@
-"""Serves a service's web page at `/page`, along with its script and the files that all pages share."""
+"""Serves a service's web page at `/page`, along with its script and the files that all pages share.
+
+The pages poll. A browser opens only six HTTP/1.1 connections to a server, so a stream for each tab would
+block all requests from the sixth tab on. They send causal labels in a header, because overlapping responses
+can put an older label into the cookie.
+"""
 
 from pathlib import Path
 

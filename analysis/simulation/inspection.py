@@ -10,6 +10,9 @@ with an empty key. A `variables` event of the trace lists only the cells that ha
 A cell that has been removed is null, and so is the `kind` of a variable that has been removed.
 
 Inspection must not change the result of a run, so it catches the errors of the algorithm's own methods.
+
+The format is the same for all algorithms, so the page can draw a student's class without any drawing code.
+The grader records no variables, so drawing cannot change a verdict.
 """
 
 import asyncio

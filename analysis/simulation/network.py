@@ -2,6 +2,9 @@
 
 Each directed link has its own random number generators, so faults elsewhere do not change its behavior. A
 response never reaches a node that crashed after sending the request, because a crash closes connections.
+
+A message to a node that does not exist only causes a warning, because an algorithm for a fixed set of nodes
+may tolerate that.
 """
 
 import random

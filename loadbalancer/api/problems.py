@@ -2,6 +2,8 @@
 
 The log, the saved state and earlier clients take a problem as one line of text. The command line and the
 dashboard show its parts, which a response has as `problem`, beside that text.
+
+Only the line is stored, so after a restart the remedies of a stored reason are part of its summary.
 """
 
 from collections.abc import Iterable, Sequence

@@ -6,6 +6,9 @@ creates. The load balancer therefore finds out at its start what Compose has don
 - The file names the image that it builds. A new build of that image is deployed like a changed option.
 - The state directory is a volume of Compose, and holds a random ID that is saved with the state. If the two
   differ, the volume has been deleted, and the sample starts over.
+
+The state itself cannot live in that volume, because standbys share it, and a user's application must outlive
+`down --volumes`. A state without an ID, as after an upgrade, is never reset.
 """
 
 import os

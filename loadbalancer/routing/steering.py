@@ -7,6 +7,9 @@ no verdict: a replica is only compared with the others, and still serves if none
 
 A rate-limited client or a broken page causes failures on all replicas. The *baseline* is the longest run of
 failures from which every working replica has lately recovered, and only failures beyond it count.
+
+Excusing a client or a path instead would not work: many users can share an address, and a broken page can
+have many paths.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence

@@ -7,6 +7,8 @@ takes 50 ms or more and finds almost nothing.
 
 This module therefore collects young objects on a timer. It runs a full collection only when the heap has
 doubled, or sooner if the last full collection found a lot of garbage.
+
+The collector stays enabled, because disabling it does not make the proxy faster.
 """
 
 import asyncio

@@ -1,4 +1,8 @@
-"""Routes and error handlers that the replicated services share."""
+"""Routes and error handlers that the replicated services share.
+
+After a retry, a client sees only the second response. A replica therefore lists its own refusals in
+`/replication`, where the page finds them by request ID, and the proxy needs no header for a sample.
+"""
 
 import asyncio
 from hashlib import sha256

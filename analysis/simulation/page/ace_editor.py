@@ -1,4 +1,7 @@
-"""The pinned version of Ace, the code editor of the web page."""
+"""The pinned version of Ace, the code editor of the web page.
+
+Ace ships prebuilt files, so it can be downloaded as Pyodide is. CodeMirror 6 would need a bundler.
+"""
 
 from analysis.simulation.page.downloads import NpmPackage
 

@@ -18,6 +18,9 @@ Each JSON command gets one reply:
 
 A reply contains the new trace `events`, the time `now`, the current `verdict`, whether the run has `ended`,
 and the algorithm's `output`. A failed command returns `{"refused": message, "line": n}`.
+
+No reply contains HTML, which would run outside the worker's content security policy. The page therefore
+builds its replays itself.
 """
 
 import json

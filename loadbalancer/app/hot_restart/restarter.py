@@ -1,4 +1,8 @@
-"""The old process's side of a hot restart."""
+"""The old process's side of a hot restart.
+
+The old process runs until the new one serves. `exec()` would keep the process ID, but leave nothing to fall
+back on. A running deployment is awaited first, because the new process cannot adopt a release command.
+"""
 
 import asyncio
 import contextvars

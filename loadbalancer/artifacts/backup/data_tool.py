@@ -17,6 +17,8 @@ The first line of the input is a request in JSON. Its `roots` are the files or d
 The output consists of frames. Each step ends with a message in JSON, which has `error` if the step failed.
 The program exits when its input ends, and first removes whatever it has not put in place. Nothing is thus
 left half done if the load balancer is killed.
+
+The engine's archive API would need no container with Python, but it cannot use SQLite's backup API.
 """
 
 import errno

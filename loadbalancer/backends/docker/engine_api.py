@@ -5,6 +5,8 @@ A function uses aiodocker's public method if that sends the request that is need
 whose reply is not read, such as `DockerContainer.start`, needs no function here.
 
 Every call may raise `DockerError` and has no timeout, so make it inside `client.engine_call`.
+
+The calls are functions that take any aiodocker client, so that no signature depends on a subclass.
 """
 
 import asyncio

@@ -1,4 +1,8 @@
-"""The rules of `init` for a directory with a `package.json`."""
+"""The rules of `init` for a directory with a `package.json`.
+
+`NODE_ENV` goes into `lb.toml`, because a default on the server would change the meaning of existing files.
+The build unsets it, so that every package manager installs the development dependencies.
+"""
 
 import json
 import re

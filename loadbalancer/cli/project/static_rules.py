@@ -2,6 +2,9 @@
 
 A static site sends each file as it is, so visitors could read a program, its passwords and its data. The rule
 therefore refuses a directory with such a file, and warns about a file of a type that it does not know.
+
+Excluding those files instead would publish any that the rule misses. They also suggest that the directory is
+not a static site at all.
 """
 
 import re

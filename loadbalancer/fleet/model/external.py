@@ -5,6 +5,13 @@ rollouts and routing therefore work as for any other version.
 
 Replica N stands for the Nth URL, because `weights` names a server by its position. Keys and sticky clients
 must stay with a server when its position changes, so they follow a ring number that the version stores.
+
+Hashing the URL would need no stored number, but would move the keys of existing services, and let a client
+test guessed addresses against its cookie. If a URL changes its position, the whole list takes effect in one
+snapshot, so that the server never leaves the rotation.
+
+The version, rather than the backend, records that its servers are external. A deployment can therefore move a
+service to or from them.
 """
 
 from collections.abc import Mapping, Sequence

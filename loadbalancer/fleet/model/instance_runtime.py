@@ -2,6 +2,9 @@
 
 The backend starts and stops the container or process, and reports back through `exited` and `terminating`.
 Nothing here depends on the instance's phase, its heartbeats or its requests, which `Instance` adds.
+
+`Instance` inherits from `InstanceRuntime` instead of holding one, because custom backends rely on its members
+and on the order of its arguments.
 """
 
 import asyncio

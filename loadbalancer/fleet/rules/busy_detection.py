@@ -8,6 +8,9 @@ keep-alive messages for ever.
 
 Telling busy from hung can take a minute, and the capacity is needed sooner, so the replica gets a replacement
 meanwhile. That replacement is temporary, because one slow request should not discard a warmed-up process.
+
+The response timeout counts from the first missed heartbeat, so that the blocking request times out instead of
+being retried on another replica.
 """
 
 from dataclasses import dataclass

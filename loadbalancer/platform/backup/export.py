@@ -2,6 +2,8 @@
 
 The description is taken at one moment, and nothing is locked while the client downloads the code. The client
 therefore asks for it again after the data, and fails if a service has changed.
+
+A lock would let a slow download hold up an urgent rollback.
 """
 
 import asyncio

@@ -5,6 +5,9 @@ The leader first adopts whatever a standby has that is better than its own, and 
 leader's copy. Only the leader compares, so the directories converge even if the clocks differ.
 
 All methods block, and those that write may raise `CertificateStorageError`.
+
+With a full copy on each load balancer, every process reads a local directory, as on a single machine. Swarm
+secrets reach only newly started containers, so they could not distribute the response to an ACME challenge.
 """
 
 import re

@@ -1,6 +1,8 @@
 """Finds the replicas of a new version that leave requests unanswered, where the old version answers them.
 
 Such requests have no status, so the error rate does not show them.
+
+A canary is also compared with the replica that it has replaced, whose keys and long polls it inherits.
 """
 
 import math

@@ -8,6 +8,8 @@ The decision is not stored. It follows from what each service has stored, so a r
 
 Each web service of a Compose project has a load balancer of its own. To each of them, all the others are one
 further member of the group, whose result the client reports.
+
+The server's own configuration is one group, because its services may depend on each other's routes.
 """
 
 from collections.abc import Collection, Mapping

@@ -2,6 +2,9 @@
 
 A dry run returns the plan. A real run also stores the plan's wanted services. Each fleet then derives its new
 version with the function that the plan has used, `reconfiguration.plan_deployment`.
+
+The planned version itself is not stored. A migration or a restart can come between the two steps, and the
+version must build on whatever serves by then.
 """
 
 from collections.abc import Collection, Generator, Iterator, Mapping, Sequence

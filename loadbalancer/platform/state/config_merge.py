@@ -3,6 +3,9 @@
 The desired state records the last applied options. Only differences from those count as changes and are
 deployed. Unchanged options therefore never undo a manual deployment, and a change whose deployment failed is
 retried.
+
+An edited `folder` or a moved image tag is not a changed option, so a reboot never deploys half-finished work.
+Even `apply --force` does not follow a tag, which may point to a build that was just rolled back.
 """
 
 from collections.abc import Iterator, Sequence

@@ -1,6 +1,9 @@
 """Records a configuration change in a fleet's desired state. No I/O.
 
 These transitions start a change. `DesiredFleet.record` ends it together with its deployment, in one update.
+
+A change that needs a new version supersedes a running deployment, because it may fix that deployment. An
+unchanged configuration leaves the deployment alone, because it may be a hotfix made with `deploy`.
 """
 
 from dataclasses import dataclass, field

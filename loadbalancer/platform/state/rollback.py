@@ -1,4 +1,8 @@
-"""Finds a service's last change, and starts the rollback that undoes it. No I/O."""
+"""Finds a service's last change, and starts the rollback that undoes it. No I/O.
+
+`scale`, `/add` and `/rm` do not count as changes. An operator who has scaled up during an incident still
+wants the old code back.
+"""
 
 from collections.abc import Collection, Container
 from dataclasses import dataclass

@@ -6,6 +6,14 @@ A configuration passes through three stages:
 - It is *stored* without its defaults. The list of services has a `ServiceEntry` with all options. The service
   itself divides them into a `ServiceSpec` and a `StoredConfig`.
 - It is *effective* once the defaults are filled in again, as an `EffectiveConfig`. That form is never saved.
+
+`ServiceEntry` says what was asked for. `StoredConfig` is saved with its service, so that one write puts it
+into effect together with a version.
+
+A declared type that validates more than types, such as `CronOptions`, has a separate stored type. A stored
+version must still open after validation has become stricter.
+
+Password hashes are stored too. A standby that lacks the htpasswd file would otherwise reject every user.
 """
 
 from collections.abc import Callable, Sequence

@@ -3,6 +3,9 @@
 The first attempt keeps running. If the hedge gets a good response first, or the first attempt fails, that
 attempt ends, and the next one takes over the hedge's connection. So only one response ever reaches the
 client. See Dean and Barroso, "The Tail at Scale", 2013.
+
+A short timeout followed by a retry would be simpler, but would discard the progress of a page that is merely
+slow.
 """
 
 import asyncio

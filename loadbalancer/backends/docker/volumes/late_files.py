@@ -4,6 +4,9 @@ A new named volume starts with the files that the replicas have at its mount poi
 files that any other mount would hide. But a replica runs without the mount until it is replaced, and may
 write there later. By then, the next version uses the mount, and a copy into it could replace a file that is
 open. Whatever the replica has there when it stops therefore goes to a volume of its own.
+
+The check runs at each stop. One that began with a deployment would miss rollbacks, replicas that start later,
+and restarts of the load balancer.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,8 @@
-"""Creates, finds and removes named volumes. All functions may raise `BackendError`."""
+"""Creates, finds and removes named volumes. All functions may raise `BackendError`.
+
+A volume has an owner instead of a project prefix in its name, because adding a prefix would detach every
+existing volume.
+"""
 
 from collections.abc import Mapping
 

@@ -1,4 +1,9 @@
-"""The labels of seeded volumes and of their markers, which are the only record of a copy."""
+"""The labels of seeded volumes and of their markers, which are the only record of a copy.
+
+Unlike an entry in the saved state, a label is created and deleted with its volume, and leaves the versions
+immutable. Nothing records which inner mounts a widened volume has replaced, so a rollback across that change
+is refused. Deploying the earlier code has the same effect.
+"""
 
 LABEL_SEEDED_FLEET = "loadbalancer.seeded.fleet"
 """The label of a volume that has started with the files of this fleet's replicas, and of a marker."""

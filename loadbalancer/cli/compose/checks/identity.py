@@ -1,4 +1,8 @@
-"""Checks that `up` means the project that runs: the same name, Compose files and env files. No I/O."""
+"""Checks that `up` means the project that runs: the same name, Compose files and env files. No I/O.
+
+The user's machine records which project belongs to which directory. A container label would change with each
+checkout, and Compose would then recreate the load balancer.
+"""
 
 import os
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,4 +1,9 @@
-"""The Compose services that `up` adds to a project: the load balancer and the templates. No I/O."""
+"""The Compose services that `up` adds to a project: the load balancer and the templates. No I/O.
+
+The load balancer takes over the web service's DNS name. If the name led to the replicas, a proxy that
+resolves it only once, as nginx does, would lose them at the first deployment. A container can stand in for
+only one Compose service, so each web service gets its own load balancer.
+"""
 
 import copy
 import hashlib

@@ -1,4 +1,9 @@
-"""Decides what `up` does with a Compose project. No I/O."""
+"""Decides what `up` does with a Compose project. No I/O.
+
+A single web replica with a writable volume stops before its replacement starts, because the Compose file was
+written for one container at a time. All new requests then wait for the drain, so a deployment waits no longer
+for slow requests than Compose would.
+"""
 
 import hashlib
 import re

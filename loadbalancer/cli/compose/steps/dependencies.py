@@ -1,6 +1,9 @@
 """Starts the services that a deployment needs, and waits for the conditions of `depends_on`.
 
 Compose waits for a condition only when it starts the dependent service, which here is not its job.
+
+The load balancer's own service cannot carry the `depends_on`. Compose 2.26 would recreate it whenever it
+recreates a dependency, such as a migration's container.
 """
 
 from collections.abc import Callable, Mapping, Sequence
