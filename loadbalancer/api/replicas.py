@@ -40,7 +40,7 @@ class ReplicaState(TypedDict):
     condition: NotRequired[str | None]
     """`ejected`, `stuck`, `unhealthy` or `down`, shown in place of `state`. Servers up to 1.6.0 omit it."""
     avoided: NotRequired[str | None]
-    """Why the replica gets fewer requests: `failures`, `rate_limits` or `unanswered`. New in 1.8.0."""
+    """Why the replica gets fewer requests: `failures`, `rate_limits` or `unanswered`. 1.7.0 omits it."""
 
 
 class FleetState(TypedDict):

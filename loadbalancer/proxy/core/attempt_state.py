@@ -191,12 +191,14 @@ class Attempt:
         if self._has_hedge_token:
             session.dispatcher.hedge_budget.refund()
 
+        has_affinity = session.dispatcher.has_affinity(self.retry_state)
+
         # A single loss raises no suspicion, so that request is simply cancelled. The losses of one key leave
         # no penalty by which to count them.
-        if upstream.is_on_probation or upstream.penalty is not None or self.retry_state.has_affinity:
+        if upstream.is_on_probation or upstream.penalty is not None or has_affinity:
             watch_overtaken(session, upstream)
 
-        if session.record_result(upstream, error) is RESCUED and not self.retry_state.has_affinity:
+        if session.record_result(upstream, error) is RESCUED and not has_affinity:
             upstream.work.stall.record_stateless_rescue()
 
     def ensure_timeline(self) -> None:

@@ -85,6 +85,13 @@ def test_stuck_replica_is_only_ejected(options, method):
 
 
 @scenario
+async def test_ids_that_the_policy_ignores_prevent_no_restart():
+    async with running_site(stuck, "round-robin") as site:
+        await site.visit(160, rate=2, header="X-Request-Id: {number}\r\n")
+        assert site.events("replaced") == ["Server-2"]
+
+
+@scenario
 async def test_stuck_replica_that_holds_a_lock_is_stopped():
     backend = FakeBackend()
     async with running_site(stuck, "round-robin", backend=backend) as site:
