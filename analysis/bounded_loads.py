@@ -131,7 +131,8 @@ def _format_conclusion(even: Figures, skewed: Figures, spilled: Figures, slow: F
         f"{median(skewed.unbounded) - 1:.0%}, while {median(spilled.bounded):.0%} of the requests miss the "
         "replica that owns their key.",
         repeats.describe_difference(skewed.difference),
-        f"A slow replica gets {median(slow.bounded):.1%} of the requests instead of "
+        "The rows with a slow replica measure steering, which `--load-factor 0` also turns off.",
+        f"That replica gets {median(slow.bounded):.1%} of the requests instead of "
         f"{median(slow.unbounded):.1%}.",
         repeats.describe_difference(slow.difference),
         _format_verdict(even, skewed, slow),
@@ -141,7 +142,7 @@ def _format_conclusion(even: Figures, skewed: Figures, spilled: Figures, slow: F
 
 def _format_verdict(even: Figures, skewed: Figures, slow: Figures) -> str:
     """Weigh the cost against the gains. Only a gain that exceeds the noise counts."""
-    effects = {"popular keys": skewed.difference, "a slow replica": slow.difference}
+    effects = {"popular keys": skewed.difference, "steering": slow.difference}
     gains = [name for name, difference in effects.items() if difference is Difference.LOWER]
     if not gains and Difference.UNKNOWN in effects.values():
         return "Single runs cannot show whether the default is right."

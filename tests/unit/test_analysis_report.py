@@ -183,8 +183,8 @@ async def test_bounded_reports_the_range_of_its_runs(tmp_path: Path, monkeypatch
 @pytest.mark.parametrize(
     ("peaks", "slow_shares", "verdict"),
     [
-        ((1.3, 1.4), (0.05, 0.06), "rests on the gain with popular keys and with a slow replica."),
-        ((1.3,), (0.05, 0.06), "rests on the gain with a slow replica."),
+        ((1.3, 1.4), (0.05, 0.06), "rests on the gain with popular keys and with steering."),
+        ((1.3,), (0.05, 0.06), "rests on the gain with steering."),
         ((1.3,), (0.05,), "Single runs cannot show"),
         ((1.3, 1.9), (0.05, 0.2), "**not**"),
         ((2.1, 2.2), (0.05, 0.06), "**not**"),
