@@ -97,7 +97,7 @@ class Hedge(HandlerRunner):
     def _may_win(self, status: int) -> bool:
         # A replica that does not know the client's session gives a 4xx, or redirects to the login page.
         retry_state = self._session.retry_state
-        if retry_state is not None and retry_state.has_affinity:
+        if retry_state is not None and self._session.dispatcher.has_affinity(retry_state):
             return 200 <= status < 300 or status == 304
         return 200 <= status < 400
 

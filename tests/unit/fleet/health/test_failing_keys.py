@@ -60,14 +60,13 @@ def test_replica_that_fails_all_its_keys_is_ejected(keys, max_failures):
     run(body())
 
 
-@pytest.mark.parametrize(("header", "replica"), [("", b"Server-2"), ("X-Request-Id: a\r\n", b"Server-1")])
-def test_redirect_of_a_hedge_wins_only_without_a_key(header, replica):
-    def behave(is_second, _):
-        return (0.01, 302) if is_second else (1, 200)
-
+@pytest.mark.parametrize(("header", "status"), [("", b"302"), ("X-Request-Id: a\r\n", b"200")])
+def test_redirect_of_a_hedge_wins_only_without_a_key(header, status):
     async def body():
-        async with running_site(behave, "round-robin", proxy={"hedge_after": 0.2}) as site:
-            assert (await site.request(header=header)).endswith(replica)
+        responses = [(1, 200), (0.01, 302)]
+        async with running_site(lambda *_: responses.pop(0), proxy={"hedge_after": 0.2}) as site:
+            assert (await site.request(header=header)).split()[1] == status
+            assert not responses
 
     run(body())
 
