@@ -457,8 +457,8 @@ class ServiceOptions(
         1.25,
         allow_inf_nan=False,
         description="The policy `consistent-hash` skips a replica whose load has reached this multiple of "
-        "the average. If the client has sent the key, the replica is not skipped until it has 8 requests in "
-        "flight. With 0, no replica is skipped for its load.",
+        "the average. If the client has sent the key, the replica is not skipped until it has 8 waiting "
+        "requests. With 0, no replica is skipped for its load.",
         examples=["load-factor = 2"],
     )
 
