@@ -33,9 +33,14 @@ async def traffic(page, lb):
     await page.set_viewport_size({"width": 1366, "height": 768})
     await open_dashboard(page, lb)
     await page.locator("#playground-send").click()
+    await expect(page.locator("#playground-send")).not_to_have_class(re.compile("primary"))
     await expect(page.locator("[data-user]")).to_have_count(12)
     yield
-    assert lb.call("DELETE", "/lb/playground").status == 200
+
+    # A reset would start new replicas after every test.
+    assert lb.call("POST", "/lb/playground", {"sending": False, "policy": None, "ring": None}).status == 200
+    for hostname in lb.members():
+        assert lb.call("POST", "/lb/playground/faults", {"hostname": hostname, "fault": "none"}).status == 200
 
 
 def fault_button(page, hostname, fault):
@@ -102,6 +107,7 @@ async def test_policy_and_reset(page):
     await expect(page.locator("#playground-policy")).to_have_value("consistent-hash")
     await expect(page.locator("#policy")).to_contain_text("consistent-hash")
     await expect(page.locator("[data-user], .faulty")).to_have_count(0)
+    await expect_step(page, "")
 
 
 async def test_runs_of_the_experiment_stay_side_by_side(page):
