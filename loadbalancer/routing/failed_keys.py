@@ -17,6 +17,9 @@ PATIENCE_SECONDS: Final = 10.0
 that the service has, and another replica may be able to serve it.
 """
 
+SHORT_PATIENCE_SECONDS: Final = 2.0
+"""The same if several keys fail, which makes the replica the likelier cause."""
+
 
 class FailedKeys:
     """The latest keys whose requests have ended badly on one replica."""
@@ -42,9 +45,8 @@ class FailedKeys:
         if key not in recent or len(recent) >= MANY_KEYS:
             return False
 
-        if succeeded_at >= self._failed_at[key]:
-            return True
-        return key == recent[-1] and now - succeeded_at < PATIENCE_SECONDS
+        patience = PATIENCE_SECONDS if len(recent) == 1 else SHORT_PATIENCE_SECONDS
+        return succeeded_at >= self._failed_at[key] or now - succeeded_at < patience
 
     def _list_recent(self, now: float) -> list[int]:
         return [key for key, failed_at in self._failed_at.items() if now - failed_at < MEMORY_SECONDS]

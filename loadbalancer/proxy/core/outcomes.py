@@ -3,7 +3,7 @@ table in this module.
 
 An outcome can have four effects:
 
-- A *penalty* counts as load, so the replica gets fewer requests until its next success. After five penalties
+- A *penalty* counts as load, so the replica gets fewer requests until one is `SERVED`. After five penalties
   for failures or rate limits, it gets almost none (`routing.steering`).
 - Too many *failures* take the replica out of rotation for a while (`fleet.health.ejection`), and roll back a
   new version. A *success* ends a run of failures.
@@ -87,6 +87,9 @@ ABANDONED: Final = Outcome(PenaltyCause.UNANSWERED, unanswered=True, overdue=Tru
 CANCELLED: Final = Outcome(PenaltyCause.UNANSWERED, unanswered=True)
 """The client has left sooner, as a search box does with each key press."""
 
+POLL_CLOSED: Final = Outcome(unanswered=True, overdue=True)
+"""The client has left a request that was no load even while it was open (`routing.background`)."""
+
 OUTRUN: Final = Outcome(PenaltyCause.UNANSWERED)
 """The request has lost to its hedge, on a replica that is known to be merely slow."""
 
@@ -108,6 +111,7 @@ def classify(
     *,
     has_failed_before: bool = False,
     is_responding: bool = False,
+    is_background: bool = False,
     has_lost: bool = False,
     is_on_probation: bool = False,
     is_merely_slow: bool = False,
@@ -120,6 +124,7 @@ def classify(
         seconds: How long the request has waited, or 0 if that is unknown.
         has_failed_before: Whether another replica has accepted this request and failed.
         is_responding: Whether the client has received a part of the response.
+        is_background: Whether the replica has meanwhile answered much later requests.
         has_lost: Whether the client has already got the response of the hedge.
         is_on_probation: Whether the replica is suspected of being stuck.
         is_merely_slow: Whether the replica's last request that lost to a hedge succeeded in the end.
@@ -134,6 +139,8 @@ def classify(
         return FAILED_LATE if seconds >= STALL_SECONDS else FAILED
 
     if result is None:
+        if is_background:
+            return POLL_CLOSED
         return ABANDONED if seconds >= STALL_SECONDS else CANCELLED
 
     if isinstance(result, UpstreamOvertakenError):

@@ -20,16 +20,19 @@ def watch_overtaken(session: DownstreamSession, upstream: Upstream) -> None:
         return
 
     session.channel = None
-    _OvertakenRequest(channel, upstream).watch(session.limits.response_timeout)
+    key, is_owner = session.describe_key(upstream)
+    _OvertakenRequest(channel, upstream, key, is_owner).watch(session.limits.response_timeout)
 
 
 class _OvertakenRequest(HandlerRunner):
     """Takes the place of the client's session. It does not count as in flight, so no removal waits for it."""
 
-    def __init__(self, channel: UpstreamChannel, upstream: Upstream) -> None:
+    def __init__(self, channel: UpstreamChannel, upstream: Upstream, key: int, is_owner: bool) -> None:
         super().__init__()
         self._channel = channel
         self._upstream = upstream
+        self._key = key
+        self._is_owner = is_owner
         self._timer: asyncio.TimerHandle | None = None
 
     def watch(self, timeout: float) -> None:
@@ -58,7 +61,9 @@ class _OvertakenRequest(HandlerRunner):
 
     def _record(self, result: int | UpstreamError) -> None:
         outcome = classify(result, has_lost=True)
-        record(self._upstream, outcome, asyncio.get_running_loop().time)
+        record(
+            self._upstream, outcome, asyncio.get_running_loop().time, key=self._key, is_owner=self._is_owner
+        )
         self._end(has_succeeded=outcome.is_success)
 
     def _end(self, *, has_succeeded: bool = False) -> None:

@@ -20,11 +20,12 @@ def test_broken_pages_eject_no_replica_but_count_as_failures(count):
         async with running_site(
             lambda _, path: (0.001, 500) if "bad" in path else QUICK, proxy=BY_PATH
         ) as site:
+            good = site.list_paths_of_suspect("/page")
             broken = site.list_paths_of_suspect("/bad")[:count]
-            await asyncio.gather(site.visit(10, rate=20), site.visit(10, broken, rate=3))
+            await asyncio.gather(site.visit(10, good, rate=2), site.visit(10, broken, rate=10))
 
             assert site.events("ejected") == []
-            assert site.suspect.failures == 30
+            assert site.suspect.failures == 100
 
     run(body())
 
@@ -46,7 +47,7 @@ def test_one_client_does_not_idle_its_replica(symptom):
     run(body())
 
 
-@pytest.mark.parametrize(("keys", "max_failures"), [(20, 6), (2, 6), (1, 26)])
+@pytest.mark.parametrize(("keys", "max_failures"), [(20, 6), (2, 10), (1, 26)])
 def test_replica_that_fails_all_its_keys_is_ejected(keys, max_failures):
     async def body():
         async with running_site(lambda *_: QUICK, proxy=BY_PATH, eject=60) as site:
@@ -101,3 +102,13 @@ async def test_round_robin_avoids_nobody():
     ) as site:
         assert await site.visit(3) == 5
         assert site.fleet.describe_gauges().avoided == {}
+
+
+@scenario
+async def test_late_429s_of_one_key_cause_no_penalty_after_its_hedge_has_won():
+    async with running_site(
+        lambda is_suspect, _: (0.5, 429) if is_suspect else QUICK, proxy=BY_PATH | {"hedge_after": 0.2}
+    ) as site:
+        assert await site.visit(4, site.list_paths_of_suspect("/api")[:1], rate=1) == 0
+        assert site.suspect.successes == 4
+        assert site.suspect.penalty is None

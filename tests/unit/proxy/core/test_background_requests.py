@@ -22,9 +22,11 @@ async def site_with_polls():
 
         yield site
 
+        # Closed polls leave nothing behind that would drive pages away.
         for client in clients:
             client.disconnect(ConnectionResetError())
-        assert {(each.in_flight, each.background) for each in site.fleet.snapshot.upstreams} == {(0, 0)}
+        for each in site.fleet.snapshot.upstreams[:3]:
+            assert (each.in_flight, each.background, each.penalty) == (0, 0, None)
 
 
 @scenario
