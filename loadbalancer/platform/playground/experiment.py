@@ -112,7 +112,7 @@ class Experiment:
     async def _measure_ring(self, ring: Ring) -> None:
         *_, slots = await collect_gradually(ring.count_slots())
         for replica in self._replicas.values():
-            if replica.number in slots:
+            if replica.number is not None and replica.number in slots:
                 replica.share = slots[replica.number] / ring.slots
 
         is_small = len(ring.numbers) * ring.virtual_servers <= MAX_LISTED_ARCS
