@@ -115,7 +115,10 @@ class DemoSystem:
         if sum(front_end.process.is_running for front_end in self._front_ends) >= MAX_FRONT_ENDS:
             raise ExperimentError(f"at most {MAX_FRONT_ENDS} front ends can run; kill one first")
 
-        async with self._configuring, aiohttp.ClientSession() as session:
+        async with (
+            self._configuring,
+            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=None)) as session,
+        ):
             port, upstreams = self._allocate_port(), list(self._replica_urls)
             arguments = ["loadbalancer", "serve", "--config", self._write_config(port, upstreams)]
             name = f"Front end {len(self._front_ends) + 1}"
