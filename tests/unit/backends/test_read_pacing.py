@@ -1,6 +1,7 @@
 """Steady output is read in batches, and the pauses cost neither lines nor the last words of a process."""
 
 import asyncio
+import fcntl
 import io
 import os
 
@@ -70,3 +71,40 @@ async def test_exit_ends_the_pause(monkeypatch):
         loop.call_soon(exited.set_result, 1)
         async with asyncio.timeout(WAIT_TIMEOUT):
             assert [batch.lines async for batch in batches] == [["last"]]
+
+
+@pytest.mark.linux("pipes that can grow")
+async def test_sudden_output_fits_into_the_pipe_during_a_pause(monkeypatch):
+    monkeypatch.setattr(ReadPacer, "choose_pause", lambda *_: 2 * WAIT_TIMEOUT)
+    loop = asyncio.get_running_loop()
+    exited = loop.create_future()
+    reading, writing = os.pipe()
+    os.set_blocking(writing, False)
+
+    def crash():
+        os.write(writing, (b"x" * 999 + b"\n") * 200)
+        os.close(writing)
+        exited.set_result(1)
+
+    with io.FileIO(reading) as output:
+        batches = read_batches(output, loop.time, exited=exited)
+        os.write(writing, b"first\n")
+        await anext(batches)
+
+        loop.call_soon(crash)
+        assert sum([len(batch.lines) async for batch in batches]) == 200
+
+
+async def test_pipe_that_cannot_grow_gets_no_long_pause(monkeypatch):
+    monkeypatch.setattr(ReadPacer, "choose_pause", lambda *_: 2 * WAIT_TIMEOUT)
+    monkeypatch.delattr(fcntl, "F_SETPIPE_SZ", raising=False)
+    loop = asyncio.get_running_loop()
+    reading, writing = os.pipe()
+
+    with io.FileIO(reading) as output:
+        batches = read_batches(output, loop.time, exited=loop.create_future())
+        os.write(writing, b"first\nlast")
+        os.close(writing)
+
+        async with asyncio.timeout(WAIT_TIMEOUT):
+            assert [batch.lines async for batch in batches] == [["first"], ["last"]]
