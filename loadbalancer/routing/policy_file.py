@@ -107,6 +107,7 @@ class FilePolicy:
         self._limit = limit
         self.steering = Steering(upstreams, {upstream.number: upstream.weight or 1 for upstream in upstreams})
 
+        self._has_read_load = False
         self._compared: set[Upstream] = set()
         """The upstreams whose loads the latest call of the function has read."""
         self._owners: dict[int, Upstream | None] = {}
@@ -131,7 +132,12 @@ class FilePolicy:
         """
         return self._owners.get(hash(key))
 
+    def ignores_penalty(self, upstream: Upstream) -> bool:
+        """Return whether the function reads no loads, and the upstream is not yet passed over as failing."""
+        return not self._has_read_load and not self.steering.is_failing(upstream)
+
     def _read_load(self, upstream: Upstream) -> float:
+        self._has_read_load = True
         self._compared.add(upstream)
         return self.steering.get_relative_load(upstream)
 

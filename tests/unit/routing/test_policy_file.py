@@ -52,8 +52,11 @@ def test_failing_replica_is_avoided(expression, failures):
     snapshot = build_snapshot(define(expression))
     for _ in range(failures):
         assert snapshot.pick("a").number == 1
+        assert snapshot.explain_avoidance(snapshot.upstreams[0]) is None
         snapshot.upstreams[0].penalize(float, is_failure=True)
+
     assert snapshot.pick("a").number == 2
+    assert snapshot.explain_avoidance(snapshot.upstreams[0]) == "failures"
 
 
 @pytest.mark.parametrize(
