@@ -103,4 +103,4 @@ def _list_waits(replica: Replica, response_timeout: float, now: float) -> Iterat
         elif instance.is_busy and any(other.is_booting for other in replica.live_instances):
             yield subject, f"{long_request}. A replacement is starting"
         elif instance.is_busy:
-            yield subject, f"{long_request}. No replacement is starting"
+            yield subject, f"{long_request}. No replacement has started so far"
