@@ -15,6 +15,7 @@ import { drawArcs, drawShares } from "./ring-pictures.js";
  * @property {string | null} fault
  * @property {number | null} share - its fraction of the ring
  * @property {number} requests
+ * @property {number} weight
  */
 
 /**
@@ -67,7 +68,8 @@ function describeSettings({ ring, replicas, hedging, load_factor: factor, hash_o
   if (hashOn !== "request-id") settings.push(`key ${hashOn}`);
   if (hedging) settings.push("hedging");
 
-  for (const { hostname, fault } of replicas) {
+  for (const { hostname, fault, weight } of replicas) {
+    if (weight !== 1) settings.push(`${hostname} with weight ${weight}`);
     if (fault) settings.push(`${hostname} ${FAULT_NAMES[fault]}`);
   }
   return settings.join(", ");

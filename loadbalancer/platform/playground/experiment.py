@@ -12,7 +12,9 @@ from loadbalancer.platform.playground.faults import Fault
 from loadbalancer.platform.playground.story import Step
 from loadbalancer.platform.playground.traffic import TrafficGenerator
 from loadbalancer.routing.arcs import Arc, walk_arcs
+from loadbalancer.routing.policy_table import describe_policy
 from loadbalancer.routing.ring import Ring
+from loadbalancer.routing.weighted_ring import WeightedRing
 from loadbalancer.util.clock_and_random import new_rng
 from loadbalancer.util.tasks import collect_gradually
 
@@ -34,6 +36,7 @@ class ReplicaResult:
     Args:
         number: The ring number, or None if the replica was not in the fleet at the start.
         share: Its fraction of the ring's slots at the start, or None if it was on no ring.
+        weight: Its weight at the start, or 1 if that had no effect on the routing.
     """
 
     hostname: str
@@ -41,6 +44,7 @@ class ReplicaResult:
     fault: Fault | None = None
     share: float | None = None
     requests: int = 0
+    weight: int = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +75,14 @@ class Experiment:
             replica.hostname: ReplicaResult(replica.hostname, replica.number, faults.get(replica.hostname))
             for replica in controller.fleet.replica_set.members()
         }
+
+        uses_weights = describe_policy(self._options.policy).uses_weights
+        if self._snapshot.ring is not None:
+            uses_weights = isinstance(self._snapshot.ring, WeightedRing)
+
+        for upstream in self._snapshot.upstreams:
+            if upstream.hostname in self._replicas and (uses_weights or upstream.weight == 0):
+                self._replicas[upstream.hostname].weight = upstream.weight
 
         self._state: Literal["running", "done", "stopped"] = "running"
         self._sent = self._completed = self._failed = 0

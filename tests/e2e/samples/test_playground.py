@@ -159,6 +159,15 @@ def test_experiment_counts_what_the_metrics_count(lb):
     assert (run["ring"]["name"], run["load_factor"], run["completed"]) == ("classic", 0, 300)
 
 
+def test_run_names_the_weights_that_its_policy_uses():
+    with make_sample("--weights", "Server-1=3,Server-2=0") as lb:
+        for policy, weights in (("weighted-round-robin", [3, 0]), ("round-robin", [1, 0])):
+            call(lb, "POST", policy=policy)
+            call(lb, "POST", EXPERIMENT)
+            call(lb, "DELETE", EXPERIMENT)
+            assert [replica["weight"] for replica in get_run(lb)["replicas"]] == weights
+
+
 def test_experiment_refuses_changes_until_it_is_stopped(lb):
     call(lb, "POST", "/lb/pause", seconds=300)
     call(lb, "POST", EXPERIMENT)
