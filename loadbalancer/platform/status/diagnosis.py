@@ -381,7 +381,7 @@ def _diagnose_routing_file(inputs: DiagnosisInputs) -> Diagnosis | None:
 
     message = f"routing has failed in {failure.summary}"
     detail = "" if failure.detail == failure.summary else failure.detail
-    hint = "fix the file, and load it again with `apply`, SIGHUP or a restart"
+    hint = "fix the file, and restart the load balancer or `apply` its `--config` file"
     return Diagnosis(_classify_traffic(inputs.traffic), message, hint, output=detail)
 
 
