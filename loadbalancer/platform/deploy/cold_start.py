@@ -3,7 +3,7 @@
 The operator may have moved the data while the service was stopped, so only one version may ever write to it:
 
 1. Until the edit has failed, the old version gets no request, and starts no worker or job.
-2. Once a web replica of the new version serves, no failure of the service undoes the edit.
+2. Once a web replica of the new version serves, no failure undoes the edit.
 
 This module says what may run, and `rollout` applies the second rule. `old_version` finds out whether a
 failure is the edit's fault.

@@ -84,14 +84,17 @@ class GroupFollower:
             await self._deployer.roll_back(RollbackRequest())
             return
 
-        if not self._has_written_own_data(run):
+        if self._has_written_own_data(run):
+            reason = "has already run on its own data, which the old one may no longer be able to read"
+        elif self._has_worked_since_cold_start(run):
+            reason = "has been in use since the restart, and the old one may not see what it has written"
+        else:
             run.state_machine.record_group_failure(run.decision.failure)
             return
 
         note = (
             f"{self._replica_set.name or 'the service'} stays at version {run.new.number} although "
-            f"{run.decision.failure}, because that version has already run on its own data, which the "
-            "old one may no longer be able to read"
+            f"{run.decision.failure}, because that version {reason}"
         )
 
         def keep(desired: DesiredFleet) -> DesiredFleet:
@@ -101,6 +104,12 @@ class GroupFollower:
             return desired.record(record.update(record.since, note=note))
 
         await self._store.update(keep)
+
+    def _has_worked_since_cold_start(self, run: DeploymentRun) -> bool:
+        """Return whether the new version may have written to data that was moved during a restart."""
+        if run.keeps_replicas or self._store.desired.is_removed:
+            return False
+        return run.state_machine.is_edit_final and bool(self._replica_set.all_members())
 
     def _has_written_own_data(self, run: DeploymentRun) -> bool:
         """Return whether the new version has run on data of its own, as a database does.

@@ -255,3 +255,39 @@ async def test_reboot_does_not_pass_an_edit_whose_worker_has_failed_before(world
 
     await world.restart("reboot", edit(LAYOUTS["worker"]))
     await expect_version(world, 1)
+
+
+@pytest.mark.parametrize(("migration", "version"), [("1", 2), ("30", 1)], ids=["served", "not-served"])
+@scenario
+async def test_failure_of_another_service_undoes_no_edit_that_has_served(world, migration, version):
+    await start(world, service_table("shop") + service_table("api"))
+
+    shop = service_table("shop", image="shop:2", release_command=migration)
+    await world.restart("stop", shop + service_table("api", image="bad:2", release_command="10"))
+    await world.settle()
+
+    assert world.running_images() == {"shop": [f"shop:{version}"], "api": ["api:1"]}
+
+
+@pytest.mark.parametrize("number", [2, 3], ids=["same", "broken"])
+@scenario
+async def test_second_restart_undoes_no_edit_that_has_served(world, number):
+    shop = service_table("shop")
+    await start(world, shop + service_table("api"))
+    working = watch_work(world)
+
+    # The slow service keeps the deployment open.
+    slow = service_table("api", image="api:2", release_command="30")
+    await world.restart("stop", edit(shop) + slow)
+    await wait_until(lambda: working, within=10)
+    await advance_time(1)
+
+    accepted = require_database(world)
+    accepted.add(1)
+    await world.restart("reboot", edit(shop, number) + slow)
+    await advance_time(8)
+
+    accepted.add(2)
+    await world.settle()
+    await expect_version(world, 2)
+    assert working == {2}
