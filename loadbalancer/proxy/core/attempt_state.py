@@ -1,6 +1,7 @@
 """The state of one attempt: its upstream, its hedge, and what its outcome says about the replica."""
 
 import asyncio
+from typing import Final
 
 from loadbalancer.errors import UpstreamOvertakenError
 from loadbalancer.proxy.core.hedge import Hedge
@@ -14,6 +15,9 @@ from loadbalancer.proxy.services.route_table import ProxiedService
 from loadbalancer.proxy.upstream.channel import UpstreamChannel
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.request_record import RequestTimeline, UpstreamAttempt
+
+ANSWER_RESOLUTION_SECONDS: Final = 0.05
+"""The precision of `Work.answered_at`. On a busy replica, most requests then need not update it."""
 
 
 class Attempt:
@@ -33,6 +37,7 @@ class Attempt:
         self.upstream = upstream
         self.stats = stats
         self._work = upstream.work
+        self._held = self._work.held
         self._clock = service.accounting.clock
         self.started_at: float = self._clock()
         self.has_failed_late = False
@@ -89,10 +94,10 @@ class Attempt:
             self.session.abort_channel()
 
         # Compiled, this is faster than `pop`.
-        held = self._work.held
+        held = self._held
         if self.session in held:
             del held[self.session]
-        if self.session in self._work.background:
+        if self.upstream.background and self.session in self._work.background:
             self.upstream.remove_background(self.session)
         self.upstream.release()
 
@@ -165,8 +170,11 @@ class Attempt:
         outcome = self.session.record_result(self.upstream, status, seconds)
         self.has_failed_late = outcome is FAILED_LATE
 
-        sent_at = self._work.held.get(self.session)
-        if outcome is SERVED and sent_at is not None and sent_at > self._work.answered_at:
+        if outcome is not SERVED:
+            return
+
+        sent_at = self._held.get(self.session)
+        if sent_at is not None and sent_at >= self._work.answered_at + ANSWER_RESOLUTION_SECONDS:
             self._work.answered_at = sent_at
             self._work.answer_seconds = seconds
 
