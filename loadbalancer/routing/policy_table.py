@@ -28,20 +28,16 @@ class PolicyInfo:
         summary: What the policy does. It completes a sentence that begins with the name.
         uses_ring: Whether `--ring` and `--load-factor` apply.
         uses_weights: Whether a larger weight can bring more requests. Weight 0 works with every policy.
-        uses_load: Whether the policy sees the loads, and therefore avoids a failing replica.
     """
 
     name: str
     summary: str
     uses_ring: bool = False
     uses_weights: bool = False
-    uses_load: bool = False
 
 
 _ROWS: Final = (
-    PolicyInfo(
-        "consistent-hash", "keeps each user on one replica", uses_ring=True, uses_weights=True, uses_load=True
-    ),
+    PolicyInfo("consistent-hash", "keeps each user on one replica", uses_ring=True, uses_weights=True),
     PolicyInfo("round-robin", "takes the replicas in turn, however slow they are"),
     PolicyInfo(
         "weighted-round-robin",
@@ -49,10 +45,10 @@ _ROWS: Final = (
         uses_weights=True,
     ),
     PolicyInfo("random", "picks any replica, however slow it is"),
-    PolicyInfo("least-connections", "picks the replica with the fewest open requests", uses_load=True),
-    PolicyInfo("power-of-two", "picks the less busy of two random replicas", uses_load=True),
-    PolicyInfo("peak-ewma", "prefers the replicas that have recently responded fastest", uses_load=True),
-    PolicyInfo("prequal", "prefers a fast replica among those that are not busy", uses_load=True),
+    PolicyInfo("least-connections", "picks the replica with the fewest open requests"),
+    PolicyInfo("power-of-two", "picks the less busy of two random replicas"),
+    PolicyInfo("peak-ewma", "prefers the replicas that have recently responded fastest"),
+    PolicyInfo("prequal", "prefers a fast replica among those that are not busy"),
 )
 
 POLICIES: Final[Mapping[str, PolicyInfo]] = MappingProxyType({row.name: row for row in _ROWS})
@@ -66,7 +62,7 @@ def describe_policy(policy: str | PolicyFile) -> PolicyInfo:
         ValueError: No built-in policy has this name.
     """
     if isinstance(policy, PolicyFile):
-        return PolicyInfo(policy.name, "routes with your own function", uses_weights=True, uses_load=True)
+        return PolicyInfo(policy.name, "routes with your own function", uses_weights=True)
 
     if policy not in POLICIES:
         raise ValueError(f"unknown policy {policy!r}; choose one of {', '.join(POLICIES)}")

@@ -6,8 +6,9 @@ from loadbalancer.routing.policy_table import POLICIES
 from tests.support.fleet.fakes import run
 from tests.support.fleet.mixed_traffic import run_mixed_traffic
 
-# `least-connections` counts open requests on purpose.
-STEERED = [name for name, policy in POLICIES.items() if policy.uses_load and name != "least-connections"]
+# These policies ignore the load, or count open requests on purpose. Any new policy is tested.
+EXEMPT = {"round-robin", "weighted-round-robin", "random", "least-connections"}
+STEERED = [name for name in POLICIES if name not in EXEMPT]
 
 
 @pytest.mark.slow
