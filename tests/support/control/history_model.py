@@ -4,6 +4,8 @@ A spec maps fields to values: `image`, `image-id`, `command`, `env.NAME` and `pr
 command of a process type. It cannot start if any value contains `BROKEN`, and its release command fails if
 any value is `UNRELEASABLE`. `run` gives the one correct result of a command. `overlap` gives the permitted
 results of two commands, the second of which arrives while the first may still be running.
+
+Only a cold start keeps a version whose worker is broken, because its web replicas alone decide.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -32,6 +34,8 @@ class Apply:
 
     file: Spec
     force: bool = False
+    is_stopped: bool = False
+    """Whether this is a restart that finds no web replica running."""
 
 
 @dataclass(frozen=True)
@@ -75,6 +79,7 @@ class History:
         has_failed: Whether the last change has failed, which leaves `rollback` nothing to undo.
         has_release: Whether the service has a release command.
         aborted: The fields whose edits a user has aborted. An `apply` of the same file says so, and fails.
+        needs_canaries: Whether `file` has failed beside a serving version, so that no retry is a cold start.
     """
 
     tags: Mapping[str, str]
@@ -85,6 +90,7 @@ class History:
     has_failed: bool = False
     has_release: bool = False
     aborted: frozenset[str] = frozenset()
+    needs_canaries: bool = False
 
     @property
     def current(self) -> Spec:
@@ -223,10 +229,16 @@ def _can_release(history: History, spec: Spec) -> bool:
     return not history.has_release or UNRELEASABLE not in spec.values()
 
 
+def _passes(spec: Spec, is_cold_start: bool = False) -> bool:
+    """Return whether all replicas that decide a rollout can start."""
+    deciding = [value for name, value in spec.items() if not (is_cold_start and name.startswith("process."))]
+    return not any(BROKEN in value for value in deciding)
+
+
 def _accept(history: History, command: Command) -> History:
     if not isinstance(command, Apply) or command.file == history.file:
         return history
-    return replace(history, file=command.file, aborted=frozenset())
+    return replace(history, file=command.file, aborted=frozenset(), needs_canaries=False)
 
 
 def _list_missing(history: History) -> set[str]:
@@ -267,10 +279,13 @@ def _build_candidate(history: History, base: Spec, command: Deploy | Apply) -> S
 def _roll_out(
     history: History, base: Spec, candidate: Spec | None, command: Deploy | Apply
 ) -> tuple[History, bool]:
-    is_broken = candidate is not None and any(BROKEN in value for value in candidate.values())
-    if candidate is None or is_broken or not _can_release(history, candidate):
-        return replace(history, has_failed=True), False
     if isinstance(command, Deploy) or not candidate == base == history.current:
+        is_cold_start = isinstance(command, Apply) and command.is_stopped and not history.needs_canaries
+        if candidate is None or not (_can_release(history, candidate) and _passes(candidate, is_cold_start)):
+            if isinstance(command, Apply):
+                history = replace(history, needs_canaries=not is_cold_start)
+            return replace(history, has_failed=True), False
+
         version = Version(history.oldest_first[-1].serial + 1, candidate)
         served = (*history.served, version)[-RETAINED_VERSIONS:]
         history = replace(history, served=served, was_rolled_back=False, has_failed=False)
@@ -285,7 +300,7 @@ def _roll_back(history: History, position: int | None) -> tuple[History, bool]:
     target = (
         history.rollback_target if position is None else history.oldest_first[position % len(history.served)]
     )
-    if target is None or target is current:
+    if target is None or target is current or not _passes(target.spec):
         return history, False
     served = (
         *(version for version in earlier if version is not target),

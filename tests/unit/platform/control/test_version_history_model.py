@@ -53,6 +53,23 @@ def test_failed_change_does_not_return_at_a_restart(machine: VersionHistoryMachi
     assert machine.histories[0].observe().drift == ["command"]
 
 
+@pytest.mark.parametrize(("how", "is_kept"), [("stop", True), ("kill", False)])
+def test_only_a_cold_start_keeps_a_broken_worker(
+    machine: VersionHistoryMachine, how: str, is_kept: bool
+) -> None:
+    machine.reload({"process.worker": BROKEN}, how)
+    machine.reload({}, "reboot")
+    assert ("process.worker" in machine.histories[0].current) == is_kept
+
+
+def test_rollback_to_a_broken_worker_fails(machine: VersionHistoryMachine) -> None:
+    machine.reload({"process.worker": BROKEN}, "stop")
+    machine.apply(Edit({"process.worker": "work"}))
+
+    machine.roll_back(Rollback())
+    assert machine.histories[0].current["process.worker"] == "work"
+
+
 def test_unrelated_change_keeps_the_image_that_a_rollback_chose(machine: VersionHistoryMachine) -> None:
     first_build = machine.host.tags[LATEST]
     machine.push(LATEST, is_broken=False, deploys=True)
