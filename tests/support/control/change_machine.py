@@ -175,6 +175,7 @@ class ChangeMachine:
         }
         stopped = [one for one in specs if command == "stop" and specs[one] != self._rejected.get(one)]
         self._rejected = {}
+        self.observer.served_edits.clear()
         self.observer.stopped_versions = {
             one: self.world.controllers[one].service.desired.last_version for one in stopped
         }
@@ -198,11 +199,15 @@ class ChangeMachine:
 
         self._fault = name, stage
         self._rejected = {one: spec for one, spec in specs.items() if one not in stopped}
-        has_database_run = "db" in self.stages.started and "volume" in self.file["db"]
-        staying = ["db"] if has_database_run and name != "db" else []
+        staying = self._list_possible_writers() - {name}
         await self._expect(model.fail(before, self.file, force=force, staying=staying))
         for other, versions in (await self._read_histories()).items():
             assert other in staying or versions == history[other], f"the history of {other} has changed"
+
+    def _list_possible_writers(self) -> set[str]:
+        """Return the services whose new code may have written data that the old version cannot use."""
+        databases = {"db"} if "volume" in self.file.get("db", {}) else set()
+        return self.stages.started & (databases | self.observer.served_edits)
 
     async def _repair_worker_after_change(self, name: str) -> None:
         """The edit of a stopped service must succeed while its worker still fails."""

@@ -156,7 +156,8 @@ def fail(project: Project, file: File, *, force: bool, staying: Collection[str] 
     """Return the project after a change that fails.
 
     Args:
-        staying: The services that did not fail, and whose new version has run on a writable volume.
+        staying: The services that did not fail, and whose new version has run on a writable volume, or
+            has served after a cold start.
     """
     changed = succeed(project, file, force=force).services
     services = {name: changed[name] if name in staying else old for name, old in project.services.items()}

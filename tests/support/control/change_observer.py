@@ -66,6 +66,8 @@ class Observer:
         self._autoscaled: set[str] = set()
         self.stopped_versions: dict[str, int] = {}
         """The last version of each service that the operator has stopped in order to edit it."""
+        self.served_edits: set[str] = set()
+        """The stopped services that have had a replica of a later version in rotation."""
         world.on_launch.append(self._watch)
 
     # During a change
@@ -114,6 +116,8 @@ class Observer:
                 self._check_upstream(name, upstream, published[name])
                 if upstream.origin is None:
                     self.record_work(name, upstream.hostname, upstream.version)
+                if name in self.stopped_versions and upstream.version > self.stopped_versions[name]:
+                    self.served_edits.add(name)
 
         owners = {route: name for name, service in published.items() for route in service.routes}
         for route in set.intersection(*map(self._collect_routes, self._permitted)):
