@@ -184,7 +184,9 @@ class ChangeMachine:
             await self._interrupt(command, stage, by)
         else:
             await self._send(command)
-        if fails and stage is Stage.WORKER and name in stopped:
+
+        # An unforced change does not bring back a worker that a rollback has removed.
+        if fails and stage is Stage.WORKER and name in stopped and "process" in succeeded.tables[name]:
             await self._repair_worker_after_change(name)
         await self._settle()
         self.observer.stopped_versions = {}
