@@ -88,3 +88,11 @@ def test_does_not_apply_to_subclass_or_empty_snapshot() -> None:
         make_ring_lookup(replace(snapshot, policy=CustomHash(snapshot.upstreams, snapshot.ring, 0))) is None
     )
     assert make_ring_lookup(make_snapshot([])) is None
+
+
+def test_overflow_does_not_go_to_weight_zero() -> None:
+    regular, drained = Upstream("S1", 1, "127.0.0.1", 1), Upstream("S2", 2, "127.0.0.1", 2, weight=0)
+    snapshot = snapshot_maker("consistent-hash", "default", 1.25, random.Random(1), 1)([regular, drained])
+
+    regular.acquire()
+    assert make_lookup(snapshot).pick("key") is None
