@@ -44,6 +44,7 @@ READER_FILES = {
     "Procfile": "web: python3 app.py\nworker: python3 worker.py\n",
     ".htpasswd": ANN_ENTRY,
     "api/main.py": "",
+    "my.py": "def pick(key, replicas):\n    return replicas[0]\n",
     "db/start.sh": "",
     "dist/index.html": "home",
     "public/index.html": "home",
