@@ -1,11 +1,12 @@
 """Finds the *background requests* of a replica: those that stay open without delaying a new request.
 
 A WebSocket or an event stream is one from its response head on. A long poll or a download cannot be told from
-a slow page, until its replica answers a request that was sent much later. A stuck or single-threaded replica
+a slow page, until its replica serves a request that was sent much later. A stuck or single-threaded replica
 never does that, so its requests keep counting as load.
 
-A replica that is full of long polls looks too busy to get such a later request. So it is offered a *trial*
-now and then: until its next request, it counts as lightly loaded.
+A replica that is full of long polls looks too busy to get such a later request. Like a failing replica, it
+therefore gets a *trial* now and then: a request that shows whether it still has to be avoided. Until that
+request arrives, it counts as lightly loaded.
 """
 
 from typing import Final
@@ -13,7 +14,7 @@ from typing import Final
 from loadbalancer.routing.upstream import TRIAL_LOAD, Upstream
 
 OVERTAKE_SECONDS: Final = 1.0
-"""How much later the answered request must have been sent. Ordinary pages overtake each other by less."""
+"""How much later the served request must have been sent. Ordinary pages overtake each other by less."""
 
 OVERTAKE_FACTOR: Final = 4
 """The same as a multiple of its own duration, because slow requests overtake each other by more."""
@@ -30,12 +31,12 @@ def review_requests(upstream: Upstream, now: float) -> None:
     if not work.held:
         return
 
-    margin = max(OVERTAKE_SECONDS, OVERTAKE_FACTOR * work.answer_seconds)
+    margin = max(OVERTAKE_SECONDS, OVERTAKE_FACTOR * work.served_latency)
     for request, sent_at in work.held.items():
-        if sent_at >= work.answered_at - margin:
+        if sent_at >= work.served_sent_at - margin:
             break
         if request not in work.background:
-            upstream.add_background(request)
+            upstream.add_background(request, sent_at)
 
     quiet_seconds = now - next(reversed(work.held.values()))
     if upstream.waiting > TRIAL_LOAD and quiet_seconds >= FIRST_TRIAL_SECONDS * 2**upstream.trials:

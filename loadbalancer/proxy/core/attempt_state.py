@@ -16,8 +16,8 @@ from loadbalancer.proxy.upstream.channel import UpstreamChannel
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.request_record import RequestTimeline, UpstreamAttempt
 
-ANSWER_RESOLUTION_SECONDS: Final = 0.05
-"""The precision of `Work.answered_at`. On a busy replica, most requests then need not update it."""
+SENT_AT_RESOLUTION_SECONDS: Final = 0.05
+"""The precision of `Work.served_sent_at`. On a busy replica, most requests then need not update it."""
 
 
 class Attempt:
@@ -174,9 +174,8 @@ class Attempt:
             return
 
         sent_at = self._held.get(self.session)
-        if sent_at is not None and sent_at >= self._work.answered_at + ANSWER_RESOLUTION_SECONDS:
-            self._work.answered_at = sent_at
-            self._work.answer_seconds = seconds
+        if sent_at is not None and sent_at >= self._work.served_sent_at + SENT_AT_RESOLUTION_SECONDS:
+            self._work.record_served(sent_at, seconds)
 
     def record_abandoned(self) -> None:
         """Record that the client has left."""

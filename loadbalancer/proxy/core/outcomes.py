@@ -124,7 +124,7 @@ def classify(
         seconds: How long the request has waited, or 0 if that is unknown.
         has_failed_before: Whether another replica has accepted this request and failed.
         is_responding: Whether the client has received a part of the response.
-        is_background: Whether the replica has meanwhile answered much later requests.
+        is_background: Whether the replica has meanwhile served much later requests.
         has_lost: Whether the client has already got the response of the hedge.
         is_on_probation: Whether the replica is suspected of being stuck.
         is_merely_slow: Whether the replica's last request that lost to a hedge succeeded in the end.
@@ -193,7 +193,7 @@ def record(
     if is_owner and outcome.penalty is not None and not outcome.is_refusal:
         now = clock()
         deserves_penalty = upstream.failed_keys.is_spreading(key, now)
-        is_isolated = upstream.failed_keys.is_isolated(key, now, upstream.work.answered_at)
+        is_isolated = upstream.failed_keys.is_isolated(key, now, upstream.work.served_sent_at)
         upstream.failed_keys.record(key, now)
 
     if outcome.penalty is not None and deserves_penalty:

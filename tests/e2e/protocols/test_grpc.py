@@ -203,3 +203,32 @@ def test_no_replica_returns_unavailable() -> None:
     assert raised.value.code() is grpc.StatusCode.UNAVAILABLE
     assert raised.value.details()
     assert dict(raised.value.trailing_metadata())[ERROR_CODE_HEADER.lower()] == ErrorCode.NO_HEALTHY_REPLICA
+
+
+def test_broken_key_does_not_eject_a_replica_that_completes_streams() -> None:
+    """The success of such a call arrives in its trailers, after the response has begun."""
+
+    def complete_stream(channel: grpc.Channel, key: str) -> None:
+        has_response = threading.Event()
+
+        def ask() -> Iterator[bytes]:
+            yield b"hello"
+            assert has_response.wait(WAIT_TIMEOUT)
+
+        call = channel.stream_stream("/test.Calls/Both")
+        for _ in call(ask(), timeout=WAIT_TIMEOUT, metadata=(("x-request-id", key),)):
+            has_response.set()
+
+    def fail(channel: grpc.Channel) -> str:
+        call = channel.unary_unary("/test.Calls/One")
+        with pytest.raises(grpc.RpcError) as raised:
+            call(b"busy", timeout=WAIT_TIMEOUT, metadata=(("x-request-id", "broken"),))
+        return raised.value.details().split()[-1]
+
+    with LoadBalancer(*H2C, replicas=2) as lb, grpc.insecure_channel(f"127.0.0.1:{lb.port}") as channel:
+        for index in range(30):
+            complete_stream(channel, f"user-{index}")
+
+        replicas = {fail(channel) for _ in range(60)}
+
+    assert replicas in ({"Server-1"}, {"Server-2"})

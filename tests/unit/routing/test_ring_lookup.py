@@ -52,7 +52,7 @@ def test_matches_snapshot(
         if number > 100 and rng.random() < 0.1 and not limit:
             holder = rng.choice(snapshot.upstreams)
             holder.acquire()
-            holder.add_background(object())
+            holder.add_background(object(), sent_at=0.0)
         if number > 250:
             rng.choice(snapshot.upstreams).penalize(float, is_failure=True)
             if rng.random() < 0.4:
