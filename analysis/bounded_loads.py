@@ -57,8 +57,8 @@ COMPARISONS = (
 
 INTRODUCTION = (
     f"With bounded loads, a request passes over a replica that already has {DEFAULT_FACTOR:g} times the mean "
-    "number of requests in flight. For a key that the client supplies, the replica must also have at least "
-    f"{MIN_CLIENT_KEY_BOUND}. The bound evens out the requests in flight, not the totals that A-1 and "
+    "number of waiting requests. For a key that the client supplies, the replica must also have at least "
+    f"{MIN_CLIENT_KEY_BOUND}. The bound evens out the waiting requests, not the totals that A-1 and "
     "A-2 count. A replica that happens to be slower for a while gets fewer requests, so the totals can be "
     "less even than those of the hash function alone. The table collects the results above that show what "
     "the bound costs and what it gains, as medians with their range."
@@ -68,7 +68,7 @@ LIMITS = (
     f"The results compare a bound with none, and do not show that {DEFAULT_FACTOR:g} is the best factor. "
     "The bound does not keep all requests away from a slow replica, because it counts requests and ignores "
     "their latency. The experiment with a slow replica sends no keys. With keys from the client, a slow "
-    f"replica keeps its full share until it has {MIN_CLIENT_KEY_BOUND} requests in flight. If each key must "
+    f"replica keeps its full share until it has {MIN_CLIENT_KEY_BOUND} waiting requests. If each key must "
     "always reach the same replica, set `--load-factor 0`."
 )
 

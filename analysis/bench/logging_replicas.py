@@ -18,7 +18,7 @@ from analysis.bench.comparison import REFERENCE_NAMES, ComparisonError
 REQUESTS_PER_SECOND, CONNECTIONS, RUN_SECONDS = 1000, 10, 2
 
 SETTLE_SECONDS = 0.5
-"""How long a run goes on after its last request, so that it includes the storing of the last lines."""
+"""How long a run continues after its last request, so that it includes the storing of the last lines."""
 
 DOCKERFILE = """
 FROM python:3.13-slim

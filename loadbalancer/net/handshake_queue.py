@@ -150,7 +150,7 @@ class HandshakeQueue:
             raise
 
     def _check(self, handshake: _Handshake) -> None:
-        """Finish a handshake if the server has answered, and otherwise start it again on a new socket."""
+        """Finish a handshake if the server has responded, and otherwise start it again on a new socket."""
         sock = self._stop_watching(handshake)
 
         if handshake.result.cancelled():

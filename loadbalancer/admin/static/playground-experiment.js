@@ -99,7 +99,7 @@ function renderRing(ring, allReplicas) {
 function explain({ arcs, slots, virtual_servers: virtualServers }, replicas) {
   if (!arcs.length) {
     const largest = percent(Math.max(...replicas.map((replica) => replica.share ?? 0)));
-    return `Each replica has ${number(virtualServers)} arcs, too many to draw, so they are added up here. No replica owns more than ${largest} of the slots.`;
+    return `A replica of weight 1 has ${number(virtualServers)} arcs, too many to draw, so they are added up here. No replica owns more than ${largest} of the slots.`;
   }
 
   const [longest] = arcs.toSorted((a, b) => b.length - a.length);
