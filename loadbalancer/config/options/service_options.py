@@ -178,7 +178,7 @@ class ServiceOptions(
         examples=['heartbeat-path = "/healthz"'],
     )
 
-    heartbeat_host: Annotated[str, Versioned(), Guide("reference/health.md#heartbeats")] = Field(
+    heartbeat_host: Annotated[str, Versioned(), Guide("reference/health-details.md#heartbeats")] = Field(
         "",
         pattern=r"^[A-Za-z0-9.:\[\]_-]*$",
         description="Heartbeats have this `Host` header. Set it if your application rejects unknown hosts. "
@@ -386,7 +386,7 @@ class ServiceOptions(
         NeedsReplicas(),
         FileOnly(),
         Operation(),
-        Guide("reference/health.md#dependencies"),
+        Guide("reference/process-types.md#dependencies"),
     ] = Field(
         (),
         description="The service's replicas start only once these other services are healthy. In a shutdown, "

@@ -17,4 +17,4 @@ async def test_default_health_fails_while_other_service_is_up(world: ControlPlan
 
 
 def test_docs_name_default_health_path() -> None:
-    assert DEFAULT_HEALTH in (Path(__file__).parents[4] / "docs/reference/health.md").read_text()
+    assert DEFAULT_HEALTH in (Path(__file__).parents[4] / "docs/reference/monitoring.md").read_text()
