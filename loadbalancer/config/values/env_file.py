@@ -20,8 +20,6 @@ from dataclasses import dataclass, field
 
 from loadbalancer.config.values.validators import RESERVED_VARIABLES, is_variable_name
 
-MAX_VARIABLES = 10_000
-
 MAX_INTERPOLATED_CHARS = 4_000_000
 """How much text the references of one file may insert. Each line can double the length of a value."""
 
@@ -160,20 +158,12 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
     parsed = ParsedEnvFile()
     variables = ChainMap(dict(environ), parsed.values)
     scope = _Scope(variables)
-    count = 0
 
     line, line_position = 1, 0
     position = _skip(_IGNORED, text, 0)
     while position < len(text) and (head := _NAME.match(text, position)) is not None:
         line += text.count("\n", line_position, position)
         line_position = position
-
-        count += 1
-        if count > MAX_VARIABLES:
-            raise ValueError(
-                f"line {line}: the file has more than {MAX_VARIABLES:,} variables; "
-                "move the data to a file that the application reads itself"
-            )
 
         name = head["name"].strip()
         if not is_variable_name(name):

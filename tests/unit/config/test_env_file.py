@@ -157,9 +157,6 @@ def test_references_cannot_grow_without_limit(reference):
     assert "secret" not in str(raised.value)
 
 
-def test_number_of_variables_is_limited():
-    text = "".join(f"A{number}=x\n" for number in range(10_000))
-    assert len(parse_env_file(text, {}).values) == 10_000
-
-    with pytest.raises(ValueError, match=r"line 10001: .*10,000"):
-        parse_env_file(text + "B=x\n", {})
+def test_large_file_is_read_whole():
+    text = "".join(f"A{number}=x\n" for number in range(20_000))
+    assert len(parse_env_file(text, {}).values) == 20_000
