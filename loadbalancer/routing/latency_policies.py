@@ -18,7 +18,7 @@ UNKNOWN = 1e6
 responded. The huge value makes the policy prefer any other upstream.
 """
 
-MAX_BACKGROUND_TILT = 2
+MAX_BACKGROUND_FACTOR = 2
 """The highest factor by which background requests raise the cost of an upstream in peak EWMA."""
 
 PROBES = 3
@@ -92,7 +92,7 @@ class PeakEwmaChoice:
     def _cost(self, upstream: Upstream, other: Upstream) -> float:
         # Two latencies are never equal, so background requests have no tie to break. They tilt the choice
         # instead, or a replica that is slightly faster would collect the streams.
-        tilt = min(max(1, (upstream.background + 1) / (other.background + 1)), MAX_BACKGROUND_TILT)
+        tilt = min(max(1, (upstream.background + 1) / (other.background + 1)), MAX_BACKGROUND_FACTOR)
         return tilt * self._estimate_seconds(upstream, other)
 
     def _estimate_seconds(self, upstream: Upstream, other: Upstream) -> float:
@@ -205,11 +205,15 @@ class Prequal:
             self._pool.append(_Probe(upstream, now, in_flight, latency))
         self._hot_threshold = loads[int(HOT * (len(loads) - 1))] if loads else 0
 
+    def _is_hot(self, probe: _Probe) -> bool:
+        # Failures are often fast. A canary has no penalty, so a failing one would attract most requests.
+        return probe.in_flight > self._hot_threshold or probe.upstream.consecutive_failures > 0
+
     def _find_best(self, probes: Collection[_Probe]) -> _Probe:
         """Return the fastest probe of a lightly loaded upstream, or else the least loaded probe."""
         best: _Probe | None = None
         for probe in probes:
-            if probe.in_flight > self._hot_threshold:
+            if self._is_hot(probe):
                 continue
             if (
                 best is None
@@ -221,7 +225,7 @@ class Prequal:
 
     def _find_worst(self) -> _Probe:
         """Return the probe that `_find_best` ranks last."""
-        hot = [probe for probe in self._pool if probe.in_flight > self._hot_threshold]
+        hot = list(filter(self._is_hot, self._pool))
         return max(hot, key=_BY_LOAD) if hot else max(self._pool, key=_BY_LATENCY)
 
     def _evict_probe(self) -> None:

@@ -95,6 +95,17 @@ def test_slow_replica_does_not_raise_tail_latency(policy: str) -> None:
     assert max(shares.values()) < 0.4 * sum(shares.values())
 
 
+def test_fast_failures_of_a_canary_do_not_attract_prequal() -> None:
+    world = Simulation("prequal", replicas=3, failing={3})
+    world.upstreams[2].version += 1
+    world.current_policy = world.make()
+
+    world.run(20, rate=50)
+
+    shares = world.shares()
+    assert 0 < shares[3] < shares.total() / 3
+
+
 def test_power_of_two_suffers_from_slow_replica() -> None:
     world = Simulation("power-of-two", factors={5: 10.0})
     world.run(20)
