@@ -107,7 +107,7 @@ class Steering:
         return set(filter(self.is_failing, self._upstreams))
 
     def pick(
-        self, choose: Choose, key: str, tried: Collection[Upstream], *, is_last_chance: bool = False
+        self, choose: Choose, key: str, tried: Collection[Upstream], *, avoids_any_penalty: bool = False
     ) -> Upstream | None:
         """Return what a policy chooses, but an upstream that comes last only if there is no other.
 
@@ -117,7 +117,7 @@ class Steering:
         if chosen is None or chosen.penalty is None:
             return chosen
 
-        comes_last = _has_penalty if is_last_chance else self._comes_last
+        comes_last = _has_penalty if avoids_any_penalty else self._comes_last
         if not comes_last(chosen):
             return chosen
 

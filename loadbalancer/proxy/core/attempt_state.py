@@ -5,7 +5,7 @@ from typing import Final
 
 from loadbalancer.errors import UpstreamOvertakenError
 from loadbalancer.proxy.core.hedge import Hedge
-from loadbalancer.proxy.core.outcomes import FAILED_LATE, RESCUED, SERVED
+from loadbalancer.proxy.core.outcomes import FAILED_LATE, LOST_ON_PROBATION, SERVED
 from loadbalancer.proxy.core.overtaken_request import watch_overtaken
 from loadbalancer.proxy.core.session import DownstreamSession
 from loadbalancer.proxy.dispatch.retry_state import RetryState
@@ -184,9 +184,9 @@ class Attempt:
         # It must be the replica's turn to respond. A skew retry says nothing about its health.
         if session.is_waiting_on_upstream and not session.is_responding and session.skew_retry is None:
             session.record_result(self.upstream, None, self.seconds)
-            self.record_futile_hedge()
+            self.record_hedge_cancelled()
 
-    def record_futile_hedge(self) -> None:
+    def record_hedge_cancelled(self) -> None:
         """Record that the request ends while its hedge, if any, has no response either."""
         if self._hedge is not None and self.has_hedge:
             self.session.record_result(self._hedge.upstream, None)
@@ -205,7 +205,7 @@ class Attempt:
         if upstream.is_on_probation or upstream.penalty is not None or has_affinity:
             watch_overtaken(session, upstream)
 
-        if session.record_result(upstream, error) is RESCUED and not has_affinity:
+        if session.record_result(upstream, error) is LOST_ON_PROBATION and not has_affinity:
             upstream.work.stall.record_stateless_rescue()
 
     def ensure_timeline(self) -> None:

@@ -90,10 +90,10 @@ CANCELLED: Final = Outcome(PenaltyCause.UNANSWERED, unanswered=True)
 POLL_CLOSED: Final = Outcome(unanswered=True, overdue=True)
 """The client has left a request that was no load even while it was open (`routing.background`)."""
 
-OUTRUN: Final = Outcome(PenaltyCause.UNANSWERED)
+LOST_WHILE_SLOW: Final = Outcome(PenaltyCause.UNANSWERED)
 """The request has lost to its hedge, on a replica that is known to be merely slow."""
 
-RESCUED: Final = Outcome(unanswered=True, overdue=True)
+LOST_ON_PROBATION: Final = Outcome(unanswered=True, overdue=True)
 """The request has lost to its hedge on probation, where the replica needs more requests to show its state."""
 
 SERVED_LATE: Final = Outcome(success=True)
@@ -145,8 +145,8 @@ def classify(
 
     if isinstance(result, UpstreamOvertakenError):
         if is_on_probation:
-            return RESCUED
-        return OUTRUN if is_merely_slow else ABANDONED
+            return LOST_ON_PROBATION
+        return LOST_WHILE_SLOW if is_merely_slow else ABANDONED
 
     return _classify_error(result, has_failed_before, is_responding)
 

@@ -52,7 +52,11 @@ class RequestAccounting:
         """
         seconds = self.clock() - stats.started_at
         self.end_in_flight(stats)
-        self.requests.record(stats.replica, stats.status, seconds)
+
+        # The lifetime of a WebSocket is no latency, so only its handshake counts.
+        latency = stats.upgraded_at - stats.started_at if stats.status == 101 else seconds
+        self.requests.record(stats.replica, stats.status, latency)
+
         if stats.status >= 500 and not stats.is_maintenance:
             path = request.target.partition(b"?")[0]
             self.metrics.counters.record_failure(
