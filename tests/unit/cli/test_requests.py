@@ -131,8 +131,43 @@ def test_scale_sends_the_count_instead_of_a_difference(call: mock.Mock, argument
 @pytest.mark.parametrize(("count", "expected"), [(5, ("POST /add", {"n": 2})), (0, ("DELETE /rm", {"n": 3}))])
 def test_scale_sends_a_difference_to_an_earlier_release(call: mock.Mock, count: int, expected: Any) -> None:
     not_found = EndpointNotFoundError("not found")
-    call.side_effect = [not_found, RESPONSE, not_found, RESPONSE]
+    call.side_effect = [not_found, not_found, RESPONSE, not_found, RESPONSE]
     assert last_request(call, f"scale {count}")[1:] == expected
+
+
+@pytest.mark.parametrize("command", ["scale 2", "rm 1"])
+@pytest.mark.parametrize(
+    ("weights", "warns", "suggests_removal"),
+    [((0, 1, 1), True, True), ((0, 0, 1), True, False), ((0, 1, 0), False, False), ((1, 1, 1), False, False)],
+)
+def test_scaling_down_reports_what_it_removed_and_kept(call, command, weights, warns, suggests_removal):
+    replicas = [
+        {"hostname": f"web-{number}", "state": "up", "weight": weight}
+        for number, weight in enumerate(weights, 1)
+    ]
+
+    def respond(client, method, *_, **__):
+        if method != "GET":
+            replicas.pop()
+        names = [replica["hostname"] for replica in replicas]
+        return {"N": len(names), "replicas": names, "processes": [{"name": "web", "replicas": replicas}]}
+
+    call.side_effect = respond
+    result = loadbalancer(*command.split(), "--service", "api", "--url", URL)
+
+    assert result.stdout == "web-1\nweb-2\n"
+    assert "web-3" in result.stderr
+    assert ("warning" in result.stderr) is warns
+    assert ("rm web-1 --service api" in result.stderr) is suggests_removal
+
+
+def test_logs_say_when_following_ends() -> None:
+    with mock.patch.object(AdminConnection, "stream", autospec=True):
+        assert loadbalancer("logs", "--url", URL).stderr == ""
+        followed = loadbalancer("logs", "--follow", "--url", URL)
+
+    assert (followed.returncode, followed.stdout) == (0, "")
+    assert_mentions(followed.stderr, "note")
 
 
 def test_apply_sends_file_and_prints_changes(call: mock.Mock, tmp_path: Path) -> None:
