@@ -14,6 +14,7 @@ from loadbalancer.api.plan import Action, NoteCode, PlanNote, ServiceChange, lis
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE
+from loadbalancer.config.values.types import parse_weights
 from loadbalancer.platform.plan import data_notes, projects, volume_notes
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.plan.service_data import ServiceData
@@ -188,6 +189,8 @@ class _ServicePlanner:
         self.notes += data_notes.check_service_data(self._state, entry, planned_spec, self._data[name])
         if planned is not None:
             self._check_new_version(entry, desired, planned)
+        if not spec.upstream:  # The names of external servers are checked with the file.
+            self._check_weight_names(entry, desired)
 
         keys = self._list_edited_keys(entry, service)
         if service.is_settled:
@@ -200,6 +203,19 @@ class _ServicePlanner:
         if self._request.project:
             found = _list_notes(change, entry, spec, self._previous.get(name), desired, service.image)
             self.notes += [PlanNote(service=name, code=code, message=message) for code, message in found]
+
+    def _check_weight_names(self, entry: ServiceEntry, desired: DesiredFleet) -> None:
+        """Add a note if `weights` names a replica that the service lacks, as happens after scaling."""
+        hostnames = [member.hostname for member in desired.members]
+        unknown = [name for name in parse_weights(entry.options.get("weights", "")) if name not in hostnames]
+        if not (hostnames and unknown):
+            return
+
+        message = (
+            f"the weight of {', '.join(unknown)} has no effect while there is no such replica; "
+            f"the replicas are {', '.join(hostnames)}"
+        )
+        self.notes.append(PlanNote(service=entry.name, code="notice", message=message))
 
     def _check_new_version(self, entry: ServiceEntry, desired: DesiredFleet, planned: VersionPlan) -> None:
         """Record what a new version does to the volumes and the replicas of the running one."""

@@ -482,3 +482,16 @@ async def test_takeover_after_sigterm_still_stops_replicas(world: ControlPlaneRi
     await world.take_over(last)
     await last.spawn(last.active.close())
     assert world.running_images() == {}
+
+
+@scenario
+async def test_plan_notes_the_weight_of_a_missing_replica(world: ControlPlaneRig) -> None:
+    await world.start(SHOP)
+
+    applied = await world.apply(service_table("shop", weights="shop-1=0"))
+    assert applied["plan"]["notes"] == []
+    await world.settle()
+
+    applied = await world.apply(service_table("shop", weights="shop-3=0"))
+    (note,) = applied["plan"]["notes"]
+    assert_mentions(note["message"], "shop-3", "shop-1")
