@@ -27,6 +27,8 @@ class HeartbeatLogFilter:
     def __init__(self, path: str) -> None:
         self._path = "" if path == "/" else path
         self._path_pattern = re.compile(rf"""[\s"'=]{re.escape(path)}(?:[\s"',]|$)""")
+        self._not_found_pattern = re.compile(rf"https?://[^/\s]+{re.escape(path)} not found$")
+        """Matches NiceGUI's warning about an unknown path, which has neither a method nor a status."""
         self._pending: list[str] = []
         """A line that matched `_ERROR_PREAMBLE`. It is held back until the next line shows whether it belongs
         to a heartbeat.
@@ -63,5 +65,7 @@ class HeartbeatLogFilter:
             return False
         line = make_printable(line)
         if f"GET {self._path} HTTP/" in line or line.endswith(f"Not Found: {self._path}"):
+            return True
+        if self._not_found_pattern.search(line):
             return True
         return "GET" in line and bool(self._path_pattern.search(line) and _GOOD_STATUS.search(line))

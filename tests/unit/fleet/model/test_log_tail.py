@@ -129,6 +129,8 @@ def test_log_tail_keeps_last_line_of_traceback() -> None:
     [
         ("/heartbeat", '"\x1b[33mGET /heartbeat HTTP/1.1\x1b[0m" 404 -', True),
         ("/heartbeat", "Not Found: /heartbeat", True),
+        ("/heartbeat", "http://127.0.0.1:22242/heartbeat not found", True),
+        ("/heartbeat", "http://shop.test/api/heartbeat not found", False),
         ("/up", "GET /up 200 1.2 ms - 2", True),
         ("/up", '{"method":"GET","url":"/up","status":200}', True),
         ("/up", ACCESS_LINE.format("/upload"), False),
