@@ -39,7 +39,7 @@ class Predecessor:
         self._reader = reader
         self._writer = writer
         # It must exist before the control plane sets the services, in order to send those.
-        self._leader_server = LeaderServer(context.registry, is_leader=lambda: True)
+        self._leader_server = LeaderServer(context.registry, is_leader=lambda: True, peer_label="old process")
         self._tasks = BackgroundTasks()
         self._leased: list[Upstream] = []
 

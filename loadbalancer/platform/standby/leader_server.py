@@ -36,6 +36,7 @@ class LeaderServer:
     Args:
         is_leader: Returns whether this load balancer is the leader and has started its control plane.
         on_config_json: Called with a standby's configuration as JSON (see `StandbyStatus`).
+        peer_label: What the log calls a standby. The old process of a hot restart also connects as one.
     """
 
     def __init__(
@@ -43,7 +44,10 @@ class LeaderServer:
         registry: ServiceRegistry,
         is_leader: Callable[[], bool],
         on_config_json: Callable[[str], None] = lambda _: None,
+        *,
+        peer_label: str = "standby",
     ) -> None:
+        self._peer_label = peer_label
         self._is_leader = is_leader
         self._registry = registry
 
@@ -95,7 +99,7 @@ class LeaderServer:
         """
         lease_manager = UpstreamLeaseManager(self._registry, self._metrics.__getitem__)
         address = scope["client"][0] if scope["client"] else "unknown"
-        log.info("standby connected", code=LogCode.STANDBY_CONNECTED, address=address)
+        log.info(f"{self._peer_label} connected", code=LogCode.STANDBY_CONNECTED, address=address)
 
         try:
             await run_with_helpers(
@@ -103,15 +107,15 @@ class LeaderServer:
             )
         except (TimeoutError, ValueError, KeyError) as error:
             log.warning(
-                "standby lost",
+                f"{self._peer_label} lost",
                 code=LogCode.STANDBY_LOST,
-                reason=str(error) or "the standby stopped sending messages",
+                reason=str(error) or f"the {self._peer_label} stopped sending messages",
             )
         finally:
             self._candidates.discard(lease_manager)
             lease_manager.release_all()
 
-        log.info("standby disconnected", code=LogCode.STANDBY_DISCONNECTED, address=address)
+        log.info(f"{self._peer_label} disconnected", code=LogCode.STANDBY_DISCONNECTED, address=address)
 
     async def _receive_messages(
         self, lease_manager: UpstreamLeaseManager, receive: ASGIReceiveCallable
