@@ -62,7 +62,8 @@ def advise_on_drift(service: str, fields: Sequence[str], *, is_project: bool) ->
             )
         sentences.append(
             Message(
-                f"the running version differs from the configuration in {format_keys(differing)}; ", advice
+                f"the running version differs from the configuration (changed: {format_keys(differing)}); ",
+                advice,
             )
         )
     if MOVED_TAG in fields:

@@ -58,6 +58,9 @@ def test_formats_deployment_line() -> None:
         == "deployment of version 2 (shop:2): rolled-back, 0 of 3 replicas have it; it died"
     )
 
+    restored = make_deployment("done", reason="a user asked for it") | {"cause": "manual"}
+    assert describe_deployment(restored).endswith("; a user rolled back to this version")
+
 
 @pytest.mark.wording
 @pytest.mark.parametrize(("cause", "says_failed"), [("start_failed", True), ("manual", False)])
