@@ -49,7 +49,11 @@ class ColdStartRules:
             return False
 
         previous = self._desired.find_by_id(change.deployment)
-        return previous is not None and previous.has_failed and not previous.is_cold_start
+        if previous is None or previous.is_cold_start:
+            return False
+
+        # A release command may have failed just because the data had not been moved yet.
+        return previous.has_failed and previous.cause != RollbackCause.PREPARATION_FAILED
 
     @property
     def is_preparing(self) -> bool:

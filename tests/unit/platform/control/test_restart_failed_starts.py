@@ -257,6 +257,22 @@ async def test_reboot_does_not_pass_an_edit_whose_worker_has_failed_before(world
     await expect_version(world, 1)
 
 
+@scenario
+async def test_old_version_does_no_work_when_a_restart_repeats_a_failed_migration(world):
+    await start(world, LAYOUTS["one"])
+    accepted = require_database(world)
+    accepted.add(1)
+    edited = service_table("shop", image="shop:2", release_command="5")
+    await world.apply(edited)
+    await expect_version(world, 1)
+
+    accepted.add(3)
+    working = watch_work(world)
+    await world.restart("stop", edited)
+    await expect_version(world, 3)
+    assert working == {3}
+
+
 @pytest.mark.parametrize(("migration", "version"), [("1", 2), ("30", 1)], ids=["served", "not-served"])
 @scenario
 async def test_failure_of_another_service_undoes_no_edit_that_has_served(world, migration, version):
