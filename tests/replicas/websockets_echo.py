@@ -38,6 +38,9 @@ async def answer(connection: ServerConnection) -> None:
 def add_cookies(connection: ServerConnection, request: Request, response: Response) -> None:
     """Add two cookies to the handshake response."""
     if response.status_code == 101:
+        if os.environ.get("FAIL_HANDSHAKES"):
+            raise RuntimeError("this version cannot accept a WebSocket")
+
         response.headers["Set-Cookie"] = "seat=12; Path=/"
         response.headers["Set-Cookie"] = "row=3"
 

@@ -31,11 +31,18 @@ class VersionStats:
         self._are_both_serving = False
         self._initial: dict[int | None, RequestOutcomes] = {}
         """The requests from before the rollout, by version."""
+        self.has_cut_connections = False
+        """Whether an instance of the old version still had clients when its drain timeout expired."""
 
     @property
     def has_traffic(self) -> bool:
         """Whether a request is in flight, or has finished since the first call of `observe`."""
         return self._count_requests() != self._initial or any(version.in_flight for version in self._versions)
+
+    @property
+    def has_old_clients(self) -> bool:
+        """Whether a request, a stream or a WebSocket is still open on the old version."""
+        return any(upstream.in_flight for upstream, version in self._versions.items() if version == self._old)
 
     def observe(self, replicas: Iterable[Replica]) -> None:
         """Start tracking any new upstreams of `replicas`. When an upstream has been removed and has finished
@@ -54,6 +61,10 @@ class VersionStats:
             self._baseline = self._count_requests()
             self._are_both_serving = self._new in current.values()
         self._versions = current | self._versions
+
+        if any(upstream.overdue and version == self._old for upstream, version in self._versions.items()):
+            self.has_cut_connections = True
+
         for upstream in [known for known in self._versions if known not in current and not known.busy]:
             if (version := self._versions.pop(upstream)) in self._retired:
                 self._retired[version] += RequestOutcomes.from_upstream(upstream)

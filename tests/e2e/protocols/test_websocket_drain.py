@@ -12,6 +12,7 @@ from wsproto.events import CloseConnection, TextMessage
 from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, replica_command
 from tests.support.http2_client import Http2TestClient, WebSocket
+from tests.support.pauses import metric
 
 DRAIN_SECONDS = 2.0
 
@@ -37,6 +38,7 @@ def start(options: tuple[str, ...]) -> LoadBalancer:
 async def test_closes_websockets_with_1001_after_drain(options: tuple[str, ...]) -> None:
     lb = await asyncio.to_thread(start, options)
     try:
+        connecting_since = time.monotonic()
         connections = [await connect(f"ws://127.0.0.1:{lb.port}/") for _ in range(8)]
         names = []
         for connection in connections:
@@ -52,6 +54,11 @@ async def test_closes_websockets_with_1001_after_drain(options: tuple[str, ...])
                 await wait_for_going_away(connection)
                 assert time.monotonic() - started_at >= DRAIN_SECONDS
         assert (await removing).status == 200
+
+        # Only the handshakes count as latency, and they had all ended before the removal.
+        latency = await asyncio.to_thread(metric, lb, "lb_request_duration_seconds_sum")
+        assert latency <= started_at - connecting_since
+
         others = [
             connection for connection, name in zip(connections, names, strict=True) if name == "Server-2"
         ]
