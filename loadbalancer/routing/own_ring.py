@@ -72,22 +72,22 @@ class OwnRing(RoutingFile):
         if slots > MOST_SLOTS:
             raise ValueError(f"{self.path}: SLOTS is {slots:,}, but must be at most {MOST_SLOTS:,}")
 
-        def call(name: str, *numbers: int) -> int:
+        def call(name: str, *numbers: int, has_key: bool = False) -> int:
             description = f"{name}({', '.join(map(str, numbers))})"
             try:
                 value = namespace[name](*numbers)
             except (Exception, SystemExit) as error:
-                raise self.explain_exception(error, description) from None
+                raise self.explain_exception(error, description, has_key=has_key) from None
             try:
                 return operator.index(value)  # This also accepts NumPy integers.
             except TypeError:
                 detail = f"{description} returned {value!r}, which is not an integer"
                 raise self.explain_function(
-                    namespace[name], f"{name} must return an integer", detail
+                    namespace[name], f"{name} must return an integer", detail, has_key=has_key
                 ) from None
 
         def key(text: str) -> int:
-            return call("hash_key", hashing.key_number(text))
+            return call("hash_key", hashing.key_number(text), has_key=True)
 
         return (
             slots,

@@ -5,9 +5,10 @@ import inspect
 import math
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
+from typing import NoReturn
 
 from loadbalancer.routing.keys import RandomKey
-from loadbalancer.routing.routing_file import RoutingFile, hide_key
+from loadbalancer.routing.routing_file import RoutingFile, RoutingFileError
 from loadbalancer.routing.steering import Steering
 from loadbalancer.routing.upstream import Upstream
 
@@ -34,13 +35,16 @@ class ReplicaView:
 
     @property
     def weight(self) -> int:
-        """The weight, which is at least 1. Replicas of weight 0 are only offered when all are equal."""
+        """The weight, which is at least 1. Replicas of weight 0 are only offered if all have weight 0."""
         return self._upstream.weight or 1
 
     @property
     def load(self) -> float:
         """The load that the built-in policies compare."""
         return self._get_load(self._upstream)
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(f"a replica has no attribute {name!r}; use hostname, number, weight or load")
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, ReplicaView) and other.hostname == self.hostname
@@ -74,7 +78,7 @@ class PolicyFile(RoutingFile):
             raise self._make_missing_error()
 
         if inspect.iscoroutinefunction(function):
-            raise self.explain_function(function, "pick cannot wait for anything; define it without async")
+            raise self.explain_function(function, "pick must not be async; define it with a plain def")
 
         try:
             inspect.signature(function).bind("", [])
@@ -160,15 +164,24 @@ class FilePolicy:
         try:
             result = self._function(str(key), [self._views[upstream] for upstream in available])
         except (Exception, SystemExit) as error:
-            raise self._file.explain_exception(error, key=key) from None
+            raise self._file.explain_exception(error, has_key=True) from None
 
         chosen = self._by_hostname.get(result.hostname) if isinstance(result, ReplicaView) else None
         if chosen not in available:
-            problem = "pick must return one of the replicas that it was given"
-            detail = f"{problem}, but returned {hide_key(repr(result), key)}"
-            raise self._file.explain_function(self._function, problem, detail)
+            raise self._explain_result(result)
 
         # A choice among fewer replicas says nothing about where the key belongs.
         if len(available) == len(self._views) and not isinstance(key, RandomKey):
             self._record_choice(key, chosen)
         return chosen
+
+    def _explain_result(self, result: object) -> RoutingFileError:
+        if isinstance(result, ReplicaView):
+            problem = "pick returned a replica that was not in that call's list"
+            detail = f"{problem} ({result.hostname}); check that a stored replica is still `in replicas`"
+            return self._file.explain_function(self._function, problem, detail)
+
+        rule = "pick must return one of the replicas that it was given"
+        problem = f"{rule}, but returned a value of type {type(result).__name__}"
+        detail = f"{rule}, but returned {result!r}"
+        return self._file.explain_function(self._function, problem, detail, has_key=True)

@@ -21,14 +21,20 @@ class RoutingFileError(ValueError):
         line: The line at fault, or None if it is unknown.
         problem: The kind of mistake, such as the name of an exception. It contains nothing from a request.
         detail: The whole description, which may quote values.
+        has_key: Whether the code was called with a key. The message then omits the detail, which may quote
+            any part of a session cookie or an API key.
     """
 
-    def __init__(self, file: "RoutingFile", line: int | None, problem: str, detail: str) -> None:
+    def __init__(
+        self, file: "RoutingFile", line: int | None, problem: str, detail: str, *, has_key: bool = False
+    ) -> None:
         position = f", line {line}" if line else ""
         self.file = file
         self.summary = f"{file.name}{position}: {problem}"
         """A description that is the same for each repetition of the mistake, and that anyone may see."""
-        super().__init__(f"{file.path}{position}: {detail[:MAX_DETAIL_LENGTH]}")
+        self.full_message = f"{file.path}{position}: {detail[:MAX_DETAIL_LENGTH]}"
+        """The message with the detail. Show it only for a sample key, never for a real request."""
+        super().__init__(f"{file.path}{position}: {problem}" if has_key else self.full_message)
 
 
 @dataclass(frozen=True)
@@ -71,32 +77,26 @@ class RoutingFile:
             raise self.explain_exception(error) from None
         return namespace
 
-    def explain_exception(self, error: BaseException, call: str = "", key: str = "") -> RoutingFileError:
+    def explain_exception(
+        self, error: BaseException, call: str = "", *, has_key: bool = False
+    ) -> RoutingFileError:
         """Return the error for an exception, with the last line of this file that its traceback has.
 
         Args:
             call: The call that has raised the exception, if its arguments help to find the mistake.
-            key: The request's key, which the message must not quote.
+            has_key: See `RoutingFileError`.
         """
         frames = traceback.walk_tb(error.__traceback__)
         lines = [line for frame, line in frames if frame.f_code.co_filename == self.path]
 
         problem = type(error).__name__
-        detail = ": ".join(filter(None, (call, problem, hide_key(str(error), key))))
-        return RoutingFileError(self, lines[-1] if lines else None, problem, detail)
+        detail = ": ".join(filter(None, (call, problem, str(error))))
+        return RoutingFileError(self, lines[-1] if lines else None, problem, detail, has_key=has_key)
 
-    def explain_function(self, function: object, problem: str, detail: str = "") -> RoutingFileError:
+    def explain_function(
+        self, function: object, problem: str, detail: str = "", *, has_key: bool = False
+    ) -> RoutingFileError:
         """Return the error for a mistake that has no traceback, with the line that defines the function."""
         code = getattr(function, "__code__", None)
         line = code.co_firstlineno if code and code.co_filename == self.path else None
-        return RoutingFileError(self, line, problem, detail or problem)
-
-
-def hide_key(text: str, key: str) -> str:
-    """Remove a request's key from a message, because it may be a session cookie or an API key."""
-    if not key:
-        return text
-
-    # A short key is no secret, and without its quotes it would match parts of other words.
-    text = text.replace(repr(key), "<key>")
-    return text.replace(key, "<key>") if len(key) >= 8 else text
+        return RoutingFileError(self, line, problem, detail or problem, has_key=has_key)

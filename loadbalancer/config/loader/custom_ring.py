@@ -10,6 +10,7 @@ from loadbalancer.config.loader.routing_files import parse_name_or_file
 from loadbalancer.config.values.text_file import read_text
 from loadbalancer.routing.own_ring import OwnRing
 from loadbalancer.routing.ring import PRESETS, Ring, RingPreset, preset_of
+from loadbalancer.routing.routing_file import RoutingFileError
 
 
 @dataclass(frozen=True)
@@ -89,7 +90,10 @@ def simulate_distribution(
     ring = Ring.build(ring_name, range(1, replicas + 1))
     by_number = dict.fromkeys(ring.numbers, 0)
     for request_id in generate_request_ids(requests, seed):
-        by_number[ring.owner(request_id)] += 1
+        try:
+            by_number[ring.owner(request_id)] += 1
+        except RoutingFileError as error:
+            raise ValueError(error.full_message) from None  # These keys are samples, and no secret.
     return RingDistribution(
         ring=ring.preset.name,
         slots=ring.slots,

@@ -62,7 +62,7 @@ def validate_policy(
         try:
             policy.pick(key)
         except RoutingFileError as error:
-            failures.append(f"{error} (in a test call with the key {key!r})")
+            failures.append(f"{error.full_message} (in a test call with the key {key!r})")
         else:
             return
     raise ValueError(failures[0])

@@ -35,7 +35,7 @@ class RoutingFailureReporter:
                 "cannot route a request",
                 code=LogCode.ROUTING_FILE_FAILED,
                 reason=failure.detail,
-                remedy="fix the file and load it again; this mistake is logged only once",
+                remedy="fix the file, then run `apply` or restart; this mistake is logged only once",
                 **({"service": self._service} if self._service else {}),
             )
 

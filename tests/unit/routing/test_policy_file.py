@@ -8,8 +8,10 @@ from typing import get_args
 import pytest
 
 from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.routing.own_ring import OwnRing
 from loadbalancer.routing.policy_file import PolicyFile
 from loadbalancer.routing.policy_table import POLICIES, PolicyName
+from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.routing_file import RoutingFileError
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
@@ -87,15 +89,38 @@ def test_key_keeps_one_replica_during_a_slow_start():
         ("{}[key]", 2),
         ("__import__('sys').exit()", 2),
         ("setattr(replicas[0], 'weight', 9)", 2),
-        ("key", 1),
+        ("int(key.removeprefix('Bearer '))", 2),
+        ("getattr(replicas[0], key)", 2),
+        ("key.split()", 1),
         ("None", 1),
         ("replicas", 1),
     ],
 )
 def test_mistake_names_its_line_but_not_the_key(expression, line):
     with pytest.raises(RoutingFileError, match=f"my.py, line {line}:") as raised:
-        build_snapshot(define(expression)).pick("secret")
+        build_snapshot(define(expression)).pick("Bearer secret")
     assert "secret" not in str(raised.value) + raised.value.summary
+
+
+@pytest.mark.parametrize("expression", ["{}[r]", "str(r)"])
+def test_mistake_in_a_ring_file_does_not_name_the_key(expression):
+    ring = Ring.build(OwnRing("my.py", f"def hash_key(r): return {expression}"), (1, 2))
+    with pytest.raises(RoutingFileError, match="line 1:") as raised:
+        ring.owner("987654")
+    assert "987654" not in str(raised.value) + raised.value.summary
+
+
+def test_stored_replica_must_be_in_the_list_of_the_call():
+    snapshot = build_snapshot("seen = {}\n" + define("seen.setdefault(key, replicas[0])"))
+    first = snapshot.pick("a")
+    with pytest.raises(RoutingFileError, match=r"Server-1.*in replicas"):
+        snapshot.pick("a", {first})
+
+
+def test_stateful_example_moves_a_key_whose_replica_is_missing():
+    snapshot = build_snapshot(EXAMPLES["stateful"])
+    first = snapshot.pick("a")
+    assert snapshot.pick("a", {first}) is snapshot.pick("a") is not first
 
 
 @pytest.mark.parametrize(
@@ -108,6 +133,7 @@ def test_mistake_names_its_line_but_not_the_key(expression, line):
         ("async " + define("replicas[0]"), "async"),
         (define("replica"), "line 2: NameError"),
         (define("replicas[0].hostname"), "Server-1"),
+        (define("replicas[0].connections"), "connections.*hostname, number, weight or load"),
     ],
 )
 def test_invalid_file_is_refused(tmp_path, source, reason):
