@@ -14,6 +14,8 @@ from collections.abc import Iterable, Sequence
 from statistics import fmean, pstdev
 from typing import Any, NamedTuple
 
+import aiohttp
+
 from analysis.context import ExperimentContext
 from analysis.experiment_system import START_TIMEOUT_SECONDS, ExperimentSystem, run_system
 from analysis.load.generator import LoadProfile, LoadTarget, run_load
@@ -109,10 +111,21 @@ async def _count_responses(
     if record.errors:
         failed = ", ".join(f"{count:,} {reason}" for reason, count in record.errors.items())
         context.warnings.append(f"{label}: some requests failed and are not counted ({failed})")
+        context.warnings += [f"{label}: {problem}" for problem in await _fetch_problems(system, f"c{index}")]
     await system.warn_about_outages(context, label, f"/lb/services/c{index}")
     by_replica = record.count_by_replica()
     counts = [by_replica.get(f"c{index}-{number}", 0) for number in range(1, replicas + 1)]
     return {"label": label, "replicas": replicas, "counts": counts, **compute_statistics(counts)}
+
+
+async def _fetch_problems(system: ExperimentSystem, service: str) -> list[str]:
+    """Return what `status` reports about a service, such as the line at which its policy file has failed."""
+    try:
+        async with system.session.get(system.url("/lb/status"), raise_for_status=True) as response:
+            problems = (await response.json())["message"]["problems"]
+    except aiohttp.ClientError:
+        return []  # `warn_about_outages` reports a load balancer that has exited.
+    return [problem["trouble"] for problem in problems if service in problem["services"]]
 
 
 def compute_statistics(counts: Sequence[int]) -> dict[str, float]:

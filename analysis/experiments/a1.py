@@ -93,7 +93,8 @@ def _plot_all(result: dict[str, Any]) -> Figure:
     top = max(max(case["counts"]) for case in result["cases"])
     for number, (axis, case) in enumerate(zip(axes, result["cases"], strict=False)):
         plots.draw_bars(axis, [f"S{replica + 1}" for replica in range(REPLICAS)], case["counts"])
-        axis.set_title(f"{case['label']}\npeak/mean {case['peak_to_mean']:.3f}", fontsize=8.5)
+        label = _format_label(case, result["requests"])
+        axis.set_title(f"{label}\npeak/mean {case['peak_to_mean']:.3f}", fontsize=8.5)
         axis.set_ylim(0, top * 1.1)
         axis.axhline(case["mean"], color="black", linewidth=0.8, linestyle=":")
         if number % COLUMNS:
@@ -101,6 +102,11 @@ def _plot_all(result: dict[str, Any]) -> Figure:
     for axis in axes[len(result["cases"]) :]:
         axis.set_axis_off()
     return figure
+
+
+def _format_label(case: dict[str, Any], requests: int) -> str:
+    failed = requests - sum(case["counts"])
+    return f"{case['label']} ({failed:,} failed)" if failed > 0 else str(case["label"])
 
 
 def format_result(result: dict[str, Any]) -> str:
@@ -115,9 +121,8 @@ def format_result(result: dict[str, Any]) -> str:
     ]
     for case in result["cases"]:
         counts = " | ".join(f"{count:,}" for count in case["counts"])
-        lines.append(
-            f"| {case['label']} | {counts} | {case['peak_to_mean']:.3f} | {case['chi_square']:,.1f} |"
-        )
+        label = _format_label(case, result["requests"])
+        lines.append(f"| {label} | {counts} | {case['peak_to_mean']:.3f} | {case['chi_square']:,.1f} |")
     paragraphs = [_name_uneven_cases(result["cases"]), _explain_classic_ring(), _explain_default_ring()]
     return "\n\n".join(["\n".join(lines), *paragraphs])
 

@@ -175,6 +175,7 @@ import sys
 sys.modules |= dict.fromkeys({extras})
 from analysis.__main__ import commands, main
 from analysis.bench import __main__, http2_layers, lane, scale, soak, world
+import analysis.bench.sick_replicas.__main__
 commands(["--help"], standalone_mode=False)
 sys.argv[1:] = ["a1", "--help"]
 main()
@@ -193,6 +194,12 @@ def test_a1_draws_every_case() -> None:
     figure = a1.plot({"requests": 6, "cases": cases})["a1"]
     titles = [axes.get_title("left").partition("\n")[0] for axes in figure.axes if axes.get_title("left")]
     assert titles == names
+
+
+def test_a1_names_failed_requests() -> None:
+    case = {"label": "mine", "counts": [2, 2, 2], "mean": 2, "peak_to_mean": 1, "chi_square": 0}
+    table = a1.format_result({"requests": 8, "cases": [{**case, "chi_square_bound": 9}]})
+    assert "| mine (2 failed) |" in table
 
 
 def test_http2_benchmark_handles_many_requests() -> None:

@@ -7,6 +7,7 @@ import argparse
 import os
 import signal
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 from analysis.bench.comparison import ComparisonError, find_missing_programs
@@ -101,6 +102,8 @@ def _parse_arguments() -> argparse.Namespace:
     options = parser.parse_args()
     if options.report and not options.report.is_dir():
         parser.error(f"--report: {options.report} is not a folder; create it first")
+    if options.report and find_spec("matplotlib") is None:
+        parser.error("--report needs the package matplotlib; to install it, run `make .venv/.installed-dev`")
 
     for policy in options.policies:
         try:

@@ -13,6 +13,7 @@ import shlex
 import shutil
 import socket
 import subprocess
+import sys
 from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -21,6 +22,7 @@ from analysis.bench.compared_proxies import HAPROXY_NAME, NGINX_NAME
 from analysis.bench.comparison import ComparisonError
 from analysis.bench.sick_replicas.scenarios import Scenario
 from analysis.harness.load_balancer import LoadBalancer, eventually, free_port, replica_command, request
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.routing.policy_table import POLICIES
 
 DEFAULTS_NAME, OPTIONS_NAME = "this, defaults", "this, options"
@@ -123,6 +125,7 @@ def start_contender(name: str, scenario: Scenario, fault_file: Path, stack: Exit
     command = f"{replica_command('sick')} {shlex.quote(str(fault_file))} {scenario.workers}"
     if name not in _PROGRAMS:
         ours = stack.enter_context(_build_ours(name, scenario, command))
+        stack.callback(_warn_about_policy_failures, ours)
         if scenario.open_streams:
             _open_streams(ours.port, scenario.open_streams, stack)
             if request(ours.port, "POST", "/add", body=b'{"n": 1}').status != 200:
@@ -151,6 +154,11 @@ def start_contender(name: str, scenario: Scenario, fault_file: Path, stack: Exit
         _open_streams(port, scenario.open_streams, stack)
         _start_server(argv, late, folder, stack, PORT=str(late), SERVER_ID=f"Server-{scenario.replicas + 1}")
     return port
+
+
+def _warn_about_policy_failures(ours: LoadBalancer) -> None:
+    for record in ours.logged(LogCode.ROUTING_FILE_FAILED):
+        print(f"Warning: the policy itself has made requests fail: {record['reason']}", file=sys.stderr)
 
 
 def _open_streams(port: int, count: int, stack: ExitStack) -> None:

@@ -9,7 +9,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from statistics import median
 
-from analysis import plots
 from analysis.bench.sick_replicas.contenders import PEER_PROGRAMS, POLICY_CONTENDERS, list_missing_peers
 from analysis.bench.sick_replicas.measurement import Outcome, Outcomes
 from analysis.bench.sick_replicas.scenarios import SCENARIOS
@@ -100,6 +99,8 @@ def _read_version(program: str) -> str:
 
 def write_report(folder: Path, results: Mapping[str, Outcomes], method: str) -> None:
     """Write `sick-replicas.md` and `sick-replicas.svg`."""
+    from analysis import plots  # Only the chart needs matplotlib.
+
     (folder / "sick-replicas.md").write_text(f"# Sick replicas\n\n{method}\n\n{format_tables(results)}\n")
 
     title = "Failed requests and latency: median and range of the traffic seeds (less is better)"

@@ -6,11 +6,12 @@ from dataclasses import replace
 import pytest
 
 from analysis.bench.compared_proxies import HAPROXY_NAME, NGINX_NAME
-from analysis.bench.sick_replicas import report
+from analysis.bench.sick_replicas import contenders, report
 from analysis.bench.sick_replicas.contenders import DEFAULTS_NAME, OPTIONS_NAME
 from analysis.bench.sick_replicas.measurement import Outcome, measure
 from analysis.bench.sick_replicas.scenarios import SCENARIOS, plan_batches
-from tests.support.harness import WAIT_TIMEOUT
+from loadbalancer.api.log_codes import LogCode
+from tests.support.harness import WAIT_TIMEOUT, LoadBalancer
 
 
 @pytest.mark.parametrize("peer", [NGINX_NAME, pytest.param(HAPROXY_NAME, marks=pytest.mark.long)])
@@ -52,3 +53,10 @@ def test_report_has_the_medians_and_hides_no_failure(tmp_path):
     assert "(`stuck`) | 400 | 2 (1 to 9) | 0 |" in page
     assert "(`pauses`) | 1,200 | 52 / 700, 2 (1 to 9) failed | 50 / 70 |" in page
     assert SCENARIOS["pauses"].title in (tmp_path / "sick-replicas.svg").read_text()
+
+
+def test_failing_policy_file_is_named(capsys):
+    lb = LoadBalancer()
+    lb.records.append({"code": LogCode.ROUTING_FILE_FAILED, "reason": "my.py, line 2: ValueError"})
+    contenders._warn_about_policy_failures(lb)
+    assert "my.py, line 2: ValueError" in capsys.readouterr().err

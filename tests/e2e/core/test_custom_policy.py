@@ -1,5 +1,7 @@
 """A policy file in a running load balancer with two proxy processes."""
 
+from analysis.context import ExperimentContext
+from analysis.request_distribution import DistributionCase, measure_spread
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually, loadbalancer, replica_command
@@ -7,7 +9,7 @@ from tests.support.harness import LoadBalancer, eventually, loadbalancer, replic
 
 def test_mistake_edit_and_rollback(tmp_path):
     file = tmp_path / "my.py"
-    file.write_text("def pick(key, replicas):\n    return replicas[int(key) % len(replicas)]")
+    file.write_text("def pick(key, replicas):\n    return replicas[int(key.upper()) % len(replicas)]")
 
     config = tmp_path / "my.toml"
     config.write_text(f"policy = '{file}'\nhash-on = 'query:k'")
@@ -24,10 +26,11 @@ def test_mistake_edit_and_rollback(tmp_path):
 
         lb.expect_error(LogCode.ROUTING_FILE_FAILED)
         for key in "abcdef":
-            response = lb.call("GET", f"/home?k={key}")
+            response = lb.call("GET", f"/home?k=hush-{key}")
             assert (response.status, response.error_code) == (500, ErrorCode.ROUTING_FILE_FAILED)
         lb.wait_for(LogCode.ROUTING_FILE_FAILED)
         assert "my.py, line 2: ValueError" in run("status", "--json").stdout
+        assert "HUSH" not in run("status", "--json").stdout + str(lb.records)
 
         file.write_text("def pick(")
         assert "line 1: SyntaxError" in run("apply", str(config)).stderr
@@ -42,3 +45,13 @@ def test_mistake_edit_and_rollback(tmp_path):
         assert run("rollback").returncode == 0
         eventually(lambda: reaches("Server-2"), "the first policy is back")
         assert len(lb.logged(LogCode.ROUTING_FILE_FAILED)) == 1
+
+
+async def test_measurement_names_the_line_that_fails(tmp_path):
+    file = tmp_path / "my.py"
+    file.write_text("def pick(key, replicas):\n    return replicas[int(key) % 2]")
+
+    context = ExperimentContext(tmp_path, requests=10, show=False)
+    options = ("--policy", str(file), "--heartbeat-timeout", "30")
+    await measure_spread(context, [DistributionCase("mine", 1, options)])
+    assert "my.py, line 2: IndexError" in str(context.warnings)
