@@ -122,6 +122,7 @@ class PlaygroundSession:
         self.controller = controller
         self.settings = PlaygroundSettings()
         self._override: dict[str, object] = {}
+        self._configured_routing = self._get_configured_routing()
         self._story = story
         self._experiment: Experiment | None = None
         self._tasks = BackgroundTasks()
@@ -139,6 +140,8 @@ class PlaygroundSession:
 
     def update(self, change: PlaygroundSettings) -> None:
         """Apply the fields that `change` sets."""
+        self.follow_config()
+
         settings = self.settings.model_copy(update=change.model_dump(exclude_unset=True))
         override = settings.build_override(self.controller.service.effective_config.options)
 
@@ -158,6 +161,27 @@ class PlaygroundSession:
             self.traffic.start(settings.rate, has_users=settings.users)
         else:
             self.traffic.stop()
+
+    def follow_config(self) -> None:
+        """End the page's choices for routing if the configured routing has changed, which they would hide."""
+        configured = self._get_configured_routing()
+        if configured == self._configured_routing:
+            return
+
+        self._configured_routing = configured
+        self.settings = PlaygroundSettings(
+            sending=self.settings.sending, rate=self.settings.rate, users=self.settings.users
+        )
+        if self._override:
+            self.stop_experiment()
+            self.controller.override_routing({})
+            self._override = {}
+            text = "The configured routing has changed, and replaces your choices on this page."
+            self._story.add(Step("configuration", "busy", text))
+
+    def _get_configured_routing(self) -> tuple[object, ...]:
+        options = self.controller.service.effective_config.options
+        return options.policy, options.ring, options.load_factor, options.hedge_after
 
     def check_no_experiment(self) -> None:
         """Raise `ConflictError` during an experiment, whose result has to belong to its settings."""
@@ -372,6 +396,7 @@ class Playground:
         try:
             with session.controller.fleet.replica_set.watch(stop_unless_sample):
                 while self._may_continue(session):
+                    session.follow_config()
                     async with self._lock:
                         await session.faults.renew()
                     await wait_for_first(

@@ -7,7 +7,7 @@ import pytest
 from analysis.harness.chromium import TOLERANT_HEARTBEATS
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
-from tests.support.harness import LoadBalancer, eventually, replica_command, request
+from tests.support.harness import LoadBalancer, eventually, loadbalancer, replica_command, request
 
 PATH = "/lb/playground"
 EXPERIMENT = f"{PATH}/experiment"
@@ -182,12 +182,15 @@ def test_experiment_refuses_changes_until_it_is_stopped(lb):
     assert count_requests(lb) == {}
 
 
-def test_configured_files_are_among_the_choices(tmp_path):
+def test_configured_files_are_among_the_choices_and_an_edit_takes_over(tmp_path):
     ring, policy = tmp_path / "ring.py", tmp_path / "last.py"
     ring.write_text("def hash_point(i, j):\n    return 50 * j + i\n")
     policy.write_text("def pick(key, replicas):\n    return replicas[-1]\n")
 
-    with make_sample("--ring", str(ring), "--policy", str(policy), replicas=1) as lb:
+    config = tmp_path / "server.toml"
+    config.write_text(f"ring = '{ring}'\npolicy = '{policy}'")
+
+    with make_sample("--config", str(config), replicas=1) as lb:
         call(lb, "POST", ring="classic", policy="consistent-hash")
         poll = call(lb, "GET")
         assert (poll["rings"][-1], poll["policies"][-1]) == ("ring.py", "last.py")
@@ -197,6 +200,14 @@ def test_configured_files_are_among_the_choices(tmp_path):
         assert call(lb, "GET", "/lb/ring")["ring"] == "ring.py"
 
         call(lb, "POST", policy="last.py")
+        assert call(lb, "GET")["policy"] == "last.py"
+
+        call(lb, "POST", policy="round-robin")
+        policy.write_text("def pick(key, replicas):\n    return replicas.pop()\n")
+        assert loadbalancer("apply", str(config), "--url", f"http://127.0.0.1:{lb.port}").returncode == 0
+        eventually(lambda: call(lb, "GET", "/lb/ring")["policy"] == "last.py", "the edited policy routes")
+
+        call(lb, "POST", rate=5)
         assert call(lb, "GET")["policy"] == "last.py"
 
 
