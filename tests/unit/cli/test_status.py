@@ -61,7 +61,9 @@ def test_live_table_survives_connection_error(monkeypatch: pytest.MonkeyPatch) -
     deployment = {"id": 0, "state": "idle", "from": None, "to": version}
     fleet = {"desired": 1, "replicas": [{**make_row("one", 1), "node": "rack-7"}]}
     seen = {"fleet": fleet, "deployment": deployment, "scaling": {"state": "off"}}
-    answers: Iterator[Any] = iter([seen, ConnectionError("nobody there"), seen, KeyboardInterrupt()])
+    answers: Iterator[Any] = iter(
+        [seen, ConnectionError("nobody there\nis it up?"), seen, KeyboardInterrupt()]
+    )
     pictures: list[str] = []
 
     def look() -> Any:
@@ -81,6 +83,7 @@ def test_live_table_survives_connection_error(monkeypatch: pytest.MonkeyPatch) -
     with pytest.raises(KeyboardInterrupt):
         status.show_live(look, ConnectionError)
     assert ["nobody there" in picture for picture in pictures] == [False, True, False]
+    assert pictures[1].splitlines()[1] == "is it up?"
     assert all(re.search(r"\bone +up\b.*\brack-7\b", picture) for picture in pictures), "the last table stays"
 
 
