@@ -37,12 +37,17 @@ class PublicUrls:
 
 
 async def announce_ready(
-    get_services: Callable[[], Mapping[str, Service] | None], registry: ServiceRegistry, urls: PublicUrls
+    get_services: Callable[[], Mapping[str, Service] | None],
+    registry: ServiceRegistry,
+    urls: PublicUrls,
+    *,
+    is_config_invalid: bool = False,
 ) -> None:
     """Wait until no service is starting and one serves, and log that.
 
     Args:
         get_services: Returns the services by name, or None on a standby, which announces nothing.
+        is_config_invalid: Whether the configuration was refused at the start, so that the stored one serves.
     """
     while True:
         services = get_services()
@@ -65,6 +70,7 @@ async def announce_ready(
         url=_build_site_url(urls.site, fleets, registry),
         dashboard=f"{urls.admin}/lb/" if urls.admin else None,
         services=len(fleets),
+        invalid_config=is_config_invalid,
         not_serving=not_serving,
         failed_changes=[name for name, service in services.items() if has_failed_change(service)],
         in_maintenance=[name for name, fleet in fleets.items() if fleet.store.desired.maintenance],

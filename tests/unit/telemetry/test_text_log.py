@@ -98,6 +98,12 @@ def test_start_without_a_service_names_the_next_command() -> None:
 
 
 @pytest.mark.wording
+@pytest.mark.parametrize("is_invalid", [True, False])
+def test_start_with_an_invalid_configuration_says_so(is_invalid: bool) -> None:
+    lines = format_lines(LogCode.READY, url="", invalid_config=is_invalid, services=1, replicas=1, desired=1)
+    assert ("configuration" in lines[1]) is is_invalid
+
+
 def test_start_in_maintenance_mode_says_so() -> None:
     counts: dict[str, Any] = {"services": 1, "replicas": 1, "desired": 1}
     lines = format_lines(LogCode.READY, url="http://127.0.0.1:5000", in_maintenance=["shop"], **counts)
