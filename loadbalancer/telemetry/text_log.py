@@ -143,7 +143,7 @@ def _format_ready(record: Record, style: TextStyle) -> str:
         lines = [f"Ready at {record['url']}, with no replica in rotation"]
 
     if record.get("invalid_config"):
-        lines.append("The configuration is invalid, so the last good one serves. See the error above.")
+        lines.append("The configuration is invalid, so the last valid one is in use. See the error above.")
     if record.get("failed_changes"):
         names = f" of {', '.join(record['failed_changes'])}" if record["services"] > 1 else ""
         lines.append(f"The change{names} has failed, so the last good version serves. See the error above.")
