@@ -190,6 +190,7 @@ class ChangeMachine:
             await self._repair_worker_after_change(name)
         await self._settle()
         self.observer.stopped_versions = {}
+        self.observer.interrupted_versions = {}
 
         if not self.stages.has_struck:
             await self._expect(succeeded)
@@ -201,6 +202,9 @@ class ChangeMachine:
 
         self._fault = name, stage
         self._rejected = {one: spec for one, spec in specs.items() if one not in stopped}
+        if stage in (Stage.PULL, Stage.BUILD, Stage.RELEASE):
+            self._rejected.pop(name, None)  # No canary has judged this code.
+
         staying = self._list_possible_writers() - {name}
         await self._expect(model.fail(before, self.file, force=force, staying=staying))
         for other, versions in (await self._read_histories()).items():
@@ -293,9 +297,19 @@ class ChangeMachine:
         for _ in range(2000):
             await advance_time(0.02)
             if stage in self.stages.reached or (stage is None and self._has_begun_to_finish()):
+                if how == "stop" and not self.writer.is_project:
+                    self._expect_cold_starts()
                 await self._restart(how)
                 return
         raise AssertionError(f"the change never reaches the stage {stage}")
+
+    def _expect_cold_starts(self) -> None:
+        """A service that is stopped during its pre-deploy commands repeats the change as a cold start."""
+        self.observer.interrupted_versions = {
+            name: controller.service.desired.last_version
+            for name, controller in self.world.controllers.items()
+            if controller.service.deployer.is_preparing
+        }
 
     def _has_begun_to_finish(self) -> bool:
         """Return whether the change is final in one of its services."""

@@ -66,6 +66,8 @@ class Observer:
         self._autoscaled: set[str] = set()
         self.stopped_versions: dict[str, int] = {}
         """The last version of each service that the operator has stopped in order to edit it."""
+        self.interrupted_versions: dict[str, int] = {}
+        """The same for each service that was stopped during the pre-deploy commands of a change."""
         self.served_edits: set[str] = set()
         """The stopped services that have had a replica of a later version in rotation."""
         world.on_launch.append(self._watch)
@@ -111,12 +113,13 @@ class Observer:
         if lb.killed or not self._permitted or lb is not self._world.lb:
             return
 
+        stopped = self.stopped_versions | self.interrupted_versions
         for name in self._permitted[-1].keys() & published.keys():
             for upstream in lb.directory.services[name].switch.snapshot.upstreams:
                 self._check_upstream(name, upstream, published[name])
                 if upstream.origin is None:
                     self.record_work(name, upstream.hostname, upstream.version)
-                if name in self.stopped_versions and upstream.version > self.stopped_versions[name]:
+                if name in stopped and upstream.version > stopped[name]:
                     self.served_edits.add(name)
 
         owners = {route: name for name, service in published.items() for route in service.routes}
