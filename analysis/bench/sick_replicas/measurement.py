@@ -26,6 +26,9 @@ SETTLE_SECONDS = 2
 JOIN_SECONDS = 10
 """The further time in which the peers take a late replica into rotation."""
 
+MAX_TOTAL_RATE = 800
+"""The requests per second that the clients of all load balancers can send together without stalling."""
+
 MAX_STALL_SHARE = 0.25
 """A stall of the clients for more than this fraction of their timeout could itself make requests fail."""
 
@@ -58,9 +61,25 @@ def measure(
 ) -> list[Outcomes]:
     """Give every load balancer the traffic of each scenario and seed at once, and return the outcomes.
 
+    If that would be too much traffic for the clients, the seeds run one after the other.
+
     Raises:
         ComparisonError: A server did not start, or the machine is too busy for a valid result.
     """
+    rate = sum(scenario.rate + scenario.bad_rate for scenario in scenarios)
+    if rate * len(names) * len(seeds) <= MAX_TOTAL_RATE:
+        return _measure_at_once(scenarios, seeds, names)
+
+    rounds = [_measure_at_once(scenarios, [seed], names) for seed in seeds]
+    return [
+        {name: [outcomes[name][0] for outcomes in by_seed] for name in names}
+        for by_seed in zip(*rounds, strict=True)
+    ]
+
+
+def _measure_at_once(
+    scenarios: Sequence[Scenario], seeds: Sequence[int], names: Sequence[str]
+) -> list[Outcomes]:
     with ExitStack() as stack:
         sites = []
         for scenario, name, seed in product(scenarios, names, seeds):
