@@ -4,7 +4,7 @@ pruning.
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 
@@ -27,7 +27,7 @@ from loadbalancer.backends.docker.images.registry_auth import build_auth_headers
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.image_record import ImageOrigin, ImageRecord, compute_content_digest
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.errors import BackendError
+from loadbalancer.errors import BackendError, EngineUnavailableError
 
 PULL_IDLE_TIMEOUT_SECONDS = 120.0
 """A pull fails after this long without progress."""
@@ -40,6 +40,7 @@ RETAINED_REPOSITORY = "loadbalancer-kept"
 _UPLOAD_TAG_PATTERN = re.compile(rf"{UNNAMED_IMAGE_REPOSITORY}:.+-[0-9a-f]{{12}}")
 """Matches the tag with which a load balancer records that it has received an image."""
 
+LAYER_DOWNLOADING_STATUS = "Downloading"
 LAYER_DONE_STATUSES = ("Pull complete", "Already exists")
 
 log = structlog.get_logger(__name__)
@@ -246,26 +247,17 @@ def describe_removed_image(version: ServiceVersion) -> str:
     )
 
 
+class _PullStalledError(BackendError):
+    """A pull has made no progress for `PULL_IDLE_TIMEOUT_SECONDS`."""
+
+
 async def _pull(docker: Docker, name: str) -> None:
     log.info("pulling image", code=LogCode.IMAGE_PULLING, image=name)
     loop = asyncio.get_running_loop()
-    started_at = reported_at = loop.time()
-    layers: dict[str, PullProgress] = {}
-    headers = await build_auth_headers(name) if "/" in name else {}  # Images without a slash are public.
+    started_at = loop.time()
 
     try:
-        async with (
-            engine_call(f"pull the image '{name}'", timeout=None),
-            aclosing(engine_api.pull_image(docker, name, headers)) as stream,
-        ):
-            async for progress in _iter_progress(name, stream):
-                if "id" in progress and (
-                    "progressDetail" in progress or progress.get("status") in LAYER_DONE_STATUSES
-                ):
-                    layers[progress["id"]] = progress
-                if loop.time() - reported_at >= PROGRESS_LOG_INTERVAL_SECONDS:
-                    reported_at = loop.time()
-                    _log_progress(name, layers)
+        await _download_with_login(docker, name)
     except BackendError as error:
         local_id = await get_image_id(docker, name)
         hint = (
@@ -282,32 +274,84 @@ async def _pull(docker: Docker, name: str) -> None:
     )
 
 
+async def _download_with_login(docker: Docker, name: str) -> None:
+    """Pull an image with the stored login, which also raises Docker Hub's rate limit for public images."""
+    headers = await build_auth_headers(name)
+    try:
+        await _download(docker, name, headers)
+    except BackendError as error:
+        if not headers or isinstance(error, _PullStalledError | EngineUnavailableError):
+            raise
+
+        # A registry rejects an expired login even for a public image, and no code identifies that failure.
+        # If the image is private, the first error says more than the second.
+        try:
+            await _download(docker, name, {})
+        except BackendError:
+            raise error from None
+
+
+async def _download(docker: Docker, name: str, auth_headers: Mapping[str, str]) -> None:
+    loop = asyncio.get_running_loop()
+    reported_at = loop.time()
+    layers: dict[str, PullProgress] = {}
+    downloaded: dict[str, int] = {}
+
+    async with (
+        engine_call(f"pull the image '{name}'", timeout=None),
+        aclosing(engine_api.pull_image(docker, name, auth_headers)) as stream,
+    ):
+        async for progress in _iter_progress(name, stream):
+            status = progress.get("status")
+            if "id" in progress and ("progressDetail" in progress or status in LAYER_DONE_STATUSES):
+                layers[progress["id"]] = progress
+
+            # In the other stages of a layer, `current` counts extracted bytes or seconds.
+            if "id" in progress and status == LAYER_DOWNLOADING_STATUS:
+                downloaded[progress["id"]] = (progress.get("progressDetail") or {}).get("current", 0)
+
+            if loop.time() - reported_at >= PROGRESS_LOG_INTERVAL_SECONDS:
+                reported_at = loop.time()
+                _log_progress(name, layers, sum(downloaded.values()))
+
+
 async def _iter_progress(name: str, stream: AsyncIterator[PullProgress]) -> AsyncIterator[PullProgress]:
     """Yield the progress messages of an image pull. Raise `BackendError` if it stalls or fails."""
+    loop = asyncio.get_running_loop()
+    advanced_at = loop.time()
+    latest: dict[str, PullProgress] = {}
+
     while True:
         try:
-            async with asyncio.timeout(PULL_IDLE_TIMEOUT_SECONDS):
+            async with asyncio.timeout_at(advanced_at + PULL_IDLE_TIMEOUT_SECONDS):
                 progress = await anext(stream)
         except StopAsyncIteration:
             return
         except TimeoutError:
-            progress = {"error": f"the download has made no progress for {PULL_IDLE_TIMEOUT_SECONDS:g} s"}
+            reason = f"the download has made no progress for {PULL_IDLE_TIMEOUT_SECONDS:g} s"
+            raise _PullStalledError(f"cannot pull the image '{name}': {reason}") from None
 
         # Version 1.48 of the Engine API deprecates `error`.
         if "errorDetail" in progress or "error" in progress:
-            reason = (progress.get("errorDetail") or {}).get("message") or progress.get("error")
-            message = f"cannot pull the image '{name}': {reason or 'the engine gave no reason'}"
+            detail = (progress.get("errorDetail") or {}).get("message") or progress.get("error")
+            message = f"cannot pull the image '{name}': {detail or 'the engine gave no reason'}"
             raise BackendError(message, code=ErrorCode.IMAGE_PULL_FAILED)
-        yield progress
+
+        # The containerd image store repeats each layer's state every 100 ms, even if nothing has arrived.
+        # Source: daemon/containerd/progress.go of Docker Engine.
+        layer = progress.get("id", "")
+        if progress != latest.get(layer):
+            latest[layer] = progress
+            advanced_at = loop.time()
+            yield progress
 
 
-def _log_progress(name: str, layers: dict[str, PullProgress]) -> None:
+def _log_progress(name: str, layers: dict[str, PullProgress], downloaded_bytes: int) -> None:
     done = sum(layer.get("status") in LAYER_DONE_STATUSES for layer in layers.values())
-    fetched = sum((layer.get("progressDetail") or {}).get("current", 0) for layer in layers.values())
     log.info(
         "pulling image",
         code=LogCode.IMAGE_PULLING,
         image=name,
         layers=f"{done}/{len(layers)}",
-        megabytes=round(fetched / 1e6, 1),
+        megabytes=round(downloaded_bytes / 1e6, 1),
     )

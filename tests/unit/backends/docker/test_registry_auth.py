@@ -3,12 +3,13 @@
 import asyncio
 import base64
 import json
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any
 
 import pytest
 from aiohttp import test_utils, web
+from structlog.testing import capture_logs
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.client import connect
@@ -20,6 +21,7 @@ from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.task_watcher import TaskWatcher
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
+from tests.support.fleet.fakes import scenario
 from tests.support.harness import WAIT_TIMEOUT
 
 ANNE = base64.b64encode(b"anne:secret:1").decode()
@@ -128,6 +130,7 @@ async def mock_engine(monkeypatch, answer_pull):
     ("image", "suffix", "registry"),
     [
         ("anne/shop:1", "", registry_auth.DOCKER_HUB_URL),
+        ("postgres:17", "", registry_auth.DOCKER_HUB_URL),
         ("anne/shop", ":latest", registry_auth.DOCKER_HUB_URL),
         ("registry.example:5000/shop", ":latest", "registry.example:5000"),
         (f"registry.example:5000/shop@sha256:{1:064}", "", "registry.example:5000"),
@@ -183,3 +186,84 @@ async def test_refused_pull_names_the_user_who_must_log_in(config, monkeypatch, 
             BackendError, match=r"denied.*sudo -H -u balancer .*docker login registry\.example"
         ):
             await resolve_image(docker, ServiceSpec(image="registry.example/shop", pull="always"))
+
+
+@pytest.mark.parametrize("status", [200, 401])
+async def test_expired_login_does_not_block_a_public_image(config, monkeypatch, status):
+    logins = []
+
+    async def answer(request):
+        logins.append("X-Registry-Auth" in request.headers)
+        if logins[-1]:
+            return web.json_response({"error": "expired", "message": "expired"}, status=status)
+        return web.json_response({"status": "done"})
+
+    async with mock_engine(monkeypatch, answer) as docker:
+        await resolve_image(docker, ServiceSpec(image="postgres:17", pull="always"))
+
+    assert logins == [True, False]
+
+
+async def test_private_image_reports_the_failure_of_its_login(config, monkeypatch):
+    async def refuse(request):
+        return web.json_response({"error": "expired" if "X-Registry-Auth" in request.headers else "unknown"})
+
+    async with mock_engine(monkeypatch, refuse) as docker:
+        with pytest.raises(BackendError, match="expired"):
+            await resolve_image(docker, ServiceSpec(image="anne/shop", pull="always"))
+
+
+def encode_progress(layer, status, **detail):
+    return json.dumps({"id": layer, "status": status, "progressDetail": detail}).encode() + b"\r\n"
+
+
+async def test_repeated_offsets_are_no_progress(config, monkeypatch):
+    monkeypatch.setattr(resolver, "PULL_IDLE_TIMEOUT_SECONDS", 0.125)
+    pulls = []
+
+    async def repeat(request):
+        pulls.append(request.query["fromImage"])
+        response = web.StreamResponse()
+        await response.prepare(request)
+        with suppress(ConnectionError):
+            for layer in "ab" * 500:
+                await response.write(encode_progress(layer, "Downloading", current=ord(layer)))
+                await asyncio.sleep(0.01)
+        return response
+
+    async with mock_engine(monkeypatch, repeat) as docker:
+        with pytest.raises(BackendError) as raised:
+            await resolve_image(docker, ServiceSpec(image="anne/shop", pull="always"))
+
+    assert raised.value.code is ErrorCode.IMAGE_PULL_FAILED
+    assert len(pulls) <= 1
+
+
+@scenario
+async def test_slow_pull_completes_while_one_layer_advances():
+    async def stream():
+        for offset in range(10):
+            await asyncio.sleep(resolver.PULL_IDLE_TIMEOUT_SECONDS / 2)
+            yield {"id": "stalled", "status": "Downloading", "progressDetail": {"current": 1}}
+            yield {"id": "slow", "status": "Downloading", "progressDetail": {"current": offset}}
+
+    messages = [message async for message in resolver._iter_progress("shop", stream())]
+
+    assert messages[-1]["progressDetail"] == {"current": 9}
+
+
+async def test_downloaded_size_stays_while_a_layer_is_extracted(config, monkeypatch):
+    monkeypatch.setattr(resolver, "PROGRESS_LOG_INTERVAL_SECONDS", 0)
+
+    async def answer(_):
+        return web.Response(
+            body=encode_progress("a", "Downloading", current=89_000_000)
+            + encode_progress("a", "Download complete")
+            + encode_progress("a", "Extracting", current=3, units="s")
+        )
+
+    async with mock_engine(monkeypatch, answer) as docker:
+        with capture_logs() as records:
+            await resolve_image(docker, ServiceSpec(image="anne/shop", pull="always"))
+
+    assert [record["megabytes"] for record in records if "megabytes" in record] == [89, 89, 89]
