@@ -43,7 +43,8 @@ NEWEST_TESTED_API_VERSION = "1.51"
 
 _API_VERSION_MISMATCH = re.compile(r"client version \S+ is too (?:old|new)")
 """Matches the error for an unsupported API version. Source: api/server/middleware/version.go of Docker
-Engine. Since Engine 29, the oldest supported version is 1.44.
+Engine. The oldest supported version depends on the release, and on `DOCKER_MIN_API_VERSION`. Current releases
+of Engine 29 default to 1.40 (daemon/config/config.go).
 """
 
 Fence = Callable[[], Awaitable[None]]

@@ -43,3 +43,12 @@ def test_reads_the_log_of_a_terminal_which_has_no_frames(size: int) -> None:
         line for start in range(0, len(data), size) for line in decoder.feed(data[start : start + size], 0)
     ]
     assert [(time - 10**9, text) for time, text in (*lines, *decoder.finish())] == [(1, "café"), (2, "end")]
+
+
+@pytest.mark.parametrize("time", [b"01:00:01.000000002+01:00", b"05:30:01.000000002+05:30"])
+@pytest.mark.parametrize("has_frames", [True, False])
+def test_converts_a_local_timestamp(time, has_frames):
+    line = b"1970-01-01T%s hello\n" % time
+    header = struct.pack(">BxxxL", 1, len(line)) if has_frames else b""
+
+    assert LogDecoder().feed(header + line, 0) == [(10**9 + 2, "hello")]
