@@ -15,6 +15,7 @@ from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
 from loadbalancer.platform.deploy.run import DeploymentRun
 from loadbalancer.platform.state.deployment import DeploymentStage, RollbackCause
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.reconfiguration import has_failed_while_serving
 
 
 class ColdStartRules:
@@ -36,24 +37,14 @@ class ColdStartRules:
         if self.is_undecided:
             return not any(replica.serving_instance for replica in web)
 
-        if self._replica_set.phase is not FleetPhase.OPENING or self._has_failed_while_serving(spec):
+        if self._replica_set.phase is not FleetPhase.OPENING:
+            return False
+
+        # Every start tries a failed change again. If the old version has gone on serving after that failure,
+        # the site need not wait for the retry, and a reboot must not let the change pass without canaries.
+        if has_failed_while_serving(desired, spec):
             return False
         return not any(replica.live_instances for replica in web or self._replica_set.all_members())
-
-    def _has_failed_while_serving(self, spec: ServiceSpec) -> bool:
-        """Return whether an ordinary deployment has rejected `spec`. Every start tries it again, and a reboot
-        must not let it pass without the canaries and the workers that have found its fault.
-        """
-        change = self._desired.change
-        if change is None or change.spec != spec:
-            return False
-
-        previous = self._desired.find_by_id(change.deployment)
-        if previous is None or previous.is_cold_start:
-            return False
-
-        # A release command may have failed just because the data had not been moved yet.
-        return previous.has_failed and previous.cause != RollbackCause.PREPARATION_FAILED
 
     @property
     def is_preparing(self) -> bool:

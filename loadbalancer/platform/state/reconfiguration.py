@@ -130,6 +130,18 @@ def needs_attempt(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
     )
 
 
+def has_failed_while_serving(desired: DesiredFleet, spec: ServiceSpec) -> bool:
+    """Return whether the latest change is to `spec`, and has failed beside the running version."""
+    change = desired.change
+    if change is None or change.spec != spec:
+        return False
+    if change.has_failed_while_serving:
+        return True
+
+    previous = desired.find_by_id(change.deployment)
+    return previous is not None and previous.has_failed and not previous.is_cold_start
+
+
 def has_interrupted_force(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
     """Return whether a shutdown has interrupted a forced change whose forced fields do not serve yet."""
     change = find_change(desired, request)
@@ -261,6 +273,7 @@ def begin_change(
         fields=tuple(dict.fromkeys(fields)),
         operation_keys=tuple(list_operation_keys(desired, request)),
         was_aborted=earlier is not None and (earlier.stage is ChangeStage.ABORTED or earlier.was_aborted),
+        has_failed_while_serving=has_failed_while_serving(desired, request.spec),
     )
     return desired.with_change(change)
 

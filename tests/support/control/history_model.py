@@ -283,8 +283,7 @@ def _roll_out(
         is_cold_start = isinstance(command, Apply) and command.is_stopped and not history.needs_canaries
         if candidate is None or not (_can_release(history, candidate) and _passes(candidate, is_cold_start)):
             if isinstance(command, Apply):
-                has_started = candidate is not None and _can_release(history, candidate)
-                history = replace(history, needs_canaries=has_started and not is_cold_start)
+                history = replace(history, needs_canaries=not is_cold_start)
             return replace(history, has_failed=True), False
 
         version = Version(history.oldest_first[-1].serial + 1, candidate)

@@ -258,12 +258,12 @@ async def test_reboot_does_not_pass_an_edit_whose_worker_has_failed_before(world
 
 
 @scenario
-async def test_old_version_does_no_work_when_a_restart_repeats_a_failed_migration(world):
+async def test_old_version_does_no_work_when_a_restart_repeats_the_failed_migration_of_a_restart(world):
     await start(world, LAYOUTS["one"])
     accepted = require_database(world)
     accepted.add(1)
     edited = service_table("shop", image="shop:2", release_command="5")
-    await world.apply(edited)
+    await world.restart("stop", edited)
     await expect_version(world, 1)
 
     accepted.add(3)
@@ -271,6 +271,29 @@ async def test_old_version_does_no_work_when_a_restart_repeats_a_failed_migratio
     await world.restart("stop", edited)
     await expect_version(world, 3)
     assert working == {3}
+
+
+@pytest.mark.parametrize("how", ["stop", "reboot"])
+@scenario
+async def test_site_serves_while_a_start_repeats_a_migration_that_has_failed_beside_it(world, how):
+    await start(world, LAYOUTS["one"])
+    accepted = require_database(world)
+    accepted.add(1)
+    edited = service_table("shop", image="shop:2", release_command="30")
+    await world.apply(edited)
+    await expect_version(world, 1)
+
+    # The second restart interrupts the attempt of the first.
+    accepted.update(range(3, 6))
+    for _ in range(2):
+        await world.restart(how, edited)
+        await advance_time(5)
+
+        assert world.controllers["shop"].service.deployer.is_preparing
+        assert [upstream.version for upstream in world.controllers["shop"].fleet.snapshot.upstreams] == [1]
+
+    await world.settle()
+    assert world.running_images() == {"shop": ["shop:2"]}
 
 
 @pytest.mark.parametrize(("migration", "version"), [("1", 2), ("30", 1)], ids=["served", "not-served"])
