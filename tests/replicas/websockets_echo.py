@@ -50,9 +50,21 @@ def choose(connection: ServerConnection, offered: Sequence[Subprotocol]) -> Subp
     return Subprotocol("echo") if "echo" in offered else None
 
 
+def check_origin(connection: ServerConnection, request: Request) -> Response | None:
+    """Refuse every handshake if `REFUSE_HANDSHAKES` is set, as a server with a wrong allowed origin does."""
+    return connection.respond(403, "wrong origin") if os.environ.get("REFUSE_HANDSHAKES") else None
+
+
 async def main() -> None:
     port = int(os.environ["PORT"])
-    async with serve(echo, "127.0.0.1", port, select_subprotocol=choose, process_response=add_cookies):
+    async with serve(
+        echo,
+        "127.0.0.1",
+        port,
+        select_subprotocol=choose,
+        process_request=check_origin,
+        process_response=add_cookies,
+    ):
         await asyncio.Future()
 
 

@@ -15,6 +15,7 @@ The modules, in reading order:
 - `old_version`: starts the old version for that comparison, after a restart.
 - `page_request`: requests one of the `check-paths` from a replica.
 - `stuck_canaries`: finds new replicas that leave requests unanswered.
+- `refused_websockets`: finds a new version that refuses the old one's WebSocket clients. No I/O.
 - `version_stats`: request outcomes for the old and the new version.
 - `group`: a service's part in a change that it shares with other services.
 - `group_decision`: what a service must do because of the other services in its change.

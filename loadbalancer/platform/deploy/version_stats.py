@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.rules.failure_rates import MIN_SAMPLE_SIZE, RequestOutcomes
+from loadbalancer.platform.deploy.refused_websockets import WebSocketOutcomes
 from loadbalancer.routing.upstream import Upstream
 
 
@@ -31,8 +32,12 @@ class VersionStats:
         self._are_both_serving = False
         self._initial: dict[int | None, RequestOutcomes] = {}
         """The requests from before the rollout, by version."""
+        self._handshakes: dict[Upstream, tuple[int, RequestOutcomes]] = {}
+        """The version and the WebSocket handshakes of each upstream that has had any."""
+        self.websocket_clients = 0
+        """The most WebSockets that the old version has had open at once."""
         self.has_cut_connections = False
-        """Whether an instance of the old version still had clients when its drain timeout expired."""
+        """Whether the drain of an instance of the old version has closed the connections of clients."""
 
     @property
     def has_traffic(self) -> bool:
@@ -62,12 +67,33 @@ class VersionStats:
             self._are_both_serving = self._new in current.values()
         self._versions = current | self._versions
 
-        if any(upstream.overdue and version == self._old for upstream, version in self._versions.items()):
-            self.has_cut_connections = True
+        self._observe_connections()
 
         for upstream in [known for known in self._versions if known not in current and not known.busy]:
             if (version := self._versions.pop(upstream)) in self._retired:
                 self._retired[version] += RequestOutcomes.from_upstream(upstream)
+
+    def _observe_connections(self) -> None:
+        open_websockets = 0
+        for upstream, version in self._versions.items():
+            if upstream.accepted_websockets or upstream.refused_websockets:
+                handshakes = RequestOutcomes(upstream.accepted_websockets, upstream.refused_websockets)
+                self._handshakes[upstream] = version, handshakes
+
+            if version == self._old:
+                open_websockets += upstream.accepted_websockets - upstream.ended_websockets
+                has_closed_early = upstream.is_closing_websockets and self.websocket_clients > 0
+                self.has_cut_connections |= upstream.overdue or has_closed_early
+
+        self.websocket_clients = max(self.websocket_clients, open_websockets)
+
+    def get_websocket_outcomes(self) -> WebSocketOutcomes:
+        """Return the WebSocket handshakes of both versions, as of the last call of `observe`."""
+        totals = dict.fromkeys((self._old, self._new), RequestOutcomes())
+        for version, handshakes in self._handshakes.values():
+            if version in totals:
+                totals[version] += handshakes
+        return WebSocketOutcomes(totals[self._old], totals[self._new], self.websocket_clients)
 
     def get_outcomes(self) -> tuple[RequestOutcomes, RequestOutcomes]:
         """Return the request counts as (old version, new version).

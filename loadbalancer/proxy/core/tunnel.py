@@ -41,10 +41,11 @@ def run_tunnel(
     if session.is_half_closed:
         channel.half_close()
 
-    # An idle tunnel gets no chunks, so an empty one makes the loop notice that its replica is overdue.
+    # An idle tunnel gets no chunks, so an empty one makes the loop notice that it has to end.
     wake = partial(session.resume, ResponseChunk())
     if upstream is not None:
         upstream.on_overdue.add(wake)
+        upstream.accepted_websockets += int(is_websocket)
 
     try:
         upstream_closed = False
@@ -73,7 +74,8 @@ def run_tunnel(
             if upstream_closed and session.is_half_closed:
                 break
 
-            if upstream is not None and upstream.overdue and frames is not None and frames.is_at_boundary:
+            must_close = upstream is not None and upstream.is_closing_websockets
+            if must_close and frames is not None and frames.is_at_boundary:
                 if not upstream_closed:  # Nothing can be written after the end of the stream.
                     session.send_tunnel_data(GOING_AWAY_FRAME)
                 break
@@ -82,6 +84,7 @@ def run_tunnel(
     finally:
         if upstream is not None:
             upstream.on_overdue.discard(wake)
+            upstream.ended_websockets += int(is_websocket)
 
     session.channel = None
     # A WebSocket has close frames, which show the replica whether the client had finished.

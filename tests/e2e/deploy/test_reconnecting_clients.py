@@ -27,12 +27,16 @@ drain-timeout = 0.2
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("variable", "state"), [("FAIL_HANDSHAKES=1", "rolled-back"), ("A=1", "done")])
-def test_reconnections_decide_the_deployment_of_a_single_replica(tmp_path, variable, state):
+@pytest.mark.parametrize("options", [(), ("--workers", "2")], ids=["alone", "workers"])
+@pytest.mark.parametrize(
+    ("variable", "state"),
+    [("FAIL_HANDSHAKES=1", "rolled-back"), ("REFUSE_HANDSHAKES=1", "rolled-back"), ("A=1", "done")],
+)
+def test_reconnections_decide_the_deployment_of_a_single_replica(tmp_path, variable, state, options):
     config = tmp_path / "server.toml"
     config.write_text(CONFIG)
 
-    with LoadBalancer("--config", str(config), replicas=None) as lb, ExitStack() as stack:
+    with LoadBalancer("--config", str(config), *options, replicas=None) as lb, ExitStack() as stack:
         lb.wait_for(LogCode.READY)
         url = f"ws://127.0.0.1:{lb.port}/"
         sockets = [stack.enter_context(connect(url, open_timeout=WAIT_TIMEOUT)) for _ in range(CLIENTS)]

@@ -1,4 +1,4 @@
-"""When a replica or the load balancer stops, WebSockets are drained and then closed with code 1001."""
+"""WebSockets are closed with code 1001: after their replica's drain, or at once if nothing else serves."""
 
 import asyncio
 import signal
@@ -10,6 +10,7 @@ from websockets.exceptions import ConnectionClosed
 from wsproto.events import CloseConnection, TextMessage
 
 from loadbalancer.api.log_codes import LogCode
+from tests.support.deployments import run_cli
 from tests.support.harness import LoadBalancer, replica_command
 from tests.support.http2_client import Http2TestClient, WebSocket
 from tests.support.pauses import metric
@@ -21,9 +22,11 @@ LANES = pytest.mark.parametrize(
 )
 
 
-def start(options: tuple[str, ...]) -> LoadBalancer:
+def start(options: tuple[str, ...], replicas: int = 2) -> LoadBalancer:
     taking_turns = ("--policy", "round-robin", "--drain-timeout", str(DRAIN_SECONDS))
-    lb = LoadBalancer("--command", replica_command("websockets_echo"), *taking_turns, *options, replicas=2)
+    lb = LoadBalancer(
+        "--command", replica_command("websockets_echo"), *taking_turns, *options, replicas=replicas
+    )
     lb.start()
     try:
         if "--workers" in options:
@@ -59,19 +62,29 @@ async def test_closes_websockets_with_1001_after_drain(options: tuple[str, ...])
         latency = await asyncio.to_thread(metric, lb, "lb_request_duration_seconds_sum")
         assert latency <= started_at - connecting_since
 
-        others = [
-            connection for connection, name in zip(connections, names, strict=True) if name == "Server-2"
-        ]
-        started_at = time.monotonic()
-        lb.process.send_signal(signal.SIGTERM)
-        for connection in others:
-            try:
+        for connection, name in zip(connections, names, strict=True):
+            if name == "Server-2":
                 await connection.send("still there?")
                 assert await connection.recv() == "still there?"
-            except ConnectionClosed:  # This process may stand still for longer than that.
-                assert time.monotonic() - started_at >= DRAIN_SECONDS
-        for connection in others:
-            await wait_for_going_away(connection)
+                await connection.close()
+    finally:
+        await asyncio.to_thread(lb.kill)
+
+
+@LANES
+async def test_closes_websockets_at_once_while_nothing_else_serves(options: tuple[str, ...]) -> None:
+    # No test could wait for this drain timeout.
+    endless = ("--drain-timeout", "3000", "--update-order", "stop-first")
+    lb = await asyncio.to_thread(start, (*options, *endless), 1)
+    try:
+        connection = await connect(f"ws://127.0.0.1:{lb.port}/")
+        restart = asyncio.create_task(asyncio.to_thread(run_cli, lb, "restart"))
+        await wait_for_going_away(connection)
+        assert (await restart).returncode == 0
+
+        connection = await connect(f"ws://127.0.0.1:{lb.port}/")
+        lb.process.send_signal(signal.SIGTERM)
+        await wait_for_going_away(connection)
         assert await asyncio.to_thread(lb.process.wait, 60) == 0
     finally:
         await asyncio.to_thread(lb.kill)
