@@ -81,10 +81,10 @@ function describe({ state, cause, from, to, checks, waiting, lacks_route: lacksR
   if (waiting) return `${subject} waits until the state can be saved: ${waiting}.`;
   if (state !== "rolled-back") return `${subject} is being ${verb}.`;
 
-  const gotNoVisitors = ["preparation_failed", "check_failed"].includes(cause);
+  const wasRejected = ["preparation_failed", "check_failed"].includes(cause);
   const hasNeverStarted = ["start_failed", "replica_down"].includes(cause) && !checks;
   let outcome = hasNeverStarted ? "failed and was not deployed" : "was rolled back";
-  if (gotNoVisitors) outcome = "was not deployed and got no visitors";
+  if (wasRejected) outcome = "was not deployed";
 
   if (lacksRoute) return `${subject} ${outcome}. The service has no route, so no version is serving.`;
   const serving = from ? ` Version ${from.version} is ${cause === "manual" ? "serving again" : "still serving"}.` : "";

@@ -4,6 +4,7 @@ Only new instances and the commands of a deployment wait. Adoption never does, s
 balancer does not take a running site down because its database is slow.
 """
 
+import asyncio
 from collections.abc import Mapping
 
 from loadbalancer.config.dependencies import compute_stop_order
@@ -12,7 +13,7 @@ from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.rules.exit_reasons import strip_log_tail
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.platform.state.deployment import DeploymentStage
+from loadbalancer.platform.state.deployment import Deployment, DeploymentStage
 
 Controllers = Mapping[str, ServiceController]
 
@@ -43,6 +44,37 @@ def list_dependents(controllers: Controllers, service: str) -> list[ServiceContr
             break
         earlier += group
     return [controllers[name] for name in earlier if service in _list_needed(controllers[name])]
+
+
+def list_stale_dependents(controllers: Controllers, service: str, deployment: Deployment) -> list[str]:
+    """Return the running dependents of a web service to which a finished deployment has given new containers.
+
+    A program such as nginx resolves a service's name only when it starts. Nothing restarts it here, because
+    a restart replaces its container, which may cost it files and connections, and most programs need none.
+    """
+    if service not in controllers or not _has_new_web_containers(controllers[service], deployment):
+        return []
+
+    return [
+        dependent.published_entry.name
+        for dependent in list_dependents(controllers, service)
+        if dependent.fleet.running_spec.image and dependent.fleet.replica_set.all_members()
+    ]
+
+
+def _has_new_web_containers(controller: ServiceController, deployment: Deployment) -> bool:
+    # The name of a Compose service belongs to its load balancer, which keeps its address.
+    spec = controller.fleet.running_spec
+    if not spec.image or spec.container_template is not None:
+        return False
+    if deployment.old is None or deployment.started_at is None:
+        return False
+
+    # A failed deployment may have replaced containers too, on its way forward and back.
+    age = controller.service.wall_clock() - deployment.started_at.timestamp()
+    started_at = asyncio.get_running_loop().time() - age
+    serving = (replica.serving_instance for replica in controller.fleet.replica_set.members())
+    return any(instance is None or instance.serving_since > started_at for instance in serving)
 
 
 def _list_needed(controller: ServiceController) -> set[str]:

@@ -96,7 +96,7 @@ class Service:
         self._replica_set = fleet.replica_set
         self._store = fleet.store
         self._startup = startup
-        self._wall_clock = wall_clock
+        self.wall_clock = wall_clock
 
         self.deployer = deployer
         self.rollouts = rollouts
@@ -341,7 +341,7 @@ class Service:
             await self._attempt_change(config, replace(request, force=force))
         except LoadBalancerError as error:
             failure = self._explain_failure(error, config)
-            now = to_datetime(self._wall_clock())
+            now = to_datetime(self.wall_clock())
             refused = replace(request, force=False)  # Nothing has been forced, so no retry may force it.
             await self._store.update(
                 lambda desired: reconfiguration.record_refusal(desired, refused, str(failure), now)

@@ -132,6 +132,8 @@ async def test_openapi_uses_wire_field_names() -> None:
         "outcome",
         "waiting",
         "waits_for_others",
+        "waits_for_websockets",
+        "dependents",
         "saving",
         "save_error",
         "baked",

@@ -21,11 +21,13 @@ from loadbalancer.cli.follow.deploy_progress import (
     MAX_FINAL_POLLS,
     POLL_SECONDS,
     describe_deployment,
+    describe_failing_replica,
     describe_failure,
     describe_rollback,
     follow_deployment,
     wait_for_deployment,
 )
+from loadbalancer.cli.follow.deployment_steps import DeploymentPrinter
 from tests.support.cli.responses import make_deployment, make_rollback, make_status
 
 
@@ -167,19 +169,16 @@ FAILED_CHECK = {"outcome": "failed", "message": "GET /: 500", "output": "KeyErro
 
 @pytest.mark.wording
 @pytest.mark.parametrize(
-    ("fields", "had_visitors"),
-    [({"cause": "check_failed", "checks": [FAILED_CHECK]}, False), ({"cause": "replica_down"}, True)],
+    "fields", [{"cause": "check_failed", "checks": [FAILED_CHECK]}, {"cause": "replica_down"}]
 )
-def test_failure_is_printed_once(
-    fields: dict[str, object], had_visitors: bool, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_failure_is_printed_once(fields: dict[str, object], capsys: pytest.CaptureFixture[str]) -> None:
     state = make_deployment("rolled-back", reason="GET /: 500; last output: KeyError") | fields
     state["failure"] = {"summary": "GET /: 500", "output": "KeyError"}
     with pytest.raises(CommandError) as failure:
         wait_for_deployment(state, AdminClient("").for_service("shop"), "done")
     output = capsys.readouterr().err + str(failure.value)
     assert (output.count("GET /: 500"), output.count("KeyError")) == (1, 1)
-    assert ("got no visitors" not in output) == had_visitors
+    assert "no visitors" not in output  # Calls by the service's name may have reached it.
     assert output.endswith("loadbalancer logs --version 2 --service shop")
 
 
@@ -312,3 +311,27 @@ def test_several_services_report_in_the_order_of_time(
     assert re.findall(r"(\w+): started", capsys.readouterr().err) == ["web", "api"]
     assert bystander.startswith("Version 2 of web was withdrawn")
     assert culprit.startswith("Version 2 of api failed")
+
+
+@pytest.mark.wording
+def test_wait_for_websockets_and_dependents_are_printed_once(capsys):
+    waiting = make_deployment("replacing") | {"waits_for_websockets": True}
+    done = make_deployment("done") | {"dependents": ["front"]}
+
+    printer = DeploymentPrinter()
+    for state in (waiting, waiting, done, done):
+        printer.show(state)
+
+    output = capsys.readouterr().err
+    assert (output.count("WebSockets"), output.count("loadbalancer restart --service front")) == (1, 1)
+
+
+@pytest.mark.parametrize(("replica", "trouble"), [("shop-worker-1", "it has exited"), (None, "")])
+def test_status_of_a_deployment_names_only_a_failing_replica_of_its_service(monkeypatch, replica, trouble):
+    problems = [
+        {"services": ["api"], "replica": "api-1", "trouble": "it hangs"},
+        {"services": ["shop"], "replica": replica, "trouble": "it has exited"},
+    ]
+    monkeypatch.setattr(AdminClient, "get_status", lambda _: {"service": "shop", "problems": problems})
+
+    assert describe_failing_replica(AdminClient("")) == trouble

@@ -186,3 +186,41 @@ def test_stop_order_survives_a_cycle_between_old_and_new_options() -> None:
 def test_unit_timeout_covers_the_dependency(tmp_path: Path) -> None:
     (file := tmp_path / "lb.toml").write_text(SHOP + "stop-timeout = 60\n" + database())
     assert compute_stop_seconds(load_configuration({"backend": "docker"}, file, {})) == 60 + 10 + 15 + 100
+
+
+@pytest.mark.parametrize(
+    ("keys", "edit", "dependents"),
+    [
+        pytest.param({}, {"image": "api:2"}, ["front"], id="deployed"),
+        pytest.param({}, {"rate_limit": "10/s"}, None, id="settings"),
+        pytest.param({}, {"image": "bad:2"}, None, id="failed"),
+        pytest.param({"update_order": "stop-first"}, {"image": "bad:2"}, ["front"], id="failed-stop-first"),
+    ],
+)
+@scenario
+async def test_deployment_names_the_dependents_of_new_containers(world, keys, edit, dependents):
+    others = service_table("front", depends_on=["api"]) + service_table("blog")
+    await world.start(service_table("api", **keys) + others)
+    await world.settle()
+    await advance_time(5)
+
+    await world.apply(service_table("api", **keys, **edit) + others)
+    await world.settle()
+
+    state = await world.call("GET", "/api/deploy")
+    assert state["id"] == 1
+    assert state.get("dependents") == dependents
+
+
+@scenario
+async def test_rollback_names_the_dependents(world):
+    front = service_table("front", depends_on=["api"])
+    await world.start(service_table("api") + front)
+    await world.settle()
+    await world.apply(service_table("api", image="api:2") + front)
+    await world.settle()
+
+    await world.call("DELETE", "/api/deploy")
+    await world.settle()
+
+    assert (await world.call("GET", "/api/deploy"))["dependents"] == ["front"]
