@@ -39,7 +39,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := overview
 .PHONY: overview help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups fuzz-history fuzz-changes
 .PHONY: test-unlocked test-newest test-lowest
-.PHONY: chaos soak compiled compile copy-compiled test-compiled wheels release bench analysis docs pictures check check-js hooks format lock clean
+.PHONY: grid chaos soak compiled compile copy-compiled test-compiled wheels release bench analysis docs pictures check check-js hooks format lock clean
 
 overview: TARGETS = run|load|test|docs
 help: TARGETS = [a-z-]+
@@ -97,6 +97,9 @@ fuzz-changes: $(VENV)/.installed-dev ## compare changes and rollbacks with their
 
 fuzz-speedups: $(VENV)/.installed-dev ## fuzz the C extension for 30 minutes with clang (ARGS=-max_total_time=60)
 	$(BIN)/python -m tests.speedups.fuzz -max_total_time=1800 $(ARGS)
+
+grid: $(VENV)/.installed-dev ## compare balancing and health with textbook policies (ARGS="--seed 2 --policy my.py")
+	@$(BIN)/python -m tests.support.grid $(ARGS)
 
 chaos: $(VENV)/.installed-dev ## inject faults under load, and count the failed requests (about 15 minutes)
 	$(BIN)/python -m analysis.chaos $(ARGS)

@@ -22,17 +22,17 @@ class Site:
 
     def __init__(self, service, recorder, rig, behave):
         self.service, self.fleet, self.rig, self.behave = service, service.fleet, rig, behave
-        self.events = recorder.hostnames_for
+        self.recorder, self.events = recorder, recorder.hostnames_for
         self.suspect = self.fleet.snapshot.upstreams[1]
 
     def follow_fleet(self):
         for upstream in self.fleet.snapshot.upstreams:
-            pool = self.rig.server.get_http1_pool(self.rig.service, upstream)
+            pool = self.rig.server.get_pool(self.rig.service, upstream)
             pool.open = partial(self._connect, pool, upstream)
         self.rig.source.publish(self.fleet.snapshot)
 
     async def _connect(self, pool, upstream):
-        connection = self.rig.connection(pool)
+        connection = self.rig.http2_connection(pool) if upstream.http2 else self.rig.connection(pool)
         wire = self.rig.upstream_transports[-1]
 
         wire.on_write = partial(self.respond, upstream, wire)

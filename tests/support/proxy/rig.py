@@ -70,6 +70,7 @@ class FakeTransport:
         self.paused = False
         self.lost = False
         self.on_write: Callable[[bytes], None] | None = None
+        self.on_lost: Callable[[], None] | None = None
 
     def connect(self, protocol: Any) -> None:
         """Connect a protocol of the proxy to this transport."""
@@ -136,6 +137,8 @@ class FakeTransport:
         if not self.lost:
             self.lost = self.closed = True
             self.protocol.connection_lost(error)
+            if self.on_lost is not None:
+                self.on_lost()
 
 
 class ProxyRig:
@@ -180,9 +183,9 @@ class ProxyRig:
         for upstream in self.upstreams:
             pool = self.server.get_pool(self.service, upstream)
             assert isinstance(pool, Http2Pool)
-            pool.open = self._opener(partial(self._http2_connection, pool))  # type: ignore[method-assign]
+            pool.open = self._opener(partial(self.http2_connection, pool))  # type: ignore[method-assign]
 
-    def _http2_connection(self, pool: Http2Pool) -> Http2UpstreamConnection:
+    def http2_connection(self, pool: Http2Pool) -> Http2UpstreamConnection:
         connection = Http2UpstreamConnection(pool, pool.grpc_counts, pool.batch)
         self._open(connection)
         return connection

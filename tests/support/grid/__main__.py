@@ -1,0 +1,79 @@
+"""Runs a seeded sample of the grid, and prints the cells that are behind their reference.
+
+The exit status is 1 if a key or a sticky client has left its replica without a cause.
+"""
+
+import argparse
+import dataclasses
+import json
+import logging
+import sys
+from pathlib import Path
+
+import structlog
+
+from loadbalancer.routing.policy_file import PolicyFile
+from loadbalancer.routing.policy_table import POLICIES
+from loadbalancer.routing.routing_file import RoutingFileError
+from tests.support.grid.cells import FAULTS, FLEETS, KEYS, TRAFFIC, sample_cells
+from tests.support.grid.measurement import measure
+
+
+def read_policy(name):
+    if name in POLICIES:
+        return name
+
+    try:
+        file = PolicyFile(name, Path(name).read_text(encoding="utf-8-sig"))
+        file.load()
+    except (OSError, ValueError, RoutingFileError) as error:
+        raise argparse.ArgumentTypeError(
+            f"{error}; give a policy file, or one of {', '.join(POLICIES)}"
+        ) from None
+    return file
+
+
+def parse_arguments():
+    values = [*TRAFFIC, *KEYS, *FAULTS, *FLEETS]
+    parser = argparse.ArgumentParser(prog="make grid ARGS=", description=__doc__)
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--cells", type=int, default=150, help="the size of the sample (default: 150)")
+    parser.add_argument(
+        "--policy", type=read_policy, default="consistent-hash", help="a name or a policy file"
+    )
+    parser.add_argument(
+        "--only", nargs="+", default=[], choices=values, metavar="VALUE", help=f"any of: {', '.join(values)}"
+    )
+    parser.add_argument("--json", type=argparse.FileType("w"), help="a file for the results of all cells")
+    return parser.parse_args()
+
+
+def main():
+    arguments = parse_arguments()
+    structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
+
+    cells = sample_cells(arguments.seed, max(0, arguments.cells), arguments.only)
+    if not cells:
+        sys.exit("No cell is selected. Give --cells at least 1, and --only at most one value from each list.")
+
+    results = []
+    for cell in cells:
+        results.append(result := measure(cell, arguments.seed, arguments.policy))
+        if result.is_behind or result.violations:
+            print(result, *result.violations[:3], sep="\n    ", flush=True)
+
+    if arguments.json:
+        with arguments.json as file:
+            json.dump([dataclasses.asdict(result) for result in results], file)
+
+    behind, ahead = sum(each.is_behind for each in results), sum(each.is_ahead for each in results)
+    lost, reference = sum(each.lost for each in results), sum(each.reference for each in results)
+    print(f"Of {len(results)} cells, {behind} are behind their reference, and {ahead} are ahead.")
+    print(
+        f"Of {sum(each.sent for each in results)} requests, {lost} were lost. The reference lost {reference}."
+    )
+    return any(result.violations for result in results)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
