@@ -1,7 +1,7 @@
 """Finds the *background requests* of a replica: those that stay open without delaying a new request.
 
-A WebSocket or an event stream is one from its response head on. A long poll or a download cannot be told from
-a slow page, until its replica serves a request that was sent much later. A stuck or single-threaded replica
+`proxy.core.stream_load` decides about WebSockets and streams. A long poll or a download cannot be told from a
+slow page, until its replica serves a request that was sent much later. A stuck or single-threaded replica
 never does that, so its requests keep counting as load.
 
 A replica that is full of long polls looks too busy to get such a later request. Like a failing replica, it
@@ -35,9 +35,10 @@ def review_requests(upstream: Upstream, now: float) -> None:
     for request, sent_at in work.held.items():
         if sent_at >= work.served_sent_at - margin:
             break
-        if request not in work.background:
+        if request not in work.background and request not in work.active_streams:
             upstream.add_background(request, sent_at)
 
     quiet_seconds = now - next(reversed(work.held.values()))
-    if upstream.waiting > TRIAL_LOAD and quiet_seconds >= FIRST_TRIAL_SECONDS * 2**upstream.trials:
+    possible_polls = upstream.waiting - len(work.active_streams)
+    if possible_polls > TRIAL_LOAD and quiet_seconds >= FIRST_TRIAL_SECONDS * 2**upstream.trials:
         upstream.offer_trial()

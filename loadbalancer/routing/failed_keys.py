@@ -1,13 +1,11 @@
-"""Tells the failures of a few keys from those of their replica.
+"""Tells the failures of a single key from those of its replica.
 
 A key always leads to the same replica. So a broken page or a rate-limited client makes one healthy replica
-look worse than all others. Like probation, these rules therefore count different keys.
+look worse than all others.
 """
 
+import math
 from typing import Final
-
-MANY_KEYS: Final = 5
-"""If this many keys fail on a replica, the keys are not the cause."""
 
 MEMORY_SECONDS: Final = 30.0
 """How long the failure of a key is remembered."""
@@ -17,36 +15,30 @@ PATIENCE_SECONDS: Final = 10.0
 that the service has, and another replica may be able to serve it.
 """
 
+# Unused. A program for an earlier release may still import them.
+MANY_KEYS: Final = 5
 SHORT_PATIENCE_SECONDS: Final = 2.0
-"""The same if several keys fail, which makes the replica the likelier cause."""
 
 
 class FailedKeys:
-    """The latest keys whose requests have ended badly on one replica."""
+    """The latest key whose request has ended badly on one replica."""
 
-    __slots__ = ("_failed_at",)
+    __slots__ = ("_failed_at", "_key", "_other_failed_at")
 
     def __init__(self) -> None:
-        self._failed_at: dict[int, float] = {}
+        self._key = 0
+        self._failed_at = self._other_failed_at = -math.inf
 
     def record(self, key: int, now: float) -> None:
-        others = [other for other in self._list_recent(now) if other != key]
-        self._failed_at = {other: self._failed_at[other] for other in others[1 - MANY_KEYS :]}
-        self._failed_at[key] = now
+        if key != self._key:
+            self._other_failed_at = self._failed_at
+        self._key, self._failed_at = key, now
 
     def is_spreading(self, key: int, now: float) -> bool:
-        """Return whether a key has just begun to fail, while another one already does."""
-        recent = self._list_recent(now)
-        return bool(recent) and key not in recent
+        """Return whether a key fails soon after another one."""
+        return key != self._key and now - self._failed_at < MEMORY_SECONDS
 
     def is_isolated(self, key: int, now: float, succeeded_at: float) -> bool:
-        """Return whether a key is one of a few that keep failing, while the replica serves other requests."""
-        recent = self._list_recent(now)
-        if key not in recent or len(recent) >= MANY_KEYS:
-            return False
-
-        patience = PATIENCE_SECONDS if len(recent) == 1 else SHORT_PATIENCE_SECONDS
-        return succeeded_at >= self._failed_at[key] or now - succeeded_at < patience
-
-    def _list_recent(self, now: float) -> list[int]:
-        return [key for key, failed_at in self._failed_at.items() if now - failed_at < MEMORY_SECONDS]
+        """Return whether a key is the only one that keeps failing, while the replica serves others."""
+        is_only_key = key == self._key and self._other_failed_at <= now - MEMORY_SECONDS < self._failed_at
+        return is_only_key and (succeeded_at >= self._failed_at or now - succeeded_at < PATIENCE_SECONDS)

@@ -13,6 +13,7 @@ The modules, in reading order:
 - `overtaken_request`: awaits a request that has lost to its hedge, to tell a slow replica from a stuck one.
 - `outcomes`: the table of what the end of a request means for its replica.
 - `responses`: sends an upstream's response, a local response or an error to the client.
+- `stream_load`: tells a stream that is work from an idle subscription.
 - `slow_client`: detects a download that should be read ahead after all.
 - `session`: the handler's interface to a client's HTTP/1.1 connection or HTTP/2 or HTTP/3 stream.
 - `static_handler`: responds with a static file.

@@ -11,7 +11,7 @@ An outcome can have four effects:
   also *overdue* are reported by `status`, and count against a new version.
 - A *refusal* counts as a missed heartbeat (`fleet.health.heartbeat`).
 
-What a single key or sticky client suffers causes no penalty, and no ejection while its replica serves others
+What a single key suffers causes no penalty, and no ejection while its replica serves others
 (`routing.failed_keys`). Whether a request is retried is decided elsewhere, in `dispatch.retry`.
 """
 
@@ -29,6 +29,7 @@ from loadbalancer.errors import (
     UpstreamStaleError,
     UpstreamTimeoutError,
 )
+from loadbalancer.proxy.message.grpc import DEADLINE_EXPIRED
 from loadbalancer.routing.latency import Clock
 from loadbalancer.routing.penalty import PenaltyCause
 from loadbalancer.routing.upstream import Upstream
@@ -100,8 +101,9 @@ SERVED_LATE: Final = Outcome(success=True)
 """A request that had lost to its hedge has succeeded after all."""
 
 IGNORED: Final = Outcome()
-"""The proxy has moved the request, the replica has only closed an idle connection, or the request had already
-failed on another replica. Retries would otherwise let one broken page count against every replica.
+"""The proxy has moved the request, the replica has only closed an idle connection, the client has left during
+the response, or the request had already failed on another replica. Retries would otherwise let one broken
+page count against every replica.
 """
 
 
@@ -120,7 +122,7 @@ def classify(
 
     Args:
         result: The status of the response, the error, or None if the client has left. A gRPC status is given
-            as its HTTP counterpart.
+            as its HTTP counterpart, or as `DEADLINE_EXPIRED`, which means that the client has left.
         seconds: How long the request has waited, or 0 if that is unknown.
         has_failed_before: Whether another replica has accepted this request and failed.
         is_responding: Whether the client has received a part of the response.
@@ -129,6 +131,9 @@ def classify(
         is_on_probation: Whether the replica is suspected of being stuck.
         is_merely_slow: Whether the replica's last request that lost to a hedge succeeded in the end.
     """
+    if result == DEADLINE_EXPIRED:
+        result = None
+
     if isinstance(result, int):
         if result == TOO_MANY_REQUESTS:
             return RATE_LIMITED
@@ -139,6 +144,8 @@ def classify(
         return FAILED_LATE if seconds >= STALL_SECONDS else FAILED
 
     if result is None:
+        if is_responding:
+            return IGNORED
         if is_background:
             return POLL_CLOSED
         return ABANDONED if seconds >= STALL_SECONDS else CANCELLED
@@ -205,6 +212,8 @@ def record(
         upstream.record_answer(500, seconds)
 
     if outcome.is_unanswered:
-        upstream.work.stall.record_unanswered([key], upstream.successes, overdue=int(outcome.is_overdue))
+        # Only the keys of requests that hang can put a replica under suspicion, and a poll does not hang.
+        keys = [] if outcome is POLL_CLOSED else [key]
+        upstream.work.stall.record_unanswered(keys, upstream.successes, overdue=int(outcome.is_overdue))
     if outcome.is_refusal:
         upstream.record_refusal()

@@ -1,0 +1,73 @@
+"""A stream counts as load while it is work, and a subscription does not."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+
+from loadbalancer.proxy.core.stream_load import MAX_AGE_SECONDS, MAX_SILENCE_SECONDS
+from tests.support.fleet.fakes import advance_time, run, scenario
+from tests.support.fleet.site import QUICK, running_site
+
+EVENTS, JSON_LINES = "text/event-stream", "application/x-ndjson"
+
+
+@asynccontextmanager
+async def site_with_stream(method, media_type):
+    """Yield the upstream that has a stream, and a function that keeps it going beside quick pages."""
+    async with running_site(lambda *_: QUICK) as site:
+        opened, respond = [], site.respond
+        site.respond = lambda upstream, wire, _: opened.append((upstream, wire))
+        client = site.rig.connect_client()
+        client.send(f"{method} / HTTP/1.1\r\nHost: shop\r\nContent-Length: 0\r\n\r\n".encode())
+        await advance_time(0.01)
+
+        upstream, wire = opened[0]
+        wire.send(
+            f"HTTP/1.1 200 X\r\nContent-Type: {media_type}\r\nTransfer-Encoding: chunked\r\n\r\n".encode()
+        )
+        site.respond, site.suspect = respond, upstream
+        header = f"X-Request-Id: {site.list_paths_of_suspect('user')[0]}\r\n"
+
+        async def keep_going(seconds, *, is_silent=False):
+            for _ in range(int(seconds)):
+                if not is_silent:
+                    wire.send(b"5\r\ntoken\r\n")
+                await site.request(header=header)
+                await advance_time(1)
+
+        yield upstream, keep_going
+
+        client.disconnect(ConnectionResetError())
+        assert (upstream.in_flight, upstream.background, upstream.work.active_streams) == (0, 0, set())
+
+
+@pytest.mark.parametrize("media_type", [EVENTS, JSON_LINES])
+@pytest.mark.parametrize(("method", "load"), [("POST", 1), ("GET", 0)])
+def test_only_the_stream_of_a_post_is_load_beside_quick_pages(method, media_type, load):
+    async def body():
+        async with site_with_stream(method, media_type) as (upstream, keep_going):
+            await keep_going(20)
+            assert upstream.waiting == load
+
+    run(body())
+
+
+@pytest.mark.parametrize("media_type", [EVENTS, JSON_LINES])
+def test_silent_stream_is_a_subscription_for_good(media_type):
+    async def body():
+        async with site_with_stream("POST", media_type) as (upstream, keep_going):
+            await keep_going(MAX_SILENCE_SECONDS - 2, is_silent=True)
+            assert upstream.waiting == 1
+
+            await keep_going(4, is_silent=True)
+            await keep_going(3)
+            assert upstream.waiting == 0
+
+    run(body())
+
+
+@scenario
+async def test_stream_that_never_ends_is_a_subscription():
+    async with site_with_stream("POST", EVENTS) as (upstream, keep_going):
+        await keep_going(MAX_AGE_SECONDS + 1)
+        assert upstream.waiting == 0
