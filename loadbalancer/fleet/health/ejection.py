@@ -15,16 +15,19 @@ from loadbalancer.fleet.health.slow_start import SlowStart
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.rules.backups import BackupHistory
 from loadbalancer.fleet.rules.ejection_verdict import (
     Eject,
     EjectionEvidence,
     Keep,
+    fails_too_many,
     judge_ejection,
     may_eject_another,
 )
 from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
 from loadbalancer.fleet.rules.outlier_detection import (
     OUTLIER_WINDOW_SECONDS,
+    count_ejection_outcomes,
     is_outlier,
 )
 from loadbalancer.fleet.rules.reason_codes import Reason
@@ -69,6 +72,8 @@ class Ejector:
         self._streak_baseline: dict[Upstream, RequestOutcomes] = {}
         """The other replicas' request counts when this replica's current run of failures began."""
         self._streak_length = 0
+        self._judged_failures = RequestOutcomes()
+        """The consecutive failures that have led to no ejection, with the number of successes before them."""
         self._was_outage = False
         """Whether most replicas were failing when this replica was last considered for ejection."""
 
@@ -82,15 +87,17 @@ class Ejector:
 
         while True:
             await self._failing.wait()
-            verdict = judge_ejection(self._collect_evidence(), self._timing.eject_after)
-            if isinstance(verdict, Eject):
-                await self._eject_for_a_while(verdict.reason)
-            elif verdict is Keep.SHARED_OUTAGE:
+            evidence = self._collect_evidence()
+            verdict = judge_ejection(evidence, self._timing.eject_after)
+            was_ejected = isinstance(verdict, Eject) and await self._eject_for_a_while(verdict.reason)
+            if verdict is Keep.SHARED_OUTAGE:
                 self._log_skip()
 
             # The next verdict needs new evidence, so that a replica that has recovered can show it.
             if verdict is not Keep.UNDECIDED:
                 self._was_outage = verdict is Keep.SHARED_OUTAGE
+                judged = 0 if was_ejected else evidence.judged_failures + evidence.streak
+                self._judged_failures = RequestOutcomes(self._upstream.successes, judged)
                 self._upstream.consecutive_failures = self._streak_length = 0
                 self._probation.discard_evidence()
             self._failing.clear()
@@ -101,9 +108,8 @@ class Ejector:
         if not self._timing.eject_after:
             return
         if not 0 < self._streak_length < consecutive_failures:
-            self._streak_baseline = {
-                other: RequestOutcomes.from_upstream(other) for other in self._list_other_upstreams()
-            }
+            others = self._list_other_upstreams()
+            self._streak_baseline = {other: count_ejection_outcomes(other) for other in others}
         self._streak_length = consecutive_failures
         if consecutive_failures >= self._timing.eject_after:
             self._failing.set()
@@ -116,19 +122,25 @@ class Ejector:
         if self._probation.seems_stuck:
             self._failing.set()
 
-        outliers = self._replica_set.outliers
-        outliers.record_sample(self._upstream, self._clock())
-        if not (self._timing.eject_after and outliers.recent_outcomes(self._upstream).failures):
+        replica_set, upstream, eject_after = self._replica_set, self._upstream, self._timing.eject_after
+        replica_set.outliers.record_sample(upstream, self._clock())
+        if not upstream.weight:
+            replica_set.backups.setdefault(upstream, BackupHistory(upstream)).record_sample(self._clock())
+
+        if not (eject_after and replica_set.outliers.recent_outcomes(upstream).failures):
             return  # Skip the comparison, which is slow in a large fleet.
-        if is_outlier(*self._replica_set.recent_outcomes(self._replica)):
+
+        evidence = self._collect_evidence()
+        if is_outlier(evidence.own, evidence.others) or fails_too_many(evidence, eject_after):
             self._failing.set()
 
     def _collect_evidence(self) -> EjectionEvidence:
         own, others = self._replica_set.recent_outcomes(self._replica)
         during_streak = [
-            RequestOutcomes.from_upstream(other) - self._streak_baseline.get(other, RequestOutcomes())
+            count_ejection_outcomes(other) - self._streak_baseline.get(other, RequestOutcomes())
             for other in self._list_other_upstreams()
         ]
+        judged = self._judged_failures
         return EjectionEvidence(
             streak=self._upstream.consecutive_failures,
             own=own,
@@ -136,6 +148,9 @@ class Ejector:
             others_during_streak=during_streak,
             was_outage=self._was_outage,
             seems_stuck=self._probation.seems_stuck,
+            has_backup=self._replica_set.has_working_backup(self._upstream),
+            since_first_failure=self._replica_set.outliers.outcomes_since_first_failure(self._upstream),
+            judged_failures=judged.failures if judged.successes == self._upstream.successes else 0,
         )
 
     def _list_other_upstreams(self) -> list[Upstream]:
@@ -147,12 +162,12 @@ class Ejector:
 
     # Actions
 
-    async def _eject_for_a_while(self, reason: Reason) -> None:
+    async def _eject_for_a_while(self, reason: Reason) -> bool:
         if self._clock() - self._readmitted_at >= EJECTION_RESET_FACTOR * self._timing.eject:
             self._ejections = 0
         seconds = self._timing.compute_ejection_seconds(self._ejections)
         if not await self._eject(reason.wrap(f"ejected for {seconds:g} s after ")):
-            return
+            return False
 
         await self._probation.restart_if_due()
         await asyncio.sleep(seconds)
@@ -162,18 +177,18 @@ class Ejector:
         self._slow_start.start_over()
         await self._readmit()
         self._replica_set.outliers.forget(self._upstream)
+        return True
 
     async def _eject(self, reason: str) -> bool:
-        """Take the replica out of rotation, unless more than half of the running replicas would then be out.
-        Return whether the replica was ejected.
-        """
+        """Take the replica out of rotation, unless too few would be left. Return whether it was ejected."""
         replica = self._replica
         async with self._replica_set.lock.write():
             if not replica.is_in_rotation or not replica.is_served_by(self._instance):
                 return False
 
             up = [other for other in self._replica_set.replicas if other.state is ReplicaStatus.UP]
-            if not may_eject_another(len(up), sum(not other.is_in_rotation for other in up)):
+            leaves_half = may_eject_another(len(up), sum(not other.is_in_rotation for other in up))
+            if not leaves_half and not self._replica_set.has_working_backup(self._upstream):
                 return False
 
             replica.eject(reason, keeps_clients=not self._probation.is_lasting_stall)

@@ -20,6 +20,7 @@ from loadbalancer.fleet.rules.stuck_detection import (
     count_unanswered,
     is_proven_stuck,
     seems_stuck,
+    seems_stuck_alone,
 )
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.routing.work import STALL_SECONDS
@@ -51,6 +52,7 @@ class Probation:
 
         self._history = StallHistory()
         self._counts = count_unanswered(upstream)
+        self._overdue_before = self._stall.overdue
         self._is_active = asyncio.Event()
         self._unanswered_since = math.inf
         self._rescues = 0
@@ -119,7 +121,11 @@ class Probation:
 
         own, *others = self._history.record_sample([self._upstream, *self._list_others()])
         keys = self._stall.get_keys(self._upstream.successes)
-        if self._is_still_stuck or seems_stuck(own, len(keys), others, self._eject_after):
+        overdue = self._stall.overdue - self._overdue_before
+        hangs = seems_stuck_alone(own, len(keys), overdue, self._eject_after)
+        needs_backup = hangs and self._replica_set.has_working_backup(self._upstream)
+
+        if needs_backup or self._is_still_stuck or seems_stuck(own, len(keys), others, self._eject_after):
             self._seems_stuck = True
             self._begin()
         elif not self._has_warned and seems_stuck(own, self._eject_after, others, self._eject_after):
@@ -200,6 +206,7 @@ class Probation:
             self._succeeded_at = self._clock()
 
         self._counts = count_unanswered(self._upstream)
+        self._overdue_before = self._stall.overdue
         self._unanswered_since = math.inf
         self._history.clear()
         self._has_warned = False

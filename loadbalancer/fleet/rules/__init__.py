@@ -7,6 +7,7 @@ The modules, in reading order:
 - `busy_detection`: classifies an unresponsive replica as busy or dead.
 - `shared_outage`: limits how long replicas are kept while all heartbeats fail.
 - `outlier_detection`: finds replicas that fail more often than the others.
+- `backups`: whether a replica of weight 0 is likely to do better than its primaries.
 - `ejection_verdict`: whether a replica that has failed requests is ejected.
 - `stuck_detection`: finds replicas that pass heartbeats but complete no request.
 - `unanswered_requests`: the evidence that a replica leaves some of its requests unanswered.

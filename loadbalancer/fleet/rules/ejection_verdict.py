@@ -1,9 +1,10 @@
 """Decides whether a replica that has failed requests is ejected. No I/O."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 
+from loadbalancer.fleet.rules.backups import fails_often
 from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
 from loadbalancer.fleet.rules.outlier_detection import (
     OUTLIER_WINDOW_SECONDS,
@@ -15,6 +16,7 @@ from loadbalancer.fleet.rules.outlier_detection import (
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 
 STUCK_REASON = Reason("it completed no request, while the other replicas completed theirs", ReasonCode.STUCK)
+STUCK_PRIMARY_REASON = Reason("it completed no request, so its backup takes over", ReasonCode.STUCK)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +31,9 @@ class EjectionEvidence:
             of the last seconds are too few, and dominated by the time before an outage.
         was_outage: Whether the previous verdict was `Keep.SHARED_OUTAGE`.
         seems_stuck: See `stuck_detection`.
+        has_backup: Whether a backup could take over. See `backups`.
+        since_first_failure: The part of `own` that begins with its first failure.
+        judged_failures: The consecutive failures before `streak`, which have not led to an ejection.
     """
 
     streak: int
@@ -37,6 +42,9 @@ class EjectionEvidence:
     others_during_streak: Sequence[RequestOutcomes]
     was_outage: bool = False
     seems_stuck: bool = False
+    has_backup: bool = False
+    since_first_failure: RequestOutcomes = field(default_factory=RequestOutcomes)
+    judged_failures: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,11 +66,19 @@ class Keep(Enum):
 def judge_ejection(evidence: EjectionEvidence, eject_after: int) -> Eject | Keep:
     """Return the verdict on a replica. `eject_after` is the streak that suffices if the others work."""
     if evidence.seems_stuck:
-        return Eject(STUCK_REASON)
+        is_alone = evidence.has_backup and not any(others.successes for others in evidence.others)
+        return Eject(STUCK_PRIMARY_REASON if is_alone else STUCK_REASON)
+
+    # A backup cannot show that it works until all primaries are ejected, so no comparison is made.
+    has_streak = evidence.streak >= eject_after
+    if has_streak and evidence.has_backup:
+        return Eject(_describe_streak(evidence))
+    if fails_too_many(evidence, eject_after):
+        latest = evidence.since_first_failure
+        return Eject(Reason.from_source(f"{latest.failures} of its last {latest.total} requests failed"))
 
     # If most replicas fail, the cause is something that they share, such as a database. An ejection would
     # only move this replica's requests to others that fail too.
-    has_streak = evidence.streak >= eject_after
     if are_most_failing(evidence.others):
         return Keep.SHARED_OUTAGE
     if has_streak and are_most_failing(evidence.others_during_streak, min_requests=1):
@@ -72,10 +88,17 @@ def judge_ejection(evidence: EjectionEvidence, eject_after: int) -> Eject | Keep
     if has_streak and not stands_out and _should_wait(evidence, eject_after):
         return Keep.UNDECIDED
     if has_streak:
-        return Eject(Reason.from_source(f"{evidence.streak} failed requests in a row"))
+        return Eject(_describe_streak(evidence))
     if stands_out:
         return Eject(_describe_outlier(evidence.own, sum(evidence.others, RequestOutcomes())))
     return Keep.HEALTHY
+
+
+def fails_too_many(evidence: EjectionEvidence, eject_after: int) -> bool:
+    """Return whether a backup should take over from a primary that still serves some requests."""
+    # The successes from before a fault would hide it for seconds. Without them, chance is harder to rule out.
+    is_sudden = fails_often(evidence.since_first_failure, 2 * eject_after)
+    return evidence.has_backup and (is_sudden or fails_often(evidence.own, eject_after))
 
 
 def may_eject_another(running: int, out_of_rotation: int) -> bool:
@@ -90,6 +113,10 @@ def _should_wait(evidence: EjectionEvidence, eject_after: int) -> bool:
     # There is no point in waiting if the others get no traffic, as with a single sticky client.
     have_traffic = any(outcomes.total for outcomes in (*evidence.others, *evidence.others_during_streak))
     return (have_traffic or evidence.was_outage) and may_most_be_failing(evidence.others_during_streak)
+
+
+def _describe_streak(evidence: EjectionEvidence) -> Reason:
+    return Reason.from_source(f"{evidence.judged_failures + evidence.streak} failed requests in a row")
 
 
 def _describe_outlier(own: RequestOutcomes, rest: RequestOutcomes) -> Reason:

@@ -46,7 +46,7 @@ class OutlierDetector:
     def record_sample(self, upstream: Upstream, now: float) -> None:
         """Sample an upstream's counters. Call this periodically, with `now` in seconds."""
         samples = self._samples.setdefault(upstream, deque())
-        samples.append((now, _count_outcomes(upstream)))
+        samples.append((now, count_ejection_outcomes(upstream)))
         while len(samples) > 1 and samples[1][0] <= now - OUTLIER_WINDOW_SECONDS:
             samples.popleft()
 
@@ -59,10 +59,17 @@ class OutlierDetector:
         `OUTLIER_WINDOW_SECONDS`.
         """
         samples = self._samples.get(upstream)
-        return _count_outcomes(upstream) - samples[0][1] if samples else RequestOutcomes()
+        return count_ejection_outcomes(upstream) - samples[0][1] if samples else RequestOutcomes()
+
+    def outcomes_since_first_failure(self, upstream: Upstream) -> RequestOutcomes:
+        """Like `recent_outcomes`, without the seconds before the first failure."""
+        samples = [outcomes for _, outcomes in self._samples.get(upstream, ())]
+        earlier = [outcomes for outcomes in samples if outcomes.failures == samples[0].failures]
+        return count_ejection_outcomes(upstream) - earlier[-1] if earlier else RequestOutcomes()
 
 
-def _count_outcomes(upstream: Upstream) -> RequestOutcomes:
+def count_ejection_outcomes(upstream: Upstream) -> RequestOutcomes:
+    """Return an upstream's request counts, without the failures that are blamed on a single key."""
     return RequestOutcomes(upstream.successes, upstream.failures - upstream.isolated_failures)
 
 

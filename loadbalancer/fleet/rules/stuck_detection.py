@@ -80,6 +80,17 @@ def seems_stuck(own: RequestOutcomes, keys: int, others: Sequence[RequestOutcome
     return keys >= MAX_STALL_KEYS and working.failure_rate < FAILURE_RATE_MARGIN
 
 
+def seems_stuck_alone(own: RequestOutcomes, keys: int, overdue: int, eject_after: int) -> bool:
+    """Like `seems_stuck`, for a primary whose backup has no requests to compare with. `overdue` counts its
+    unanswered requests without those of impatient clients, who may leave a healthy replica too.
+    """
+    return (
+        not own.successes
+        and min(own.failures, overdue) >= eject_after
+        and keys >= min(eject_after, MAX_STALL_KEYS)
+    )
+
+
 def is_proven_stuck(stall: Stall, eject_after: int) -> bool:
     """Return whether other replicas have served enough of the stateless reads that a suspect has not."""
     return stall.rescued_stateless >= eject_after

@@ -1,4 +1,4 @@
-"""A replica is not blamed for a few bad keys, and one that fails every key still is."""
+"""A replica is not blamed for a single bad key, and one that fails every key still is."""
 
 import asyncio
 
@@ -14,18 +14,41 @@ from tests.support.fleet.site import NEVER, QUICK, running_site
 BY_PATH = {"hash_on": "path"}
 
 
-@pytest.mark.parametrize("count", [1, 2])
-def test_broken_pages_eject_no_replica_but_count_as_failures(count):
-    async def body():
-        async with running_site(
-            lambda _, path: (0.001, 500) if "bad" in path else QUICK, proxy=BY_PATH
-        ) as site:
-            good = site.list_paths_of_suspect("/page")
-            broken = site.list_paths_of_suspect("/bad")[:count]
-            await asyncio.gather(site.visit(10, good, rate=2), site.visit(10, broken, rate=10))
+def fail_bad_pages(_, path):
+    return (0.001, 500) if "bad" in path else QUICK
 
-            assert site.events("ejected") == []
-            assert site.suspect.failures == 100
+
+@scenario
+async def test_broken_page_ejects_no_replica_but_counts_as_failures():
+    async with running_site(fail_bad_pages, proxy=BY_PATH) as site:
+        good, broken = site.list_paths_of_suspect("/page"), site.list_paths_of_suspect("/bad")
+        await asyncio.gather(site.visit(10, good, rate=2), site.visit(10, broken[:1], rate=10))
+
+        assert site.events("ejected") == []
+        assert site.suspect.failures == 100
+
+
+@scenario
+async def test_second_broken_page_is_not_excused():
+    async with running_site(fail_bad_pages, proxy=BY_PATH) as site:
+        good, broken = site.list_paths_of_suspect("/page"), site.list_paths_of_suspect("/bad")
+        await asyncio.gather(site.visit(4, good, rate=2), site.visit(4, broken[:2], rate=10))
+
+        assert site.events("ejected")[0] == "Server-2"
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize("keys", [1, 2, 4, 20])
+def test_reason_counts_every_failed_request(keys):
+    async def body():
+        async with running_site(lambda *_: QUICK, proxy=BY_PATH, eject=60) as site:
+            paths = site.list_paths_of_suspect("/page")[:keys]
+            await site.visit(2, paths, patience=0.1)
+
+            site.behave = lambda is_suspect, _: (0.001, 500) if is_suspect else QUICK
+            failures = await site.visit(20, paths, rate=2)
+            (reason,) = [reason for event, _, reason in site.recorder.lines if event == "ejected"]
+            assert f"after {failures} failed requests in a row" in reason
 
     run(body())
 
@@ -47,7 +70,7 @@ def test_one_client_does_not_idle_its_replica(symptom):
     run(body())
 
 
-@pytest.mark.parametrize(("keys", "max_failures"), [(20, 6), (2, 10), (1, 26)])
+@pytest.mark.parametrize(("keys", "max_failures"), [(20, 6), (2, 6), (1, 26)])
 def test_replica_that_fails_all_its_keys_is_ejected(keys, max_failures):
     async def body():
         async with running_site(lambda *_: QUICK, proxy=BY_PATH, eject=60) as site:

@@ -1,0 +1,57 @@
+"""A quick, fixed sample of the grid. `make grid` runs a larger one."""
+
+import random
+
+import pytest
+
+from loadbalancer.routing.policy_table import POLICIES
+from tests.support.grid.__main__ import read_policy
+from tests.support.grid.cells import HARMLESS_FAULTS, OPEN_PATHS, Cell
+from tests.support.grid.measurement import measure, run_product
+
+pytestmark = pytest.mark.slow
+
+# These policies ignore the load, or count open requests on purpose. Any new policy is tested.
+EXEMPT = {"round-robin", "weighted-round-robin", "random", "least-connections"}
+STEERED = [name for name in POLICIES if name not in EXEMPT]
+
+CELLS = [
+    "tokens-post hot-key healthy three",
+    "tokens-grpc hot-key healthy three",
+    "tokens+quick hot-key healthy three",
+    "tokens-post none blip three",
+    "pages+sockets none healthy three+add",
+    "pages+post-subscriptions none one-500 three+add",
+    "pages+polls none broken-page primary+backup",
+    "pages none one-stuck primary+backup",
+    "pages users two-500 two+backup",
+    "pages sticky one-500-but-static three",
+]
+
+
+@pytest.mark.parametrize("name", CELLS)
+def test_cell_loses_about_as_few_requests_as_its_reference(name):
+    result = measure(Cell(*name.split()), seed=1)
+
+    assert not result.is_behind, str(result)
+    assert result.violations == []
+
+
+@pytest.mark.sampled(4)
+@pytest.mark.parametrize("seed", range(40))
+def test_healthy_replicas_with_spare_capacity_serve_every_page(seed):
+    rng = random.Random(seed)
+    traffic, keys = rng.choice(sorted(OPEN_PATHS)), rng.choice(["none", "some-ids"])
+    cell = Cell(traffic, keys, rng.choice(HARMLESS_FAULTS), "three+changes")
+
+    for policy in ["round-robin", *STEERED]:
+        visitors, product = run_product(cell, seed, policy)
+        assert (visitors.lost, product.violations) == (0, []), f"{policy} in {cell}"
+        assert len(product.serving_replicas) >= 3
+
+
+def test_policy_file_that_overloads_a_replica_is_behind(tmp_path):
+    path = tmp_path / "my.py"
+    path.write_text("def pick(key, replicas): return replicas[0]")
+
+    assert measure(Cell("pages", "none", "healthy", "three"), 1, read_policy(str(path))).is_behind
