@@ -21,6 +21,6 @@ The modules, in reading order:
 - `request_ids`: request IDs and trace context.
 - `connection_auth`: connection-bound authentication (NTLM, Negotiate).
 - `grpc`: gRPC deadlines and status codes.
-- `websocket_handshake`: computes `Sec-WebSocket-Accept`.
+- `websocket_handshake`: recognizes a refused handshake, and computes `Sec-WebSocket-Accept`.
 - `websocket_frames`: tracks WebSocket frame boundaries.
 """
