@@ -51,8 +51,10 @@ class MultiServiceLoadBalancer(LoadBalancer):
     def __init__(self, folder: Path, services: Mapping[str, Mapping[str, Any]], *options: str) -> None:
         self._folder = folder
         (folder / "lb.toml").write_text(format_config(services))
-        super().__init__("--config", str(folder / "lb.toml"), *options, replicas=None)
-        self._replicas = sum(service.get("replicas", 1) for service in services.values())
+        total = sum(service.get("replicas", 1) for service in services.values())
+        super().__init__(
+            "--config", str(folder / "lb.toml"), *options, replicas=None, wait_for_replicas=total
+        )
 
     def get(self, site: str, path: str = "/", headers: Mapping[str, str] | None = None) -> HttpResponse:
         return self.call("GET", path, None, {"Host": f"{site}.example", **(headers or {})})

@@ -109,9 +109,7 @@ def test_logs_engine_warning_once(engine: FakeEngine) -> None:
 
 def test_reports_exit_code_without_logs(engine: FakeEngine) -> None:
     engine.logging["Type"], engine.immediate_exit_code = "none", 4
-    lb = engine.load_balancer(replicas=1)
-    lb._replicas = 0
-    with lb:
+    with engine.load_balancer(replicas=1, wait_for_replicas=0) as lb:
         down = lb.wait_for(LogCode.REPLICA_DOWN)
         assert down["reason_code"] == ReasonCode.EXITED
         assert re.search(r"\b4\b", down["reason"])

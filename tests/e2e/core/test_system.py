@@ -266,10 +266,10 @@ def test_a_missing_command_gives_one_line_and_status_1() -> None:
     assert "nonsense" in line["event"]
 
 
+@pytest.mark.wording
 def test_the_load_balancer_survives_a_service_that_exits_at_once() -> None:
-    lb = LoadBalancer("--command", "sh -c 'echo out of luck; exit 7'", replicas=1)
-    lb._replicas = 0  # The replica never comes up.
-    with lb:
+    command = "sh -c 'echo out of luck; exit 7'"
+    with LoadBalancer("--command", command, replicas=1, wait_for_replicas=0) as lb:
         starts = lb.wait_for(LogCode.REPLICA_DOWN, 3)
         assert starts["reason_code"] == ReasonCode.EXITED
         assert 7 in find_numbers(starts["reason"])
@@ -290,9 +290,9 @@ def test_the_load_balancer_survives_a_service_that_exits_at_once() -> None:
 
 
 def test_wrong_port_gets_hint() -> None:
-    lb = LoadBalancer("--command", "sleep 600", "--start-timeout", "2", replicas=1)
-    lb._replicas = 0  # The replica never comes up.
-    with lb:
+    with LoadBalancer(
+        "--command", "sleep 600", "--start-timeout", "2", replicas=1, wait_for_replicas=0
+    ) as lb:
         down = lb.wait_for(LogCode.REPLICA_DOWN)
         assert down["reason_code"] == ReasonCode.NOT_LISTENING
         assert re.search(r"127\.0\.0\.1:\d+", down["reason"])
@@ -320,8 +320,7 @@ def summarize_rejection(reply: HttpResponse) -> tuple[int, str | None, ErrorCode
 def test_queue_size_and_timeout_before_first_replica(held: Path) -> None:
     slow_to_start = f"sh -c 'while test -e {held}; do sleep 0.05; done; exec {replica_command('plain')}'"
     options = ("--command", slow_to_start, "--start-timeout", "600", "--queue-size", "1")
-    lb = LoadBalancer(*options, "--queue-timeout", "600", replicas=1)
-    lb._replicas = 0  # `with` does not wait for the replica.
+    lb = LoadBalancer(*options, "--queue-timeout", "600", replicas=1, wait_for_replicas=0)
     with lb, ThreadPoolExecutor() as pool:
         first = pool.submit(lb.call, "GET", "/home")
         eventually(lambda: b"\nlb_requests_waiting 1.0" in lb.call("GET", "/lb/metrics").body, "it waits")
@@ -329,9 +328,7 @@ def test_queue_size_and_timeout_before_first_replica(held: Path) -> None:
         held.unlink()
         assert first.result().status == 200
     held.touch()
-    never = LoadBalancer(*options, "--queue-timeout", "0.5", replicas=1)
-    never._replicas = 0
-    with never:
+    with LoadBalancer(*options, "--queue-timeout", "0.5", replicas=1, wait_for_replicas=0) as never:
         assert summarize_rejection(never.call("GET", "/home")) == (503, "1", ErrorCode.NO_HEALTHY_REPLICA)
 
 
