@@ -79,6 +79,7 @@ async def test_streams_replica_logs(page: Page, lb: LoadBalancer) -> None:
     await expect(page.get_by_role("dialog")).to_be_hidden()
 
 
+@pytest.mark.wording
 async def test_shows_status_counts_and_failed_requests(page: Page, lb: LoadBalancer) -> None:
     await open_dashboard(page, lb)
     for _ in range(3):
@@ -146,6 +147,7 @@ async def test_rollback_is_not_shown_as_success(page: Page, lb: LoadBalancer) ->
     eventually(lambda: len(lb.members()) == 3, "all replicas are there")
 
 
+@pytest.mark.wording
 async def test_row_counts_abandoned_requests(page: Page) -> None:
     with LoadBalancer("--command", replica_command("odd"), *TOLERANT_HEARTBEATS, replicas=1) as lb:
         await open_dashboard(page, lb)

@@ -42,6 +42,7 @@ def unused_pair() -> Iterator[list[ReplicaProcess]]:
 
 
 @pytest.mark.smoke
+@pytest.mark.wording
 def test_likes_over_http(unused_pair: list[ReplicaProcess]) -> None:
     a, b = unused_pair
     assert a.send("GET", "/").json["message"].startswith("Hello. This is ")
@@ -97,6 +98,7 @@ def test_encoded_paths_do_not_open_the_cluster_api(pair):
     assert pair[0].send("GET", "/likes/AC/DC").status == 404
 
 
+@pytest.mark.wording
 def test_interactive_likes_client(pair: list[ReplicaProcess]) -> None:
     lines = [
         "like tea",
@@ -316,6 +318,7 @@ def test_replica_warns_when_it_stops_with_the_last_copy():
         assert len(c.stop().splitlines()) == 1, "it has printed only its address"
 
 
+@pytest.mark.wording
 def test_failed_join_exits_2(pair: list[ReplicaProcess]) -> None:
     for service, url, reason in (
         ("likes", f"http://127.0.0.1:{pair[0].port}", " 403"),
@@ -371,6 +374,7 @@ def test_partitioned_replica_catches_up() -> None:
         eventually(lambda: b.send("GET", "/likes/x").json["message"]["likes"] == 1, "it has caught up")
 
 
+@pytest.mark.wording
 def test_rejects_invalid_environment() -> None:
     for variable, value in (("FAULTS", "x"), ("WAIT", "0"), ("KEYS_KEPT", "nan")):
         with pytest.raises(ServiceConfigError, match=variable):
