@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        tier: ${{ fromJSON(github.event_name == 'schedule' && '["long"]' || '["main", "checks", "extended", "oldest", "unlocked"]') }}
+        tier: ${{ fromJSON(github.event_name == 'schedule' && '["long", "oldest", "unlocked"]' || '["main", "checks", "extended", "oldest", "unlocked"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ matrix.tier == 'long' && 360 || 60 }}
     steps:
@@ -39,7 +39,15 @@ jobs:
           sudo git config --system --add safe.directory '*'
       - name: Run the tier
         if: matrix.tier != 'long'
-        run: sudo env CI=true "PATH=$PATH" .ci/run ${{ matrix.tier }}
+        env:
+          TIER: ${{ matrix.tier }}
+        # The weekly run leaves nothing out, because a new release of a library can break an unchanged project.
+        run: |
+          if [[ $TIER =~ oldest|unlocked && $GITHUB_EVENT_NAME != schedule ]] && tools/ci/is-ordinary-change; then
+            echo "::notice::Left out the tier $TIER, whose inputs are as in the last release."
+          else
+            sudo env CI=true "PATH=$PATH" .ci/run "$TIER"
+          fi
       - name: Run the long tests
         if: matrix.tier == 'long'
         run: |
