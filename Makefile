@@ -14,10 +14,8 @@ TEST_PROCESSES ?= 4
 VULTURE := $(BIN)/vulture --config tools/lint/vulture.toml
 PYTEST := $(BIN)/python -m pytest
 PYTEST_PARALLEL = $(PYTEST) -n $(TEST_PROCESSES) --dist loadscope
-# Naming the files saves the time to import all others.
-MAIN_TESTS = tests/unit $(sort $(shell grep -rlF --include='test_*.py' pytest.mark.smoke tests))
 # Tests that ARGS names run whatever their tier.
-MAIN_TIER = $(if $(filter tests/%,$(ARGS)),,-m 'not long and not slow')
+MAIN_TIER = $(if $(filter tests/%,$(ARGS)),,--main-tier)
 DATA_PATH_TOPICS := http1 http2 http3 grpc websocket compression tls workers static_files skew_protection external_servers connection_fairness
 DATA_PATH_TOPICS += buffering whole_or_error hedges
 DATA_PATH_TESTS := tests/unit/proxy tests/unit/net tests/unit/routing/test_ring_lookup.py
@@ -64,7 +62,7 @@ quick: $(VENV)/.installed-dev ## run the quick unit tests and the contract test
 	$(PYTEST_PARALLEL) $(MAIN_TIER) tests/unit tests/e2e/core/test_contract.py $(ARGS)
 
 test: $(VENV)/.installed-dev ## run the main test tier (needs only Python and Git)
-	$(PYTEST_PARALLEL) $(MAIN_TIER) -o testpaths="$(MAIN_TESTS)" $(ARGS)
+	$(PYTEST_PARALLEL) $(MAIN_TIER) $(ARGS)
 
 # CI sets SKIP_DATA_PATH, because `make test-compiled` runs those tests.
 test-extended: $(VENV)/.installed-dev ## run the extended test tier, which needs Docker and other programs

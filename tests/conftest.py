@@ -28,7 +28,7 @@ from loadbalancer.backends.procfs import iter_processes
 pytest.register_assert_rewrite("tests.support")
 
 from tests.support.fuzzing import EXAMPLES, FUZZ_FACTOR  # noqa: E402
-from tests.support.tiers import assign_tiers  # noqa: E402
+from tests.support.tiers import assign_tiers, may_have_main_tests  # noqa: E402
 from tests.support.time_limit import pytest_exception_interact, pytest_timeout_set_timer  # noqa: E402, F401
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
@@ -87,6 +87,7 @@ def usual_umask() -> Iterator[None]:
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--main-tier", action="store_true", help="collect and run only the main tier")
     parser.addoption(
         "--shuffle", type=int, metavar="SEED", help="shuffle the files, and the tests of each file"
     )
@@ -96,6 +97,19 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         default=os.environ.get("CI") == "true",
         help="report each skipped test as a failure; the default if CI=true",
     )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("main_tier"):
+        expressions = (config.option.markexpr, "not long and not slow")
+        config.option.markexpr = " and ".join(f"({expression})" for expression in expressions if expression)
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Save the time to import files whose tests would all be deselected."""
+    if config.getoption("main_tier") and not may_have_main_tests(collection_path):
+        return True
+    return None  # False would overrule pytest's own reasons to ignore a path.
 
 
 def pytest_report_header(config: pytest.Config) -> list[str]:

@@ -37,7 +37,6 @@ async def run_load_balancer(folder: Path, urls: list[str], *options: str) -> Asy
         await asyncio.to_thread(lb.__exit__, None, None, None)
 
 
-@pytest.mark.smoke
 @pytest.mark.parametrize("options", [("--lane", "asgi"), ("--workers", "2")], ids=["asgi", "workers"])
 @pytest.mark.linux("--workers")
 async def test_balances_over_http_and_https(tmp_path: Path, options: tuple[str, ...]) -> None:

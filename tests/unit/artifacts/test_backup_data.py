@@ -104,6 +104,7 @@ def describe_tree(top: Path) -> dict[str, object]:
     return {str(path.relative_to(top)): describe(path) for path in (top, *top.rglob("*"))}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_mount", [False, True])
 async def test_replaces_data_only_at_the_last_step(tmp_path: Path, is_mount: bool) -> None:
     source = write_files(tmp_path / "source", {"a/" + "long" * 40: "text", "empty": "", "\udcff": "odd"})
@@ -152,6 +153,7 @@ def change_randomly(top: Path, rng: random.Random) -> None:
             path.symlink_to("nowhere")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 async def test_the_copy_is_the_tree_of_the_freeze(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)

@@ -56,6 +56,7 @@ def test_check_is_inconclusive_if_all_reads_or_all_writes_fail(simulate, message
     assert result.output.count(f"line {line}:") == result.output.count("'n0'") == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", [[], ["--script=n2:write/n2:read"]])
 @pytest.mark.parametrize("message", ["Get", "Put"])
 def test_exhaustive_search_is_inconclusive_if_all_reads_or_all_writes_fail(simulate, message, script):

@@ -8,6 +8,7 @@ from tests.support.fleet.fakes import advance_time, now, run, scenario
 from tests.support.fleet.site import running_site
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("header", ["", "X-Request-Id: {number:032}\r\n"], ids=["no ID", "one-time ID"])
 @pytest.mark.parametrize("status", [500, 429])
 def test_the_only_working_replica_gets_the_requests_until_the_others_recover(status, header):

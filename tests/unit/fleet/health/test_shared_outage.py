@@ -148,6 +148,7 @@ def test_fail_open_keeps_every_external_server(outcome, servers):
     run(body())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("outcome", "fails_open", "expected"),
     [
@@ -179,6 +180,7 @@ def test_next_load_balancer_fails_open_to_the_external_servers_that_were_up(outc
     run(body())
 
 
+@pytest.mark.slow
 @each_status
 @pytest.mark.parametrize("copies_state", [False, True])
 def test_fail_open_keeps_a_sole_replica_until_it_serves_nobody(outcome, copies_state):
@@ -237,6 +239,7 @@ def test_fail_open_does_not_prevent_a_rollback(outcome):
     run(body())
 
 
+@pytest.mark.slow
 @each_status
 @pytest.mark.parametrize(("replicas", "fails_open"), [(1, True), (3, True), (3, False)])
 def test_status_explains_an_outage(outcome, replicas, fails_open):
@@ -277,6 +280,7 @@ async def test_recovered_replica_says_that_it_was_not_ready():
         assert "was not ready" in fleet.replica_set.members()[0].reason
 
 
+@pytest.mark.slow
 @each_status
 @each_size
 def test_restart_of_the_load_balancer_costs_no_further_replica(outcome, replicas):

@@ -83,6 +83,7 @@ class SlowToStop(FakeBackend):
         await super().stop(instance, grace)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_no_acknowledged_write_is_undone(seed):
     async def body():

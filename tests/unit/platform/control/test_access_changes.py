@@ -51,6 +51,7 @@ async def test_failed_change_says_that_its_control_is_not_in_effect(
         await reload(world, "reboot")
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("image", ["nosuch", "bad"])
 @scenario
 async def test_failed_change_neither_adds_nor_removes_a_control(world: ControlPlaneRig, image: str) -> None:

@@ -50,6 +50,7 @@ async def test_applied_config_persists_until_file_changes(world: ControlPlaneRig
     assert world.running_images() == {"blog": ["blog:1"]}, "what was applied is in its way"
 
 
+@pytest.mark.smoke
 @scenario
 async def test_reverted_file_takes_effect_at_next_start(
     world: ControlPlaneRig,
@@ -79,6 +80,7 @@ async def test_apply_resumes_after_restart(world: ControlPlaneRig, how: str, aft
     assert [await world.request(host) for host in ("shop", "blog", "news")] == ["store", 404, "blog"]
 
 
+@pytest.mark.smoke
 @scenario
 async def test_newest_config_wins_across_takeovers(world: ControlPlaneRig) -> None:
     await world.start(SHOP)

@@ -16,6 +16,7 @@ from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 from tests.support.fleet.fakes import wait_until
 
 
+@pytest.mark.smoke
 @scenario
 async def test_moved_host_has_no_gap_when_its_new_service_fails(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["api", "web"], is_project=True) as machine:

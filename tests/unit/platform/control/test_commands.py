@@ -51,6 +51,7 @@ async def test_rollback_uses_batch_of_last_deployment(world: ControlPlaneRig) ->
     assert (most, world.running_images()) == (3, {"shop": ["shop:1"] * 4})
 
 
+@pytest.mark.smoke
 @scenario
 async def test_canary_has_requested_size(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", replicas=4))

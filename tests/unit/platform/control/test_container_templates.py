@@ -66,6 +66,7 @@ async def test_rollback_restores_each_types_template(world: ControlPlaneRig, how
     assert get_running(world)["web-celery-1"].image_id == image_id(2)
 
 
+@pytest.mark.smoke
 @scenario
 async def test_rollback_names_a_worker_that_it_stops(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")

@@ -19,6 +19,7 @@ def cron_table(body: str = 'schedule = "* * * * *"\ncommand = "5"', name: str = 
     return f"{SHOP}[service.shop.cron.{name}]\n{body}\n"
 
 
+@pytest.mark.smoke
 @scenario
 async def test_failure_is_reported_everywhere_until_a_success(world: ControlPlaneRig) -> None:
     await world.start(cron_table('schedule = "@yearly"\ncommand = "50"\ntimeout = 2'))

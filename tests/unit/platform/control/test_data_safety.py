@@ -60,6 +60,7 @@ async def test_choosing_start_first_takes_effect_without_a_deployment(world: Con
     assert peaks == [2]
 
 
+@pytest.mark.smoke
 @scenario
 async def test_renamed_worker_with_a_volume_does_not_overlap_its_former_self(world: ControlPlaneRig) -> None:
     service = service_table("shop", volume="data:/data")

@@ -18,6 +18,7 @@ def watch_rotation(world: ControlPlaneRig) -> list[list[str]]:
     return seen
 
 
+@pytest.mark.smoke
 @scenario
 async def test_changing_the_list_is_a_deployment(world: ControlPlaneRig) -> None:
     with simulate_network(world):

@@ -50,6 +50,7 @@ async def test_status_names_the_latest_cause_of_the_wait(world: ControlPlaneRig)
     assert (problem.code, "nosuch" in problem) == (ReasonCode.AWAITING_DEPLOYMENT, True)
 
 
+@pytest.mark.smoke
 @scenario
 async def test_deploy_follows_a_failed_first_command(world: ControlPlaneRig) -> None:
     await world.start(service_table("blog"))

@@ -45,6 +45,7 @@ def test_commands_are_planned_in_order(files: str, configured: str, expected: li
     assert [request.command for request in plan_commands(options, version, "seed", {"built"})] == expected
 
 
+@pytest.mark.smoke
 @scenario
 async def test_release_runs_once_for_each_new_version(world: ControlPlaneRig) -> None:
     await world.start(SHOP)

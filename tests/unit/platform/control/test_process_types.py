@@ -45,6 +45,7 @@ async def test_one_deployment_adds_changes_and_removes_types(world: ControlPlane
     assert running(world) == {("web", 1): 1, ("worker", 1): 2, ("old", 1): 1}
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("name", ["worker", "added"])
 @scenario
 async def test_failing_worker_rolls_the_whole_version_back(world: ControlPlaneRig, name: str) -> None:

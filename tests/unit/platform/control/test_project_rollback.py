@@ -208,6 +208,7 @@ async def test_renamed_service_gets_its_old_name_back(world: ControlPlaneRig, wo
     assert await world.request("shop") == ("shop" if works else "store")
 
 
+@pytest.mark.smoke
 @scenario
 async def test_rollback_undoes_down(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["api", "web"], is_project=True) as machine:

@@ -60,6 +60,7 @@ async def test_last_version_stays_down_while_new_code_is_uploaded(world: Control
     assert len(world.migrations) > runs
 
 
+@pytest.mark.smoke
 @scenario
 async def test_removed_service_belongs_to_its_project_until_forgotten(world: ControlPlaneRig) -> None:
     await world.start("")

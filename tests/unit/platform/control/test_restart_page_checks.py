@@ -60,6 +60,7 @@ async def test_new_password_stays_while_the_database_is_late(world, statuses, ke
     assert set(world.running_images()["web"]) == {"web:2"}
 
 
+@pytest.mark.smoke
 @layouts
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize(("paths", "status"), [(LISTED, 500), (LISTED, 404), ({}, 500)])

@@ -40,6 +40,7 @@ async def roll_back(world: ControlPlaneRig, **options: Any) -> Any:
     return result
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("order", ["start-first", "stop-first"])
 @pytest.mark.parametrize("fault", ["crash", "server error"])
 @scenario

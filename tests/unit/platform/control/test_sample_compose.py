@@ -50,6 +50,7 @@ def delete_volume():
     (get_state_folder() / VOLUME_ID_FILE).unlink(missing_ok=True)
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @scenario
 async def test_a_rebuild_is_deployed_once(rig, builds, how):

@@ -67,6 +67,7 @@ async def test_slow_measurement_serves_the_next_request(world: ControlPlaneRig) 
     assert (await get_usage(world))["shop-1"]["cpu_percent"] == 50.0
 
 
+@pytest.mark.smoke
 @scenario
 async def test_status_shows_workers_cron_commit_and_usage(world: ControlPlaneRig) -> None:
     await start(world, JOBS + CRON)

@@ -56,6 +56,7 @@ async def test_unrelated_change_keeps_image_id(world: ControlPlaneRig) -> None:
         assert (container.version.image_id, applied["drift"]) == (good, {"shop": ["image-id"]})
 
 
+@pytest.mark.smoke
 @scenario
 async def test_rollback_skips_rejected_and_failed_versions(world: ControlPlaneRig) -> None:
     await world.start(SHOP)

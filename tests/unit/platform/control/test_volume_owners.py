@@ -29,6 +29,7 @@ def list_marks(result: Any) -> list[tuple[str, bool]]:
     return [(note["code"], note["needs_confirmation"]) for note in notes if "needs_confirmation" in note]
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("source", ["data", "/srv/data"])
 @scenario
 async def test_second_project_must_declare_the_sharing(world: ControlPlaneRig, source: str) -> None:

@@ -67,6 +67,7 @@ def get_pre_deploy_state(service: Service) -> tuple[str, list[str]]:
     return command["state"], command["output"]
 
 
+@pytest.mark.smoke
 @scenario
 async def test_runs_once_before_replacing_replicas() -> None:
     backend = PreDeployBackend()

@@ -70,6 +70,7 @@ def test_good_canary_is_deployed(get_delay, options):
     assert deploy(get_delay, **options)[0] == "done"
 
 
+@pytest.mark.smoke
 def test_canary_is_not_blamed_for_an_outage_during_its_bake():
     versions = set()
 

@@ -78,6 +78,7 @@ async def test_ejected_replica_keeps_its_state_in_the_api():
         assert (replica["state"], replica["condition"]) == ("down", "ejected")
 
 
+@pytest.mark.smoke
 @scenario
 async def test_errors_that_retries_hide_are_reported_while_they_last():
     async with running_service(FakeBackend()) as (service, _):
