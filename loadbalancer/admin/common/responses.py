@@ -6,19 +6,18 @@ from typing import Any
 from quart import Response
 from werkzeug.datastructures import Headers
 
-from loadbalancer.local_response import LocalResponse
+from loadbalancer.local_response import LocalResponse, encode_json_body
 
 
 def success_response(message: Any, status: int = 200) -> Response:
     """Return a JSON response with the body `{"message": message, "status": "successful"}`. `message` may
     contain dataclasses.
     """
-    body = json.dumps(
+    text = json.dumps(
         {"message": message, "status": "successful"}, ensure_ascii=False, default=dataclass_to_dict
     )
-    return to_quart_response(
-        LocalResponse(status, body.encode(errors="backslashreplace"), (("Content-Type", "application/json"),))
-    )
+    body = encode_json_body(text)
+    return to_quart_response(LocalResponse(status, body, (("Content-Type", "application/json"),)))
 
 
 def dataclass_to_dict(value: Any) -> dict[str, Any]:
