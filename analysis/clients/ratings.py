@@ -77,8 +77,7 @@ def _format_deletion(response: dict[str, Any]) -> str:
 
 
 def _format_average(response: dict[str, Any]) -> str:
-    return (
-        f"{response['average']} of {response['count']} ratings"
-        if response["count"]
-        else "nobody has rated it"
-    )
+    count = response["count"]
+    if not count:
+        return "nobody has rated it"
+    return f"{response['average']} on average, from {count} {'rating' if count == 1 else 'ratings'}"

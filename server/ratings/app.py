@@ -81,7 +81,7 @@ def _build_update(node: ReplicatedNode, method: str, user: str, movie: str, rati
     """
     current = _current_rating(node, user, movie)
     if method == "POST" and current is not None:
-        raise RequestRejectedError(409, f"{user} has rated {movie} already: change it with PUT")
+        raise RequestRejectedError(409, f"{user} has rated {movie} already; update that rating instead")
     if method == "DELETE" and current is None:
         raise RequestRejectedError(404, f"{user} has not rated {movie}")
     return [DELETE if method == "DELETE" else SET, user, movie, rating, method, current]

@@ -128,3 +128,10 @@ def test_ratings_acts_as_the_given_user(monkeypatch, line, path):
 )
 def test_source_of_a_response(status, headers, text):
     assert describe_source("a", status, headers) == text
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(("count", "text"), [(1, "from 1 rating\n"), (2, "from 2 ratings\n")])
+def test_average_names_the_number_of_ratings(monkeypatch, count, text):
+    monkeypatch.setattr(InteractiveSession, "request", lambda *_, **__: {"average": 2.5, "count": count})
+    assert f"2.5 on average, {text}" in CliRunner().invoke(client, ["ratings"], input="average Up\n").output
