@@ -10,7 +10,7 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, Field
 
 from loadbalancer.config.container_template import TemplateOption
 from loadbalancer.config.values import validators
-from loadbalancer.config.values.env_file import parse_env_file
+from loadbalancer.config.values.env_file import MAX_ENV_FILE_BYTES, parse_env_file
 from loadbalancer.config.values.lists import split_lines
 from loadbalancer.config.values.text_file import read_text
 from loadbalancer.config.values.traits import (
@@ -316,7 +316,7 @@ class ReplicaOptions(BaseModel):
         """
         values: dict[str, str] = {}
         for name in self.env_file:
-            text = read_text(name)
+            text = read_text(name, max_bytes=MAX_ENV_FILE_BYTES)
             try:
                 parsed = parse_env_file(text, environ)
             except ValueError as error:

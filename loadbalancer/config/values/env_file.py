@@ -20,6 +20,11 @@ from dataclasses import dataclass, field
 
 from loadbalancer.config.values.validators import RESERVED_VARIABLES, is_variable_name
 
+MAX_ENV_FILE_BYTES = 2 * 1024 * 1024
+"""By default, Linux cannot start a program with a larger environment. Parsing a file takes many times its
+size in memory.
+"""
+
 MAX_INTERPOLATED_CHARS = 4_000_000
 """How much text the references of one file may insert. Each line can double the length of a value."""
 

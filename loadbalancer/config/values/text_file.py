@@ -80,14 +80,22 @@ def _normalize_newlines(text: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def read_text(path: str | Path, *, is_python: bool = False) -> str:
+def read_text(path: str | Path, *, is_python: bool = False, max_bytes: int | None = None) -> str:
     """Read a file, and decode it with `decode_text`.
+
+    Args:
+        max_bytes: The size above which the file is refused without being read to its end.
 
     Raises:
         ValueError: The file cannot be read. The message has the path and the reason.
     """
     try:
-        return decode_text(Path(path).read_bytes(), is_python=is_python)
+        with Path(path).open("rb") as file:
+            data = file.read(-1 if max_bytes is None else max_bytes + 1)
+
+        if max_bytes is not None and len(data) > max_bytes:
+            raise ValueError(f"it has more than {max_bytes:,} bytes; move large values to files of their own")
+        return decode_text(data, is_python=is_python)
     except FileNotFoundError as error:
         raise MissingFileError(f"cannot read {path}: {error.strerror}") from None
     except OSError as error:

@@ -109,17 +109,22 @@ def _make_validator(parse: Callable[[str], object]) -> Callable[[str], str]:
 
 def parse_weights(text: str) -> dict[str, int]:
     """Parse `--weights` (`HOSTNAME=WEIGHT,HOSTNAME=WEIGHT…`, or empty) into a mapping from hostname to
-    weight.
+    weight. The last entry of a hostname counts.
 
     Raises:
         ValueError: An entry is malformed, or a weight is not between 0 and 1000.
     """
-    weights: dict[str, int] = {}
+    return dict(list_weights(text))
+
+
+def list_weights(text: str) -> list[tuple[str, int]]:
+    """Like `parse_weights`, but return every entry, even if a hostname is repeated."""
+    weights = []
     for part in filter(None, (part.strip() for part in text.split(","))):
-        name, equals, weight = part.partition("=")
+        name, equals, weight = map(str.strip, part.partition("="))
         if not (name and equals and re.fullmatch(r"[0-9]{1,4}", weight) and int(weight) <= 1000):
             raise ValueError(f"must be NAME=WEIGHT,… with weights from 0 to 1000; {part!r} is invalid")
-        weights[name] = int(weight)
+        weights.append((name, int(weight)))
     return weights
 
 

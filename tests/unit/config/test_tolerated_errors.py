@@ -8,9 +8,11 @@ from typing import Any
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.loader.sources import load_configuration
+from loadbalancer.config.loader.sources import SettingsError, load_configuration
 from loadbalancer.config.procfile import wrap_in_shell
 from loadbalancer.config.services import Configuration
+from loadbalancer.config.values.env_file import MAX_ENV_FILE_BYTES
+from loadbalancer.config.values.types import parse_weights
 from tests.support.assertions import assert_mentions
 
 SHOP = '[service.shop]\ncommand = "serve"\nhost = "shop.test"\n'
@@ -156,3 +158,27 @@ def test_misspelled_name_in_weights_is_a_warning(name, count):
     warnings = load(f'{SHOP}weights = "{name}=3"').warnings
     assert len(warnings) == count
     assert all("shop-2" in warning.message and not warning.is_rejected for warning in warnings)
+
+
+@pytest.mark.parametrize("text", ["shop-1 =0,shop-2= 3", " shop-1 = 0 , shop-2\u00a0=\t3, "])
+def test_spaces_in_weights_are_ignored(text):
+    configuration = load(f'{SHOP}weights = "{text}"')
+    assert parse_weights(configuration.services[-1].settings.weights) == {"shop-1": 0, "shop-2": 3}
+    assert configuration.warnings == ()
+
+
+def test_repeated_name_in_weights_is_a_warning():
+    (warning,) = load(f'{SHOP}weights = "shop-1=3,shop-2=2,shop-1=0"').warnings
+    assert "shop-1" in warning.message
+    assert not warning.is_rejected
+
+
+def test_env_file_has_a_size_limit(tmp_path):
+    file = tmp_path / "big.env"
+    file.write_text("#" * MAX_ENV_FILE_BYTES)
+    assert load(f"env-file = '{file}'").warnings == ()
+
+    file.write_text(f'A="{"secret" * MAX_ENV_FILE_BYTES}"')
+    with pytest.raises(SettingsError, match=f"big.env.*{MAX_ENV_FILE_BYTES:,} bytes") as raised:
+        load(f"env-file = '{file}'")
+    assert "secretsecret" not in str(raised.value)
