@@ -110,6 +110,32 @@ async def test_policy_and_reset(page):
     await expect_step(page, "")
 
 
+async def test_all_replicas_fail_in_a_learners_words(page, lb):
+    for hostname in lb.members():
+        await fault_button(page, hostname, "fail").click()
+
+    await expect_step(page, "outage")
+    await expect(page.locator("#story-next")).to_contain_text("Heal")
+    await expect(page.locator("#verdict-text")).to_contain_text("playground")
+    await expect(page.locator("#problems li")).to_have_count(0)
+
+    await page.locator("#playground-reset").click()
+    await expect_step(page, "")
+
+
+async def test_experiment_opens_with_its_ring_and_explains_the_policy(page):
+    await page.locator("#playground-view").click()
+    await expect(page.locator("#runs .preview svg")).to_be_visible()
+    await expect(page.locator("#story-next")).to_contain_text("classic")
+
+    await page.locator("#playground-ring").select_option("classic")
+    await expect(page.locator("#runs .preview svg circle")).to_have_count(27)
+
+    await page.locator("#playground-policy").select_option("round-robin")
+    await expect(page.locator("#experiment-note")).to_contain_text("round-robin")
+    await expect(page.locator("#runs svg")).to_have_count(0)
+
+
 async def test_runs_of_the_experiment_stay_side_by_side(page):
     await page.locator("#playground-view").click()
     for number, ring in enumerate(("classic", "default"), start=1):

@@ -25,8 +25,9 @@ const table = new Table((action, hostname) => {
 });
 const processes = new Processes();
 const scaling = new Scaling();
-const ring = new Ring((shares) => {
-  state.shares = shares;
+const ring = new Ring((current) => {
+  state.ring = current;
+  state.shares = Object.fromEntries(current.replicas.map((replica) => [replica.hostname, replica.share]));
   show();
 });
 
@@ -323,7 +324,7 @@ if (!first.valid) await signIn();
 button("sign-out").hidden = !first.required;
 follow(handlers);
 await playground.refresh(); // The page would jump if the playground appeared after the other panels.
-showServices((current, lastMinute, hasProblems) => {
+showServices(() => playground.getStatusPath(), (current, lastMinute, hasProblems) => {
   if (current.service === "default") playground.refresh();
   // No event announces that a replica has become stuck, unhealthy or avoided, or that this has ended.
   const isAnyMarked = [...state.replicas.values()].some((row) => row.condition || row.avoided);

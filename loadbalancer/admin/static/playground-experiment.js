@@ -1,7 +1,7 @@
 // @ts-check
 // The results of the playground's experiment: for each run, its settings, its ring and a bar for each replica.
 
-import { colourIndex, count, element, number, percent, replicaName, setChildren } from "./format.js";
+import { colourIndex, count, element, number, percent, replicaName, setChildren, setText } from "./format.js";
 import { FAULT_NAMES } from "./playground-lanes.js";
 import { drawArcs, drawShares } from "./ring-pictures.js";
 
@@ -34,15 +34,73 @@ import { drawArcs, drawShares } from "./ring-pictures.js";
  * @property {boolean} has_rotation_changed
  */
 
-let shownRuns = "";
+/**
+ * @typedef {object} Settings
+ * @property {string} policy
+ * @property {string} policy_summary
+ * @property {boolean} has_ring
+ * @property {boolean} bounded
+ * @property {Run[]} experiments - oldest first
+ */
 
-/** @param {Run[]} runs - oldest first */
-export function showRuns(runs) {
-  const encoded = JSON.stringify(runs);
-  if (encoded === shownRuns) return;
+/** @typedef {{hostname: string, number: number | null, share: number | null}} Share */
+/** @typedef {Omit<Ring, "name"> & {ring: string | null, replicas: Share[]}} CurrentRing */
 
-  shownRuns = encoded;
-  setChildren(document.getElementById("runs"), runs.map(renderRun));
+/** This many cards fit side by side. */
+const MAX_CARDS = 4;
+
+const RING_RULE =
+  "The policy consistent-hash places each replica on a ring several times, as virtual servers. " +
+  "A request's random ID is hashed to a slot, and goes clockwise to the next virtual server.";
+
+const BOUND_RULE = "With the load bound, it skips a replica that has too many requests waiting.";
+
+let shownCards = "";
+
+/**
+ * @param {Settings} settings
+ * @param {CurrentRing | null} ring - the latest response of /lb/ring
+ */
+export function showExperiment(settings, ring) {
+  const { policy, experiments: runs } = settings;
+  setText(document.getElementById("experiment-note"), explainPolicy(settings));
+
+  // A ring that no run has used yet appears as soon as it is chosen.
+  const isNew = ring?.ring && ring.replicas.length && !runs.some((run) => run.ring?.name === ring.ring);
+  const preview = settings.has_ring && isNew && runs.length < MAX_CARDS && runs.at(-1)?.state !== "running" ? ring : null;
+
+  const encoded = JSON.stringify([runs, preview, policy]);
+  if (encoded === shownCards) return;
+  shownCards = encoded;
+
+  const cards = runs.map(renderRun);
+  if (preview) cards.push(renderPreview(`${preview.ring} ring`, renderRing(preview, preview.replicas)));
+  else if (!runs.length && !settings.has_ring) cards.push(renderPreview(policy, renderNoRing()));
+  setChildren(document.getElementById("runs"), cards);
+}
+
+/** @param {Settings} settings */
+function explainPolicy({ policy, policy_summary: summary, has_ring: hasRing, bounded }) {
+  if (!hasRing) return `The policy ${policy} ${summary}. The ring and the load bound do not apply to it.`;
+  return bounded ? `${RING_RULE} ${BOUND_RULE}` : RING_RULE;
+}
+
+/**
+ * @param {string} title
+ * @param {HTMLElement} figure
+ */
+function renderPreview(title, figure) {
+  return element(
+    "li",
+    { class: "preview" },
+    element("h3", { text: `Next run: ${title}` }),
+    element("p", { text: "No requests have been sent yet." }),
+    figure,
+  );
+}
+
+function renderNoRing() {
+  return element("figure", { text: "This policy uses no ring." });
 }
 
 /** @param {Run} run */
@@ -55,7 +113,7 @@ function renderRun(run) {
     { "data-run": run.number, "data-state": run.state },
     element("h3", { text: `Run ${run.number}: ${ring ? `${ring.name} ring` : run.policy}` }),
     element("p", { text: describeSettings(run) }),
-    ring ? renderRing(ring, replicas) : element("figure", { text: "This policy uses no ring." }),
+    ring ? renderRing(ring, replicas) : renderNoRing(),
     element("p", { class: "outcome", text: describeOutcome(run) }, ...(run.state === "running" ? [progress] : [])),
     element("ul", {}, ...replicas.map((replica) => renderBar(replica, completed))),
   );
@@ -82,19 +140,19 @@ function describeOutcome({ state, completed, failed, has_rotation_changed: hasCh
 }
 
 /**
- * @param {Ring} ring
- * @param {ReplicaResult[]} allReplicas
+ * @param {Omit<Ring, "name">} ring
+ * @param {Share[]} allReplicas
  */
 function renderRing(ring, allReplicas) {
   const replicas = allReplicas.filter((replica) => replica.share !== null);
   const draw = ring.arcs.length ? drawArcs : drawShares;
-  return element("figure", {}, draw({ ...ring, replicas }), element("figcaption", { text: explain(ring, replicas) }));
+  return element("figure", {}, draw({ ...ring, replicas, key: null }), element("figcaption", { text: explain(ring, replicas) }));
 }
 
 /**
  * Say how the virtual servers divide the ring.
- * @param {Ring} ring
- * @param {ReplicaResult[]} replicas
+ * @param {Omit<Ring, "name">} ring
+ * @param {Share[]} replicas
  */
 function explain({ arcs, slots, virtual_servers: virtualServers }, replicas) {
   if (!arcs.length) {

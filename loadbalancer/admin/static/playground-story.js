@@ -16,9 +16,9 @@ import { element, setChildren, setText, time } from "./format.js";
 /** The number of lines below the latest sentence. */
 const MAX_LINES = 3;
 
-const INVITATION = "Start the traffic, break a replica, and watch what the load balancer does about it.";
+const INVITATION = "Break a replica, and watch what the load balancer does about it.";
 
-const EXPERIMENT_INVITATION = "Choose a ring, send the requests, and see how evenly the replicas share them.";
+const EXPERIMENT_INVITATION = "How evenly do the replicas share 10,000 requests with random IDs?";
 
 const HINTS = [
   "The requests, the replicas and the faults are real. The load balancer is not told what you break.",
@@ -36,9 +36,10 @@ function formatTime(sentence) {
 /**
  * @param {Sentence[]} sentences - oldest first
  * @param {string[]} waits - what the load balancer is waiting for
+ * @param {string} suggestion - what to click next
  * @param {boolean} isExperiment - whether the page shows the experiment
  */
-export function showStory(sentences, waits, isExperiment) {
+export function showStory(sentences, waits, suggestion, isExperiment) {
   const [latest, ...earlier] = sentences.toReversed();
   headline.dataset.level = latest?.level ?? "busy";
   headline.dataset.kind = latest?.kind ?? "";
@@ -51,4 +52,5 @@ export function showStory(sentences, waits, isExperiment) {
     ...(latest ? [] : HINTS).map((text) => element("li", { text })),
   ];
   setChildren(document.getElementById("story-before"), lines.slice(0, MAX_LINES));
+  setText(document.getElementById("story-next"), suggestion);
 }

@@ -5,7 +5,7 @@
 import { call } from "./api.js";
 import { milliseconds, number, setChildren, setText, toSentence } from "./format.js";
 import { CHART_SECONDS, drawResponses, hasFailed } from "./playground-chart.js";
-import { showRuns } from "./playground-experiment.js";
+import { showExperiment } from "./playground-experiment.js";
 import { Lanes, formatMean } from "./playground-lanes.js";
 import { showStory } from "./playground-story.js";
 
@@ -18,6 +18,7 @@ import { showStory } from "./playground-story.js";
  * @property {number} rate
  * @property {boolean} users
  * @property {string} policy
+ * @property {string} policy_summary - completes a sentence that begins with the policy's name
  * @property {string[]} policies
  * @property {string} ring
  * @property {string[]} rings
@@ -28,6 +29,10 @@ import { showStory } from "./playground-story.js";
  * @property {Session | null} session
  * @property {import("./playground-story.js").Step[]} steps
  * @property {string[]} waits
+ * @property {string | null} outage - says that every replica is broken
+ * @property {string} next_click
+ * @property {string} next_run
+ * @property {string[]} clicked - the replicas whose latest trouble comes from a click
  * @property {Record<string, import("./playground-lanes.js").Load>} lanes
  * @property {number} queued - the requests that no replica can take
  * @property {import("./playground-experiment.js").Run[]} experiments
@@ -55,6 +60,8 @@ const REFUSAL_MS = 8000;
 
 /** @type {Sentence} */
 const RESETTING = { kind: "reset", level: "busy", text: "Resetting: new replicas are replacing the used ones…" };
+
+const RUN_SUGGESTION = "Wait for the run to end, or click Stop the run.";
 
 const find = (/** @type {string} */ id) => /** @type {HTMLElement} */ (document.getElementById(id));
 const panel = find("playground");
@@ -151,24 +158,32 @@ export class Playground {
     if (this.#poll && !this.#poll.session) this.refresh();
   }
 
+  /** Return the path of the status. The playground's own leaves out the clicked faults, which the story explains. */
+  getStatusPath() {
+    return this.#poll?.clicked.length ? "/lb/playground/status" : "/lb/status";
+  }
+
   show() {
     const poll = this.#poll;
     panel.hidden = poll === null;
     if (poll === null || document.hidden || panel.classList.contains("folded")) return;
 
     const isExperiment = panel.classList.contains("experiment");
-    showStory(this.#listSentences(poll), poll.waits, isExperiment);
+    const suggestion = isExperiment ? poll.next_run : poll.next_click;
+    showStory(this.#listSentences(poll), poll.waits, isRunning(poll) ? RUN_SUGGESTION : suggestion, isExperiment);
 
-    if (isExperiment) showRuns(poll.experiments);
+    if (isExperiment) showExperiment(poll, this.fleet.ring);
     else this.#showTraffic(poll);
   }
 
   /** @param {Poll} poll */
-  #listSentences({ steps, resetting }) {
+  #listSentences({ steps, outage, resetting }) {
     if (resetting || this.#isResetting) return [RESETTING];
 
+    /** @type {Sentence[]} */
+    const sentences = outage ? [...steps, { kind: "outage", level: "bad", text: outage }] : steps;
     const isRecent = performance.now() - this.#refusedAt < REFUSAL_MS;
-    return this.#refusal && isRecent ? [...steps, this.#refusal] : steps;
+    return this.#refusal && isRecent ? [...sentences, this.#refusal] : sentences;
   }
 
   /** @param {Poll} poll */
@@ -258,6 +273,7 @@ export class Playground {
     const before = this.#poll;
     this.#poll = poll;
     this.#polledAt = performance.now();
+    this.fleet.clicked = poll?.clicked ?? [];
 
     const hasSessionEnded = before?.session && before.session.id !== poll?.session?.id;
     if (hasSessionEnded) {

@@ -13,7 +13,7 @@ const field = find("key");
 const magnified = find("ring-magnified");
 
 export class Ring {
-  /** @param {function(Object)} onChange - called with each replica's share, by hostname */
+  /** @param {function(Object)} onChange - called with each response of /lb/ring */
   constructor(onChange) {
     this.onChange = onChange;
     this.lastRequestId = 0;
@@ -48,7 +48,7 @@ export class Ring {
     if (requestId !== this.lastRequestId) return;
 
     this.show(ring);
-    this.onChange(Object.fromEntries(ring.replicas.map((replica) => [replica.hostname, replica.share])));
+    this.onChange(ring);
   }
 
   show(ring) {

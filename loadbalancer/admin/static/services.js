@@ -31,16 +31,19 @@ const ruleName = (name) => (name === "answer-header" ? "response-header" : name)
 
 const find = (selector) => document.querySelector(selector);
 
-/** Start polling. After each poll, `onService` gets the displayed service, if any, its replicas' traffic, and whether there are problems. */
-export async function showServices(onService) {
+/**
+ * Start polling the path that `getPath` returns. After each poll, `onService` gets the displayed service, if any, its
+ * replicas' traffic, and whether there are problems.
+ */
+export async function showServices(getPath, onService) {
   const woken = new Promise((resolve) => (wake = resolve));
   try {
-    show(await call("GET", "/lb/status"), onService);
+    show(await call("GET", getPath()), onService);
   } catch (error) {
     showSummary("bad", `${toSentence(error.message)} The data below is out of date.`, []);
   }
   await Promise.race([sleep(POLL_INTERVAL_MS), woken.then(() => sleep(EARLY_POLL_MS))]);
-  showServices(onService);
+  showServices(getPath, onService);
 }
 
 /** Poll early, so that the summary does not contradict a replica's row. */
@@ -62,7 +65,7 @@ function show(status, onService) {
   showRunningDeployments(overview ? services : []);
   if (overview) showTable(services);
   else if (current) showService(current, hasSeveral);
-  if (current && !overview) onService(current, status.replicas, status.problems.length > 0);
+  if (current && !overview) onService(current, status.replicas, status.problems.length > 0 || status.level !== "good");
 }
 
 /**

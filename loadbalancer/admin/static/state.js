@@ -27,6 +27,10 @@ export class State {
     this.heartbeats = {};
     /** The share of each replica, by hostname. */
     this.shares = {};
+    /** @type {import("./playground-experiment.js").CurrentRing | null} The latest response of /lb/ring. */
+    this.ring = null;
+    /** @type {string[]} The replicas whose latest trouble comes from a click in the playground. */
+    this.clicked = [];
     /** The memory and CPU of each replica and worker, by hostname. */
     this.usage = {};
     /** Each replica's request counts of the last minute, by hostname. */

@@ -6,8 +6,10 @@ The modules, in reading order:
 - `choices`: lists the policies and the rings that the page offers.
 - `traffic`: sends requests through the load balancer's own port.
 - `faults`: tells replicas to crash, freeze, slow down or fail.
+- `clicked_faults`: tells those faults from real ones.
 - `experiment`: sends a fixed number of requests, and counts them by replica.
 - `story`: records a sentence for everything that happens.
 - `lanes`: reports what is waiting at present, and which replicas are avoided.
+- `suggestions`: says what to click next.
 - `reset`: returns the sample to its first start.
 """

@@ -69,14 +69,14 @@ class Experiment:
         self.number = number
         self._publisher = controller.fleet.publisher
         self._snapshot = controller.fleet.snapshot
-        self._options = controller.published.settings
+        self.options = controller.published.settings
         self._picture: RingPicture | None = None
         self._replicas = {
             replica.hostname: ReplicaResult(replica.hostname, replica.number, faults.get(replica.hostname))
             for replica in controller.fleet.replica_set.members()
         }
 
-        uses_weights = describe_policy(self._options.policy).uses_weights
+        uses_weights = describe_policy(self.options.policy).uses_weights
         if self._snapshot.ring is not None:
             uses_weights = isinstance(self._snapshot.ring, WeightedRing)
 
@@ -142,7 +142,7 @@ class Experiment:
             self._has_rotation_changed = True
 
     def describe(self) -> dict[str, object]:
-        options = self._options
+        options = self.options
         return {
             "number": self.number,
             "state": self._state,

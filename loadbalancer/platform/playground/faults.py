@@ -35,6 +35,14 @@ class FaultClient:
             if instance.has_served
         ]
 
+    def get_faults(self) -> dict[str, Fault]:
+        """Return the faults that still exist, by hostname. A frozen instance may have been replaced."""
+        return {
+            instance.identity.hostname: fault
+            for instance, fault in self._faults.items()
+            if instance.has_served
+        }
+
     def get_serving_faults(self) -> dict[str, Fault]:
         """Return the faults of the instances that get new requests, by hostname."""
         return {

@@ -76,7 +76,10 @@ def describe_waits(replica_set: ReplicaSet, ejections: Mapping[Replica, Step], n
 
     for replica, step in ejections.items():
         if replica.is_ejected and replica.is_member:
-            waits.append(f"Waiting for an ejection to end ({now - step.at:.0f} s so far): {step.text}")
+            waits.append(
+                f"Waiting for the ejection of {replica.hostname} to end ({now - step.at:.0f} s so far). "
+                "Until then, it gets no requests."
+            )
 
     if (seconds := replica_set.publisher.snapshot.paused_until - now) > 0 and math.isfinite(seconds):
         waits.append(f"Waiting for the pause to end in {math.ceil(seconds)} s.")
@@ -96,7 +99,9 @@ def _list_waits(replica: Replica, response_timeout: float, now: float) -> Iterat
         subject = f"{name} ({now - instance.probe_history.first_missed_at:.0f} s so far)"
         long_request = f"to respond, for up to {response_timeout:g} s, in case a request is just long"
 
-        if instance.problem:
+        if instance.outage and instance.problem:
+            yield subject, "to respond. All replicas miss their heartbeats, so only one is replaced for now"
+        elif instance.problem:
             yield subject, f"to respond: {instance.problem}"
         elif instance.is_busy and instance.phase is InstancePhase.SIDELINED:
             yield f"the old {subject}", long_request

@@ -17,11 +17,13 @@ from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.playground.choices import get_choice_name, list_choices
+from loadbalancer.platform.playground.clicked_faults import ClickedFaults
 from loadbalancer.platform.playground.experiment import Experiment
 from loadbalancer.platform.playground.faults import Fault, FaultClient
 from loadbalancer.platform.playground.lanes import describe_lanes, describe_waits
 from loadbalancer.platform.playground.reset import reset_sample
 from loadbalancer.platform.playground.story import Step, Story, describe_fault, describe_routing_changes
+from loadbalancer.platform.playground.suggestions import describe_outage, suggest_click, suggest_comparison
 from loadbalancer.platform.playground.traffic import MAX_RATE, USERS, TrafficGenerator, build_traffic_url
 from loadbalancer.routing import policy_table
 from loadbalancer.routing.ring import PRESETS
@@ -234,6 +236,7 @@ class PlaygroundSession:
 
         async with self._client:
             await self.faults.heal_all()
+            self._story.clicked_faults.end_all()
             await self._tasks.cancel()
             await self.traffic.close()
 
@@ -255,6 +258,10 @@ class Playground:
         self._lock = asyncio.Lock()
         """Orders the changes, so that a renewal cannot bring back a fault that has just been healed."""
 
+    def get_clicked_faults(self) -> ClickedFaults | None:
+        """Return the record of the clicks, or None if the playground is unavailable."""
+        return self._story.clicked_faults if find_sample(self._control) else None
+
     def poll(self, session_id: str, after: int) -> dict[str, object] | None:
         """Keep the session alive, and return the page's state, or None if the playground is unavailable.
 
@@ -272,19 +279,29 @@ class Playground:
         options, configured = controller.published.settings, controller.service.effective_config.options
         has_user_keys = settings.sending and settings.users and options.hash_on == "request-id"
 
+        policy = policy_table.describe_policy(options.policy)
+        faults = session.faults.get_faults() if session else {}
+        serving_faults = session.faults.get_serving_faults() if session else {}
+        outage = describe_outage(serving_faults, len(replica_set.members()))
+
         return {
             **settings.model_dump(),
             "policy": get_choice_name(options.policy),
             "policies": list_choices(POLICIES, configured.policy),
             "ring": get_choice_name(options.ring),
             "rings": list_choices(PRESETS, configured.ring),
-            "has_ring": policy_table.describe_policy(options.policy).uses_ring,
+            "policy_summary": policy.summary,
+            "has_ring": policy.uses_ring,
             "bounded": options.load_factor > 0,
             "hedging": options.hedge_after > 0,
             "now": now,
             "session": session.describe(after if session.id == session_id else 0) if session else None,
             "steps": [step for step in self._story.steps if session or now - step.at < STORY_SECONDS],
             "waits": describe_waits(replica_set, self._story.ejections, now),
+            "outage": outage,
+            "next_click": suggest_click(faults, is_sending=settings.sending, is_outage=outage is not None),
+            "next_run": suggest_comparison(options, [run.options for run in self._experiments]),
+            "clicked": sorted(self._story.clicked_faults.hostnames),
             "lanes": describe_lanes(replica_set, USERS if has_user_keys else ()),
             "queued": self._control.context.registry.metrics.waiting,
             "experiments": [experiment.describe() for experiment in self._experiments],
@@ -309,7 +326,8 @@ class Playground:
 
             # The step gets its time first, because the fleet may notice a crash before the replica responds.
             step = describe_fault(hostname, fault)
-            await session.faults.inject(replica, fault)
+            with self._story.clicked_faults.record(replica, fault):
+                await session.faults.inject(replica, fault)
             self._story.add(step)
 
     async def start_experiment(self) -> None:
@@ -343,6 +361,7 @@ class Playground:
                 self._is_resetting = False
 
             self._story.steps.clear()
+            self._story.clicked_faults.clear()
             self._experiments.clear()
             self._resets += 1
 

@@ -18,6 +18,7 @@ from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.rules.exit_reasons import strip_log_tail
 from loadbalancer.platform.playground.choices import get_choice_name
+from loadbalancer.platform.playground.clicked_faults import ClickedFaults
 from loadbalancer.platform.playground.faults import Fault
 from loadbalancer.routing.policy_table import describe_policy
 from loadbalancer.util.clock_and_random import wall_time
@@ -53,6 +54,7 @@ class Story:
     """The latest steps, oldest first. Implements `ReplicaObserver`."""
 
     def __init__(self) -> None:
+        self.clicked_faults = ClickedFaults()
         self.steps: list[Step] = []
         self.ejections: WeakKeyDictionary[Replica, Step] = WeakKeyDictionary()
         """The step of each replica's latest ejection, which may last longer than `steps` reaches back."""
@@ -68,7 +70,14 @@ class Story:
         del self.steps[:-MAX_STEPS]
 
     def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
-        if not replica.is_worker and (step := describe_event(event, replica, strip_log_tail(reason or ""))):
+        if replica.is_worker:
+            return
+
+        # A reason is written for an operator, and may suggest options. A learner's own fault needs none.
+        fault = self.clicked_faults.attribute(event, replica, reason or "")
+        if fault is not None and event == "down":
+            self.add(_describe_clicked_down(replica.hostname, fault))
+        elif step := describe_event(event, replica, strip_log_tail(reason or "")):
             self.add(step)
             if event == "ejected":
                 self.ejections[replica] = step
@@ -106,6 +115,14 @@ def describe_event(event: str, replica: Replica, cause: str) -> Step | None:
             return step("busy", f"The load balancer removed {name}.")
         case _:
             return None
+
+
+def _describe_clicked_down(name: str, fault: Fault) -> Step:
+    if fault == "crash":
+        text = f"The load balancer noticed that {name} had crashed, and stopped using it."
+    else:
+        text = f"The load balancer took the frozen {name} for dead, and stopped using it."
+    return Step("down", "bad", text, "down", name)
 
 
 def _describe_up(replica: Replica) -> tuple[str, str]:

@@ -1,17 +1,18 @@
 """The endpoints below `/lb/playground`. They serve only the dashboard, and are no part of the public API."""
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, NonNegativeInt
 from quart import Quart, Response, request
 from quart_schema import hide
 
 from loadbalancer.admin.auth.csrf import reject_cross_site
 from loadbalancer.admin.common.json_parsing import parse_json_object
-from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
+from loadbalancer.admin.common.query_parsing import parse_query
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.playground.faults import Fault
 from loadbalancer.platform.playground.session import Playground, PlaygroundSettings
+from loadbalancer.platform.routes.status import build_status_report
 
 
 class PlaygroundQuery(BaseModel):
@@ -20,7 +21,7 @@ class PlaygroundQuery(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True)
 
     session: str = ""
-    after: QueryInt = 0
+    after: NonNegativeInt = 0
 
 
 class FaultRequest(BaseModel):
@@ -34,6 +35,11 @@ class FaultRequest(BaseModel):
 
 def add_playground_routes(app: Quart, control: Control) -> None:
     playground = Playground(control)
+
+    @app.get("/lb/playground/status")
+    @hide
+    async def get_learner_status() -> Response:
+        return success_response(await build_status_report(control, playground.get_clicked_faults()))
 
     @app.get("/lb/playground")
     @hide

@@ -4,7 +4,7 @@ dashboard.
 
 import asyncio
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
 from quart import Quart, Response, request
@@ -32,6 +32,7 @@ from loadbalancer.platform.certificates.status import CertificateState, describe
 from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.deploy.page_checker import check_serving_pages
+from loadbalancer.platform.playground.clicked_faults import ClickedFaults
 from loadbalancer.platform.routes.context import current_service, find_current_controller
 from loadbalancer.platform.routes.serializers import (
     serialize_certificate,
@@ -67,6 +68,7 @@ from loadbalancer.platform.status.summary import (
     Severity,
     StatusProblem,
     get_severity,
+    rank_severity,
     summarize_middleware,
 )
 from loadbalancer.platform.status.unanswered_warning import find_unanswered_warning
@@ -128,56 +130,72 @@ def add_status_route(app: Quart, control: Control) -> None:
     @document_response(StatusResponse)
     async def status() -> Response:
         """Get the status of all services, or of the one in the path, with problems and suggested fixes."""
-        name = get_current_service_name()
-        controllers = list(control.controllers.values())
-        certificates = control.context.certificates.list_states()
-        config_errors, config_warnings = control.list_config_errors(), control.context.warnings
-        if has_service_prefix():
-            config_errors = [error for error in config_errors if _concerns_service(error, name)]
-            config_warnings = tuple(warning for warning in config_warnings if warning.service in ("", name))
+        return success_response(await build_status_report(control))
 
-        diagnoses = await asyncio.gather(
-            *(start_task(controller.sampler.monitor.diagnose_with_output()) for controller in controllers)
-        )
-        rows = await _summarize_services(controllers, diagnoses, certificates)
 
-        warnings = [describe_config_warning(warning) for warning in config_warnings]
-        warnings += _find_server_warnings(control)
-        for controller, row in zip(controllers, rows, strict=True):
-            warnings += _find_service_warnings(controller.service, row)
+async def build_status_report(control: Control, clicked: ClickedFaults | None = None) -> StatusReport:
+    """Return the status for the current request.
 
-        unmatched = control.context.registry.metrics.counters.unmatched_requests
-        published = [controller.published for controller in controllers]
-        problems = list_problems(
-            list(zip(published, diagnoses, strict=True)),
-            certificates,
-            _drop_outdated_errors(config_errors, controllers),
-            [entry for entry in unmatched if wall_time() - entry.at < SAMPLES_PER_MINUTE],
-            warnings,
-            {row.service for row in rows if row.project},
-            _find_failed_changes(controllers),
-        )
+    Args:
+        clicked: The playground's faults, if the problems that they cause should be left out.
+    """
+    name = get_current_service_name()
+    controllers = list(control.controllers.values())
+    certificates = control.context.certificates.list_states()
+    config_errors, config_warnings = control.list_config_errors(), control.context.warnings
+    if has_service_prefix():
+        config_errors = [error for error in config_errors if _concerns_service(error, name)]
+        config_warnings = tuple(warning for warning in config_warnings if warning.service in ("", name))
 
-        judged_rows = rows
-        if has_service_prefix():
-            problems = [problem for problem in problems if not problem.services or name in problem.services]
-            judged_rows = [row for row in rows if row.service == name]
-        level, verdict = summarize_status(judged_rows, problems)
+    diagnoses = await asyncio.gather(
+        *(start_task(controller.sampler.monitor.diagnose_with_output()) for controller in controllers)
+    )
+    rows = await _summarize_services(controllers, diagnoses, certificates)
 
-        report = StatusReport(
-            level=level.value,
-            verdict=verdict,
-            verdict_commands=list_commands(verdict),
-            problems=list(map(serialize_problem, problems)),
-            services=list(map(serialize_service, rows)),
-            certificates=list(map(serialize_certificate, certificates)),
-            service=name,
-            replicas=_get_replica_traffic(),
-            release=__version__,
-        )
-        if os.environ.get("LOADBALANCER_IN_IMAGE"):
-            report["image_build"] = "interpreted" if SPEEDUPS is None else "compiled"
-        return success_response(report)
+    # The playground exists only beside a single service.
+    excused = clicked.hostnames if clicked else set()
+    if clicked and excused:
+        diagnoses = [await controllers[0].sampler.monitor.diagnose_with_output(clicked.discount)]
+
+    warnings = [describe_config_warning(warning) for warning in config_warnings if not warning.is_note]
+    warnings += _find_server_warnings(control)
+    for controller, row in zip(controllers, rows, strict=True):
+        warnings += _find_service_warnings(controller.service, row, excused)
+
+    unmatched = control.context.registry.metrics.counters.unmatched_requests
+    published = [controller.published for controller in controllers]
+    problems = list_problems(
+        list(zip(published, diagnoses, strict=True)),
+        certificates,
+        _drop_outdated_errors(config_errors, controllers),
+        [entry for entry in unmatched if wall_time() - entry.at < SAMPLES_PER_MINUTE],
+        warnings,
+        {row.service for row in rows if row.project},
+        _find_failed_changes(controllers),
+    )
+
+    judged_rows = rows
+    if has_service_prefix():
+        problems = [problem for problem in problems if not problem.services or name in problem.services]
+        judged_rows = [row for row in rows if row.service == name]
+    level, verdict = summarize_status(judged_rows, problems)
+    if clicked and excused and rows[0].level is not Severity.GOOD and not diagnoses[0].problem:
+        level, verdict = min(level, rows[0].level, key=rank_severity), clicked.describe_state(rows[0].state)
+
+    report = StatusReport(
+        level=level.value,
+        verdict=verdict,
+        verdict_commands=list_commands(verdict),
+        problems=list(map(serialize_problem, problems)),
+        services=list(map(serialize_service, rows)),
+        certificates=list(map(serialize_certificate, certificates)),
+        service=name,
+        replicas=_get_replica_traffic(),
+        release=__version__,
+    )
+    if os.environ.get("LOADBALANCER_IN_IMAGE"):
+        report["image_build"] = "interpreted" if SPEEDUPS is None else "compiled"
+    return report
 
 
 async def _summarize_services(
@@ -264,7 +282,10 @@ def _find_server_warnings(control: Control) -> Iterator[StatusProblem]:
         yield describe_recovered_list(control.desired.recovery)
 
 
-def _find_service_warnings(service: Service, row: ServiceSummary) -> Iterator[StatusProblem]:
+def _find_service_warnings(
+    service: Service, row: ServiceSummary, excused: Collection[str]
+) -> Iterator[StatusProblem]:
+    """Yield the warnings of a service, except those about failures of the replicas named in `excused`."""
     name, desired = row.service, service.desired
     if row.certificate == describe_missing_host():
         yield describe_hostless_service(name)
@@ -288,11 +309,13 @@ def _find_service_warnings(service: Service, row: ServiceSummary) -> Iterator[St
     yield from list_cron_problems(name, service.name, row.cron)
 
     # In any other state, the diagnosis has a better explanation.
-    members = service.fleet.replica_set.members()
+    members = [replica for replica in service.fleet.replica_set.members() if replica.hostname not in excused]
     if row.state is ServiceStatus.SERVING and (unanswered := find_unanswered_warning(name, members)):
         yield unanswered
 
     for replica in service.fleet.replica_set.all_replicas:
+        if replica.hostname in excused:
+            continue
         for instance in replica.instances:
             # An instance that has never served belongs to a failed start, which is reported as such.
             if instance.outlives_failure and instance.serving_since and instance.origin is None:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 
 import structlog
@@ -113,11 +113,19 @@ class StatusMonitor:
         """
         return diagnose(self._collect_inputs())
 
-    async def diagnose_with_output(self) -> Diagnosis:
+    async def diagnose_with_output(
+        self, adjust: Callable[[DiagnosisInputs], DiagnosisInputs] | None = None
+    ) -> Diagnosis:
         """Diagnose the service. If the diagnosis names a replica but has no output from it, read that
         replica's output since the problem began, and include its last lines.
+
+        Args:
+            adjust: Changes the inputs first, to leave out trouble that the reader knows about.
         """
         inputs = self._collect_inputs()
+        if adjust is not None:
+            inputs = adjust(inputs)
+
         diagnosis = diagnose(inputs)
         if diagnosis.output or not diagnosis.affected_replica or inputs.is_external:
             return diagnosis

@@ -1,6 +1,8 @@
 """The playground's routes, on a real load balancer with the real sample."""
 
+import os
 import re
+import signal
 
 import pytest
 
@@ -90,6 +92,60 @@ def test_traffic_shows_what_the_clients_of_a_failing_replica_see(lb):
 
     later = call(lb, "GET", f"{PATH}?session={session['id']}&after=20")["session"]["results"]
     assert later[0]["number"] == 21
+    assert call(lb, "GET", f"{PATH}?session={session['id']}&after=12345")["session"]["results"] == []
+
+
+def test_banner_leaves_out_clicked_faults_but_not_real_ones(lb):
+    def list_problems(path=f"{PATH}/status"):
+        return call(lb, "GET", path)["problems"]
+
+    inject(lb, "Server-1", "fail")
+    assert call(lb, "GET")["outage"] is None
+
+    inject(lb, "Server-2", "fail")
+    call(lb, "POST", sending=True)
+    eventually(lambda: call(lb, "GET", f"{PATH}/status")["level"] == "bad", "the outage shows")
+    assert "all 2 replicas" in call(lb, "GET")["outage"]
+    assert list_problems() == []
+    assert list_problems("/lb/status")
+
+    # The failures of the last minute outlast the fault.
+    call(lb, "POST", sending=False)
+    for hostname in lb.members():
+        inject(lb, hostname, "none")
+    assert list_problems() == []
+
+    # Three crashes are a crash loop, which is a problem only if the last one was not clicked.
+    for count in (1, 2, 3):
+        mark = lb.mark()
+        inject(lb, "Server-1", "crash")
+        lb.wait_for(LogCode.REPLICA_UP, after=mark)
+        assert list_problems() == [], count
+
+    inject(lb, "Server-2", "fail")
+    first, _ = call(lb, "GET", "/lb/replicas")["replicas"]
+    os.kill(int(first["id"]), signal.SIGKILL)
+    eventually(lambda: "Server-1 has crashed 4 times" in str(list_problems()), "the real crash shows")
+    assert call(lb, "GET")["clicked"] == ["Server-2"]
+
+
+def test_story_suggests_options_only_for_a_real_fault():
+    def find_down_step(hostname):
+        steps = call(lb, "GET")["steps"]
+        return "".join(
+            step["text"] for step in steps if (step["kind"], step["hostname"]) == ("down", hostname)
+        )
+
+    with make_sample("--heartbeat-timeout", "2", "--max-fail-count", "2", "--stop-timeout", "1") as lb:
+        inject(lb, "Server-1", "freeze")
+        eventually(lambda: find_down_step("Server-1"), "the frozen replica is down")
+        assert "--" not in find_down_step("Server-1")
+        assert call(lb, "GET", f"{PATH}/status")["problems"] == []
+
+        eventually(lambda: lb.state()["Server-1"]["state"] == "up", "it is replaced")
+        os.kill(lb.pid("Server-2"), signal.SIGSTOP)
+        eventually(lambda: find_down_step("Server-2"), "the stopped replica is down")
+        assert "--heartbeat-timeout" in find_down_step("Server-2")
 
 
 def test_healing_ends_the_penalty(lb):
@@ -136,7 +192,7 @@ def test_reset_gives_a_first_start():
         inject(lb, "Server-3", "fail")
         call(lb, "POST", sending=True, policy="round-robin", ring="classic")
         lb.wait_for(LogCode.REPLICA_EJECTED)
-        assert ["Server-3" in wait and "300 s" in wait for wait in call(lb, "GET")["waits"]] == [True]
+        assert ["Server-3" in wait for wait in call(lb, "GET")["waits"]] == [True]
         call(lb, "POST", "/lb/pause", seconds=300)
 
         call(lb, "DELETE")
@@ -148,6 +204,7 @@ def test_reset_gives_a_first_start():
 
 
 def test_experiment_counts_what_the_metrics_count(lb):
+    assert "ring classic" in call(lb, "GET")["next_run"]
     call(lb, "POST", ring="classic", bounded=False)
     call(lb, "POST", EXPERIMENT)
     eventually(lambda: get_run(lb)["state"] == "done", "the run ends")
@@ -157,6 +214,7 @@ def test_experiment_counts_what_the_metrics_count(lb):
     assert counts == count_requests(lb)
     assert counts["Server-1"] > 200
     assert (run["ring"]["name"], run["load_factor"], run["completed"]) == ("classic", 0, 300)
+    assert "ring default" in call(lb, "GET")["next_run"]
 
 
 def test_run_names_the_weights_that_its_policy_uses():
