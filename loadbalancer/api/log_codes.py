@@ -225,6 +225,7 @@ class LogCode(StrEnum):
     STOPPED_FOR_MOVE = "stopped_for_move"
     STOPPING = "stopping"
     STOP_TIMEOUT_EXCEEDED = "stop_timeout_exceeded"
+    POLICY_SLOW = "policy_slow"
     ROUTING_FILE_FAILED = "routing_file_failed"
     STORED_POLICY_FAILED = "stored_policy_failed"
     STORED_RING_FAILED = "stored_ring_failed"

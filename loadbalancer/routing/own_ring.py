@@ -11,13 +11,15 @@ from typing import Any
 
 from loadbalancer.routing import hashing
 from loadbalancer.routing.placement import Probing, linear, quadratic
-from loadbalancer.routing.routing_file import RoutingFile
+from loadbalancer.routing.routing_file import RoutingFile, format_safely
 
 MOST_SLOTS = 2**28
 """Maximum value of `SLOTS` in a ring file. Each slot takes a few bytes of memory."""
 FUNCTIONS = ("hash_key", "hash_point")
 
 _PROBINGS: dict[str, Probing] = {"linear": linear, "quadratic": quadratic}
+
+_DEFAULT_SIZES = {"SLOTS": 512, "VIRTUAL_SERVERS": 9}
 
 _TEXTBOOK_NAMES = {
     "H": "hash_key",
@@ -41,10 +43,11 @@ class OwnRing(RoutingFile):
 
     def list_ignored_settings(self, namespace: dict[str, Any]) -> tuple[str, ...]:
         """Describe each of the file's variables that looks like a setting but has no effect."""
+        # The file may use a symbol for something else, so the advice is conditional.
         problems = [
-            f"the ring does not read {symbol}; call it {name}"
+            f"{symbol} is no setting of the ring; if it is meant to set {name}, give it that name"
             for symbol, name in _TEXTBOOK_NAMES.items()
-            if symbol in namespace and name not in namespace
+            if symbol in namespace and name not in namespace and not _is_default(name, namespace[symbol])
         ]
         if str(namespace.get("PROBING", "linear")) not in _PROBINGS:
             problems.append('PROBING has an unknown value; set it to "linear" or "quadratic"')
@@ -66,7 +69,7 @@ class OwnRing(RoutingFile):
         if not namespace.keys() & {*FUNCTIONS, "PROBING"}:
             raise self._make_missing_error()
 
-        slots, virtual_servers = namespace.get("SLOTS", 512), namespace.get("VIRTUAL_SERVERS", 9)
+        slots, virtual_servers = (namespace.get(name, size) for name, size in _DEFAULT_SIZES.items())
         if not all(type(number) is int and number > 0 for number in (slots, virtual_servers)):
             raise ValueError(f"{self.path}: SLOTS and VIRTUAL_SERVERS must be positive integers")
         if slots > MOST_SLOTS:
@@ -76,12 +79,12 @@ class OwnRing(RoutingFile):
             description = f"{name}({', '.join(map(str, numbers))})"
             try:
                 value = namespace[name](*numbers)
-            except (Exception, SystemExit) as error:
+            except BaseException as error:
                 raise self.explain_exception(error, description, has_key=has_key) from None
             try:
                 return operator.index(value)  # This also accepts NumPy integers.
             except TypeError:
-                detail = f"{description} returned {value!r}, which is not an integer"
+                detail = f"{description} returned {format_safely(repr, value)}, which is not an integer"
                 raise self.explain_function(
                     namespace[name], f"{name} must return an integer", detail, has_key=has_key
                 ) from None
@@ -95,6 +98,10 @@ class OwnRing(RoutingFile):
             key if "hash_key" in namespace else hashing.classic_key,
             (lambda i, j: call("hash_point", i, j)) if "hash_point" in namespace else hashing.classic_point,
         )
+
+
+def _is_default(setting: str, value: object) -> bool:
+    return type(value) is int and value == _DEFAULT_SIZES.get(setting)
 
 
 def get_probing(namespace: dict[str, Any]) -> Probing:

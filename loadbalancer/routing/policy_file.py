@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import NoReturn
 
 from loadbalancer.routing.keys import RandomKey
-from loadbalancer.routing.routing_file import RoutingFile, RoutingFileError
+from loadbalancer.routing.routing_file import RoutingFile, RoutingFileError, format_safely
 from loadbalancer.routing.steering import Steering
 from loadbalancer.routing.upstream import Upstream
 
@@ -82,7 +82,7 @@ class PolicyFile(RoutingFile):
 
         try:
             inspect.signature(function).bind("", [])
-        except TypeError:
+        except (TypeError, ValueError):
             raise self.explain_function(function, "pick must take two arguments, key and replicas") from None
         return function
 
@@ -163,7 +163,7 @@ class FilePolicy:
         self._compared.clear()
         try:
             result = self._function(str(key), [self._views[upstream] for upstream in available])
-        except (Exception, SystemExit) as error:
+        except BaseException as error:
             raise self._file.explain_exception(error, has_key=True) from None
 
         chosen = self._by_hostname.get(result.hostname) if isinstance(result, ReplicaView) else None
@@ -183,5 +183,5 @@ class FilePolicy:
 
         rule = "pick must return one of the replicas that it was given"
         problem = f"{rule}, but returned a value of type {type(result).__name__}"
-        detail = f"{rule}, but returned {result!r}"
+        detail = f"{rule}, but returned {format_safely(repr, result)}"
         return self._file.explain_function(self._function, problem, detail, has_key=True)

@@ -4,14 +4,27 @@ The settings store the file's source. All proxy processes therefore run the same
 rollback does not need the file.
 """
 
+import itertools
+import sys
 import traceback
 import zlib
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import PurePath
-from types import CodeType
+from types import CodeType, ModuleType
 from typing import Any
 
 MAX_DETAIL_LENGTH = 300
+
+_module_numbers = itertools.count(1)
+
+
+def format_safely(convert: Callable[[object], str], value: object) -> str:
+    """Apply `str` or `repr` to an object of a routing file, whose own method for that may fail too."""
+    try:
+        return convert(value)
+    except BaseException:
+        return f"<unprintable {type(value).__name__}>"
 
 
 class RoutingFileError(ValueError):
@@ -60,7 +73,7 @@ class RoutingFile:
     def compile(self) -> CodeType:
         """Compile the source, or raise `RoutingFileError`."""
         try:
-            return compile(self.source, self.path, "exec")
+            return compile(self.source, self.path, "exec", dont_inherit=True)
         except SyntaxError as error:
             problem = type(error).__name__
             raise RoutingFileError(self, error.lineno, problem, f"{problem}: {error.msg}") from None
@@ -68,14 +81,22 @@ class RoutingFile:
             raise self.explain_exception(error) from None
 
     def run(self) -> dict[str, Any]:
-        """Run the source and return its global variables, or raise `RoutingFileError`."""
+        """Run the source as a new module and return its global variables, or raise `RoutingFileError`."""
         code = self.compile()
-        namespace: dict[str, Any] = {"__name__": __name__, "__file__": self.path}
+
+        # `dataclasses`, `typing` and `pickle` look a class's module up by its name. The number keeps each run
+        # apart from the others, and a file such as `random.py` from replacing an installed module.
+        stem = PurePath(self.path).stem.replace(".", "_")
+        module = ModuleType(f"{stem}-{next(_module_numbers)}")
+        module.__file__ = self.path
+        sys.modules[module.__name__] = module
+
         try:
-            exec(code, namespace)  # noqa: S102 - the user asks for it
-        except (Exception, SystemExit) as error:
+            exec(code, vars(module))  # noqa: S102 - the user asks for it
+        except BaseException as error:
+            sys.modules.pop(module.__name__, None)
             raise self.explain_exception(error) from None
-        return namespace
+        return vars(module)
 
     def explain_exception(
         self, error: BaseException, call: str = "", *, has_key: bool = False
@@ -90,13 +111,13 @@ class RoutingFile:
         lines = [line for frame, line in frames if frame.f_code.co_filename == self.path]
 
         problem = type(error).__name__
-        detail = ": ".join(filter(None, (call, problem, str(error))))
+        detail = ": ".join(filter(None, (call, problem, format_safely(str, error))))
         return RoutingFileError(self, lines[-1] if lines else None, problem, detail, has_key=has_key)
 
     def explain_function(
         self, function: object, problem: str, detail: str = "", *, has_key: bool = False
     ) -> RoutingFileError:
         """Return the error for a mistake that has no traceback, with the line that defines the function."""
-        code = getattr(function, "__code__", None)
+        code = getattr(getattr(function, "__wrapped__", function), "__code__", None)
         line = code.co_firstlineno if code and code.co_filename == self.path else None
         return RoutingFileError(self, line, problem, detail or problem, has_key=has_key)

@@ -3,6 +3,7 @@
 The modules, in reading order:
 
 - `shutdown`: signal handling and graceful shutdown deadlines.
+- `leftover_threads`: keeps a user's thread from blocking the exit.
 - `subscribers`: delivers an event to handlers that come and go.
 - `tasks`: supervised background tasks, whose failures cannot go unnoticed.
 - `fifo_lock`: a read/write lock that is granted in order of arrival.

@@ -4,6 +4,7 @@ The modules, in reading order:
 
 - `route_table`: matches a request's host and path to a service.
 - `registry`: the services of this process, with their snapshots and metrics.
+- `slow_policy`: names a slow policy file in the log.
 - `accounting`: updates the request metrics.
 - `request_recorder`: builds the records for the access log and traces.
 - `telemetry_setup`: starts and stops the access log and the trace exporter.

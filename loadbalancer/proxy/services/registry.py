@@ -20,7 +20,9 @@ from loadbalancer.proxy.middleware.chain import build_middleware_chain
 from loadbalancer.proxy.services.accounting import HttpVersionAccounting, RequestAccounting
 from loadbalancer.proxy.services.request_recorder import RequestRecorder
 from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable, ServiceRoute
+from loadbalancer.proxy.services.slow_policy import TimedPolicyFile
 from loadbalancer.proxy.static.site_loader import SiteLoader
+from loadbalancer.routing.policy_file import PolicyFile
 from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher, SnapshotSwitch
@@ -36,8 +38,12 @@ def make_snapshot_factory(
     """Return a function that builds a routing snapshot from a list of upstreams, using the service's load
     balancing options.
     """
+    policy = settings.policy
+    if isinstance(policy, PolicyFile):
+        policy = TimedPolicyFile(policy.path, policy.source)
+
     return snapshot_maker(
-        settings.policy,
+        policy,
         settings.ring,
         settings.load_factor,
         rng,

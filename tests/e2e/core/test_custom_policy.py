@@ -24,12 +24,17 @@ def test_mistake_edit_and_rollback(tmp_path):
         def reaches(hostname):
             return hostname in lb.call("GET", "/home?k=1").body.decode()
 
+        # The test calls have warned already, but that does not keep `apply` from working.
+        (warning,) = lb.call("GET", "/lb/status").json["message"]["problems"]
+        assert "my.py, line 2: ValueError" in str(warning)
+        assert "rejected" not in str(warning)
+
         lb.expect_error(LogCode.ROUTING_FILE_FAILED)
         for key in "abcdef":
             response = lb.call("GET", f"/home?k=hush-{key}")
             assert (response.status, response.error_code) == (500, ErrorCode.ROUTING_FILE_FAILED)
         lb.wait_for(LogCode.ROUTING_FILE_FAILED)
-        assert "my.py, line 2: ValueError" in run("status", "--json").stdout
+        assert "routing has failed in my.py, line 2: ValueError" in run("status", "--json").stdout
         assert "HUSH" not in run("status", "--json").stdout + str(lb.records)
 
         file.write_text("def pick(")
@@ -45,6 +50,26 @@ def test_mistake_edit_and_rollback(tmp_path):
         assert run("rollback").returncode == 0
         eventually(lambda: reaches("Server-2"), "the first policy is back")
         assert len(lb.logged(LogCode.ROUTING_FILE_FAILED)) == 1
+
+
+def test_slow_policy_with_a_thread_is_named_and_does_not_block_the_exit(tmp_path):
+    file = tmp_path / "my.py"
+    file.write_text(
+        "import threading, time\n"
+        "threading.Thread(target=time.sleep, args=[3600], daemon=False).start()\n"
+        "def pick(key, replicas):\n"
+        "    time.sleep(0.2)\n"
+        "    return replicas[0]\n"
+    )
+
+    lb = LoadBalancer("--policy", str(file), "--command", replica_command("plain"), replicas=1)
+    lb.wrap("env")  # A forked process would not end as the real program does.
+    with lb:
+        assert [lb.call("GET", "/home").status for _ in range(3)] == [200] * 3
+        assert lb.stop() == 0
+
+    (record,) = lb.logged(LogCode.POLICY_SLOW)
+    assert "my.py" in record["reason"]
 
 
 async def test_measurement_names_the_line_that_fails(tmp_path):

@@ -73,6 +73,14 @@ def test_warns_about_names_that_the_ring_ignores(mine: Path) -> None:
     assert "SLOTS" in loadbalancer("ring", "--hash", str(mine)).stderr
 
 
+def test_own_constant_needs_no_attention(mine: Path) -> None:
+    mine.write_text("M, K = 512, 57\ndef hash_point(i, j): return (101 * i + K * j) % M")
+    with LoadBalancer("--ring", str(mine), replicas=1) as lb:
+        lb.wait_for(LogCode.READY)
+        assert [record["level"] for record in lb.logged(LogCode.CONFIG_WARNING)] == ["info"]
+        assert lb.call("GET", "/lb/status").json["message"]["problems"] == []
+
+
 def test_applied_options_cannot_carry_code() -> None:
     with pytest.raises(SettingsError, match=r"ring.*my\.py") as raised:
         load_configuration({}, None, {}, table={"ring": {"path": "my.py", "source": CUSTOM_RING_SOURCE}})
