@@ -60,7 +60,8 @@ services:
       - KILL # lets an init process forward signals to that user
 
   # Compose only builds this image; the load balancer starts the containers. Those of `--scale server=N` get no
-  # requests, so use /add or LB_REPLICAS instead.
+  # requests, so use /add or LB_REPLICAS instead. The replicas are labeled with this service's name, so that
+  # `down --remove-orphans` finds them after the load balancer was killed.
   server:
     image: loadbalancer-server:${LOADBALANCER_TAG:-${COMPOSE_PROJECT_NAME}}
     pull_policy: never

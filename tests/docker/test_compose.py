@@ -16,7 +16,7 @@ from loadbalancer.backends.docker.containers.log_limits import DEFAULT_LOG_LIMIT
 from tests.support.docker.engine import ROOT, list_containers
 from tests.support.docker.project import ComposeProject
 from tests.support.harness import eventually
-from tests.support.readme import check_benchmark, find_benchmark_options, run_console_examples
+from tests.support.readme import check_benchmark, find_benchmark_options, find_commands, run_console_examples
 
 pytestmark = pytest.mark.usefixtures("images")
 
@@ -79,10 +79,30 @@ def test_each_variant_has_its_own_state() -> None:
             remove_fleet_state(f"{project.name}-coursework")
 
 
+@pytest.mark.parametrize("kills_replicas", [True, False], ids=["second-ctrl-c", "load-balancer-killed"])
+def test_readme_command_cleans_up_after_a_forced_stop(kills_replicas: bool) -> None:
+    _, down = find_commands("docker compose up --build")
+
+    with ComposeProject() as project:
+        project.wait_until_up(*NAMES)
+        kill = ("kill",) if kills_replicas else ("kill", "lb")
+
+        project.run(*kill)
+        assert "orphan" not in project.run("up", "--detach", includes_stderr=True)
+        project.wait_until_up(*NAMES)
+
+        project.run(*kill)
+        assert list_containers(project.fleet)
+        project.run(*down.split()[2:])
+        assert list_containers(project.fleet) == []
+
+
 def test_serves_with_three_named_containers(project: ComposeProject) -> None:
     assert project.call("GET", "/rep").json["message"] == {"N": 3, "replicas": [*NAMES]}
     assert list_containers(project.name) == [*NAMES]
-    assert project.run("ps", "--all", "--services").split() == ["lb"], "the benchmark has not started"
+    assert project.run("ps", "--all", "--services").split() == ["lb", "server"], (
+        "the benchmark has not started"
+    )
     assert collect_greetings(project) == {f"Hello from Server: {name}" for name in NAMES}
     for name, identifier in project.wait_until_up(*NAMES).items():
         details = json.loads(docker("inspect", name))[0]
@@ -149,7 +169,7 @@ def test_add_and_remove_containers(project: ComposeProject) -> None:
 def test_restart_adopts_live_replicas_and_replaces_dead_one(project: ComposeProject) -> None:
     before = project.wait_until_up(*NAMES)
     docker("kill", f"{project.name}-lb-1", "Server-3")
-    project.run("up", "--detach")
+    assert "orphan" not in project.run("up", "--detach", includes_stderr=True)
     after = project.wait_until_up(*NAMES)
     assert [name for name in NAMES if after[name] != before[name]] == ["Server-3"]
     eventually(lambda: list_containers(project.name) == [*NAMES], "the dead one is gone")

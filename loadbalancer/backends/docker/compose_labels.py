@@ -4,8 +4,8 @@ To replace a container, Compose creates a new one with `LABEL_REPLACE`, stops an
 then renames and starts the new one, which keeps the label. Source: `recreateContainer` in
 pkg/compose/convergence.go, and pkg/api/labels.go, of Compose 2.26 to 2.40.
 
-A replica has Compose labels only if it is a clone of a Compose service. `docker compose up` would remove any
-other as an orphan.
+A replica has Compose labels only if it is a clone of a Compose service, or the sample under the repository's
+Compose file. `docker compose up` would remove any other as an orphan.
 """
 
 from collections.abc import Iterable, Mapping

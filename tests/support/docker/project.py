@@ -30,7 +30,7 @@ class ComposeProject:
         # All projects share the images that were built once, unless a test sets this variable to "".
         self._variables = {"LOADBALANCER_TAG": "latest", **variables}
 
-    def run(self, *args: str, **variables: str) -> str:
+    def run(self, *args: str, includes_stderr: bool = False, **variables: str) -> str:
         """Run a command of Compose, with further variables, and return its output."""
         command = [
             "docker",
@@ -45,7 +45,7 @@ class ComposeProject:
             [*command, *self._file, *args], capture_output=True, text=True, timeout=300, env=environment
         )
         assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+        return done.stdout + done.stderr if includes_stderr else done.stdout
 
     def __enter__(self) -> Self:
         self.run("up", "--detach")

@@ -37,6 +37,7 @@ from loadbalancer.backends.docker.containers.template_config import add_binds, b
 from loadbalancer.backends.docker.containers.ulimits import raise_open_files
 from loadbalancer.backends.docker.engine_types import ContainerDetails, ContainerRequest
 from loadbalancer.backends.docker.images.resolver import describe_removed_image, read_image_config
+from loadbalancer.backends.docker.images.sample import build_sample_labels
 from loadbalancer.backends.docker.network import ReplicaNetworks
 from loadbalancer.backends.docker.streams.job_streams import ContainerStreams, configure_attachment
 from loadbalancer.backends.docker.volumes.anonymous import LABEL_SEEDED_MOUNTS, AnonymousVolumes
@@ -218,6 +219,9 @@ class ContainerFactory:
             config["Labels"] |= build_compose_labels(
                 own_labels, identity.number, version.spec.compose_service
             )
+        elif not identity.is_job and self.own_details is not None:
+            own_labels = get_labels(self.own_details)
+            config["Labels"] |= build_sample_labels(own_labels, version.spec, identity.number)
 
         binds = await self.volumes.resolve_binds(version.spec)
         seeded = await self.seeder.list_seeded_volumes(version) if self.seeder else []
