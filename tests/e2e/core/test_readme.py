@@ -28,6 +28,7 @@ from tests.support.readme import (
 )
 
 GETTING_STARTED_PAGE = "docs/getting-started.md"
+POLICY_PAGE = "docs/learning/custom-policy.md"
 SAMPLES_PAGE = "docs/learning/sample-services.md"
 
 
@@ -99,15 +100,28 @@ def deploy_and_roll_back(shop: Path, port: int) -> None:
     table = find_examples("toml", GETTING_STARTED_PAGE)[-1]
     shop.mkdir()
     (shop / "lb.toml").write_text(table)
-    (shop / "index.html").write_text("Version 1\n")
+    create_page, *commands = find_commands('echo "Version 1"', GETTING_STARTED_PAGE)
+    run_in_shell(create_page, port, shop)
     pages = []
-    for command in find_commands("loadbalancer up  ", GETTING_STARTED_PAGE):
+    for command in commands:
         run_in_shell(command, port, shop)
         pages.append(request(port, "GET", "/").body)
     assert pages == [b"Version 1\n", b"Version 1\n", b"Version 2\n", b"Version 1\n"]
     assert request(port, "GET", "/lb.toml").status == 404
     assert "shop-worker-1" in run_in_shell("loadbalancer status", port, shop)
     assert "cleaning up" in run_in_shell("loadbalancer cron run nightly", port, shop)
+
+
+def follow_policy_tutorial(checkout: Checkout) -> None:
+    """Run the tutorial's first steps, whatever has run before them."""
+    (checkout.folder / "my.py").write_text(find_examples("python", POLICY_PAGE)[0])
+    (checkout.folder / "server.toml").write_text(find_examples("toml", POLICY_PAGE)[0])
+    (start,) = find_commands("make run", POLICY_PAGE)
+    _, *commands = find_commands(". .venv/bin/activate", POLICY_PAGE)
+
+    with checkout.serve(start, replicas=3):
+        output = run_in_shell("\n".join(["set -e", *commands]), checkout.port, checkout.folder)
+    assert set(re.findall(r"Hello from Server: Server-(\d)", output)) == {"1", "2", "3", "4"}
 
 
 def run_sample_example(example: str, port: int) -> None:
@@ -149,6 +163,7 @@ def test_examples_work_in_order(tmp_path: Path) -> None:
     port = checkout.port
     with checkout.serve("make run", replicas=3):
         run_console_examples("curl", port)
+        assert all(request(port, "GET", path).body.endswith(b"}\n") for path in ("/rep", "/add"))
         assert request(port, "GET", "/lb/").status == 200
         kill_and_compare_log(checkout)
 
@@ -160,6 +175,9 @@ def test_examples_work_in_order(tmp_path: Path) -> None:
 
     with checkout.serve("loadbalancer serve --empty", replicas=0):
         deploy_and_roll_back(tmp_path / "shop", port)
+
+    for _ in range(2):
+        follow_policy_tutorial(checkout)
 
     commands = find_examples("sh", SAMPLES_PAGE)[0].splitlines()
 

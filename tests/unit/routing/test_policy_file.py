@@ -15,6 +15,7 @@ from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.routing_file import RoutingFileError
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
+from tests.support.readme import find_examples
 
 MANUAL = Path(__file__).parents[3] / "docs/learning"
 EXAMPLES = dict(
@@ -88,6 +89,10 @@ def test_key_keeps_one_replica_during_a_slow_start():
     [
         ("{}[key]", 2),
         ("__import__('sys').exit()", 2),
+        ("(_ for _ in ()).throw(KeyboardInterrupt)", 2),
+        ("(_ for _ in ()).throw(__import__('asyncio').CancelledError)", 2),
+        ("(_ for _ in ()).throw(type('Odd', (Exception,), {'__str__': lambda _: 1 / 0}))", 2),
+        ("type('Odd', (), {'__repr__': lambda _: 1 / 0})()", 1),
         ("setattr(replicas[0], 'weight', 9)", 2),
         ("int(key.removeprefix('Bearer '))", 2),
         ("getattr(replicas[0], key)", 2),
@@ -129,6 +134,7 @@ def test_stateful_example_moves_a_key_whose_replica_is_missing():
         ("\ndef pick(key, replicas)\n", "line 2: SyntaxError"),
         ("import pickle\n1 / 0", "must define"),  # Another program must not be run.
         ("pick = 3", "must define"),
+        ("pick = 3\nraise BaseException('stop')", "line 2: BaseException: stop"),
         ("def pick(replicas): pass", "two arguments"),
         ("async " + define("replicas[0]"), "async"),
         (define("replica"), "line 2: NameError"),
@@ -140,6 +146,51 @@ def test_invalid_file_is_refused(tmp_path, source, reason):
     (tmp_path / "my.py").write_text(source)
     with pytest.raises(SettingsError, match=f"--policy.*{reason}"):
         load_configuration({"policy": str(tmp_path / "my.py")}, None, {})
+
+
+ORDINARY_MODULE = """\
+from __future__ import annotations
+import pickle, random
+from dataclasses import dataclass
+from typing import ClassVar
+
+@dataclass
+class Visits:
+    seen: ClassVar[dict] = {}
+
+def pick(key, replicas):
+    assert pickle.loads(pickle.dumps(Visits())) == Visits()
+    return random.choice(replicas[:1])
+
+if __name__ == "__main__":
+    raise SystemExit
+"""
+
+
+@pytest.mark.parametrize("name", ["my.py", "MY.PY", "random.py", "my policy.v2.py"])
+def test_file_is_an_ordinary_module(tmp_path, name):
+    (tmp_path / name).write_text(ORDINARY_MODULE)
+    configuration = load_configuration({"policy": str(tmp_path / name)}, None, {})
+    assert configuration.warnings == ()
+
+    # A later run of the same file must not take the module away from the one that serves.
+    serving = configuration.settings.policy.load()
+    configuration.settings.policy.load()
+    assert serving("a", [1, 2]) == 1
+
+
+def test_loading_again_does_not_run_the_file_again(tmp_path, capsys):
+    (tmp_path / "my.py").write_text("print('run')\n" + define("replicas[0]"))
+    for _ in range(3):
+        load_configuration({"policy": str(tmp_path / "my.py")}, None, {})
+    assert capsys.readouterr().out == "run\n"
+
+
+def test_policy_that_fails_some_test_calls_gets_a_warning(tmp_path):
+    (tmp_path / "my.py").write_text(define("replicas[int(key) % len(replicas)]"))
+    (warning,) = load_configuration({"policy": str(tmp_path / "my.py")}, None, {}).warnings
+    assert "my.py, line 2: ValueError" in warning.message
+    assert not warning.is_rejected
 
 
 def test_applied_options_cannot_carry_code():
@@ -157,10 +208,26 @@ def test_examples_move_the_keys_that_the_manual_says(name, share, targets):
     assert set(moved) == targets
 
 
-@pytest.mark.parametrize(("numbers", "picks"), [((1, 2, 3), [1, 2]), ((1,), [1, 1]), ((3,), [3, 3])])
-def test_tenant_example_works_with_any_replicas(numbers, picks):
+@pytest.mark.parametrize(
+    ("numbers", "own", "shared"), [((1, 2, 3), 1, {2, 3}), ((1,), 1, {1}), ((3,), 3, {3})]
+)
+def test_tenant_example_works_with_any_replicas(numbers, own, shared):
     snapshot = build_snapshot(EXAMPLES["tenant"], numbers)
-    assert [snapshot.pick(key).number for key in ("acme", "ada")] == picks
+    assert snapshot.pick("acme").number == own
+    assert {snapshot.pick(key).number for key in KEYS} == shared
+
+
+def test_stateful_example_spreads_the_users_of_an_idle_service():
+    snapshot = build_snapshot(EXAMPLES["stateful"])
+    picks = [snapshot.pick(key).number for key in KEYS[:3] * 2]
+    assert sorted(picks[:3]) == [1, 2, 3]
+    assert picks[3:] == picks[:3]
+
+
+def test_readme_example_sends_its_users_where_it_says():
+    (source,) = find_examples("python")
+    snapshot = build_snapshot(source)
+    assert [snapshot.pick(key).hostname for key in ("alice", "bob")] == ["Server-1", "Server-2"]
 
 
 def test_ring_example_runs(capsys):
