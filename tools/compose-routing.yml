@@ -1,4 +1,4 @@
-# Lets LB_POLICY and LB_RING name a Python file in the clone, or in the directory LOADBALANCER_ROUTING_DIR:
+# Lets LB_POLICY, LB_RING and LB_CONFIG name a file in the clone, or in the directory LOADBALANCER_ROUTING_DIR:
 #   LB_POLICY=my.py docker compose -f docker-compose.yml -f tools/compose-routing.yml up
 services:
   lb:
@@ -7,4 +7,5 @@ services:
       - ${LOADBALANCER_ROUTING_DIR:-.}:/routing:ro
     working_dir: /routing
     environment:
+      LB_CONFIG:
       PYTHONSAFEPATH: "1" # Proxy processes must import the image's code, and not the clone's.
