@@ -67,15 +67,21 @@ export function showExperiment(settings, ring) {
 
   // A ring that no run has used yet appears as soon as it is chosen.
   const isNew = ring?.ring && ring.replicas.length && !runs.some((run) => run.ring?.name === ring.ring);
-  const preview = settings.has_ring && isNew && runs.length < MAX_CARDS && runs.at(-1)?.state !== "running" ? ring : null;
+  const preview =
+    settings.has_ring && isNew && runs.length < MAX_CARDS && runs.at(-1)?.state !== "running" ? ring : null;
 
   const encoded = JSON.stringify([runs, preview, policy]);
   if (encoded === shownCards) return;
   shownCards = encoded;
 
   const cards = runs.map(renderRun);
-  if (preview) cards.push(renderPreview(`${preview.ring} ring`, renderRing(preview, preview.replicas)));
-  else if (!runs.length && !settings.has_ring) cards.push(renderPreview(policy, renderNoRing()));
+  if (preview) {
+    // The response also has a key, whose marker belongs to the panel of the ring.
+    const { arcs, slots, virtual_servers } = preview;
+    cards.push(renderPreview(`${preview.ring} ring`, renderRing({ arcs, slots, virtual_servers }, preview.replicas)));
+  } else if (!runs.length && !settings.has_ring) {
+    cards.push(renderPreview(policy, renderNoRing()));
+  }
   setChildren(document.getElementById("runs"), cards);
 }
 
@@ -146,7 +152,7 @@ function describeOutcome({ state, completed, failed, has_rotation_changed: hasCh
 function renderRing(ring, allReplicas) {
   const replicas = allReplicas.filter((replica) => replica.share !== null);
   const draw = ring.arcs.length ? drawArcs : drawShares;
-  return element("figure", {}, draw({ ...ring, replicas, key: null }), element("figcaption", { text: explain(ring, replicas) }));
+  return element("figure", {}, draw({ ...ring, replicas }), element("figcaption", { text: explain(ring, replicas) }));
 }
 
 /**
