@@ -109,7 +109,7 @@ class HandshakeQueue:
         try:
             outcome = await handshake.result
         except asyncio.CancelledError:
-            self._abandon(handshake)
+            self._withdraw(handshake)
             raise
 
         if isinstance(outcome, OSError):
@@ -175,7 +175,7 @@ class HandshakeQueue:
         if self._waiting:
             self._on_progress()
 
-    def _abandon(self, handshake: _Handshake) -> None:
+    def _withdraw(self, handshake: _Handshake) -> None:
         self._waiting.pop(handshake, None)
 
         result = handshake.result

@@ -1,5 +1,5 @@
 """Request handling that is independent of the HTTP version. Each request is handled by a generator that
-socket callbacks resume.
+socket callbacks resume, as `handler` explains.
 
 The modules, in reading order:
 
@@ -7,8 +7,8 @@ The modules, in reading order:
 - `access`: runs the request middleware, and checks a waiting request against new access controls.
 - `uploads`: buffers a request body, and forwards the rest of one after an early response.
 - `abandoned_upload`: delivers a buffered request body after its client has left.
-- `attempt`: sends the request to one upstream, and decides whether another attempt follows.
-- `attempt_state`: one attempt's upstream and hedge.
+- `forwarding`: sends the request to one upstream, and decides whether another attempt follows.
+- `attempt`: a request on one replica. It counts each response or error, such as a 500, for that replica.
 - `hedge`: the copy of a slow read on a second replica.
 - `overtaken_request`: awaits a request that has lost to its hedge, to tell a slow replica from a stuck one.
 - `outcomes`: the table of what the end of a request means for its replica.

@@ -1,6 +1,6 @@
 """Delivers the rest of a complete request body whose client has left.
 
-A client may send a whole upload and close without waiting for the response. If the replica is busy, most of
+A client may send a whole upload and close without waiting for the response. If the replica is slow, most of
 that body is still in the spool. Ending the exchange at that moment would give the application a part of a
 request that was sent in full.
 
@@ -18,7 +18,7 @@ from loadbalancer.proxy.core.session import DownstreamSession, forward_spooled
 from loadbalancer.proxy.message.raw_head import Header
 from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.proxy.transport.spool import Spool
-from loadbalancer.proxy.upstream.channel import HandlerRunner, HandlerSteps, UpstreamChannel
+from loadbalancer.proxy.upstream.channel import HandlerRunner, HandlerSteps
 from loadbalancer.proxy.upstream.http1 import Http1UpstreamConnection
 from loadbalancer.routing.upstream import Upstream
 
@@ -83,7 +83,7 @@ class _AbandonedUpload(HandlerRunner):
         while self._channel.is_uploading and not forward_spooled(self._spool, self._channel, trailers):
             timer = self._start_timer()
             try:
-                yield
+                yield  # The spool resumes this when more can be sent, and the channel with a response.
             finally:
                 timer.cancel()
 
@@ -96,7 +96,7 @@ class _AbandonedUpload(HandlerRunner):
         timer = self._start_timer()
         try:
             while not self._channel.is_closing:
-                chunk: ResponseChunk | None = yield
+                chunk: ResponseChunk | None = yield  # The channel resumes this with the response.
                 if chunk is not None and (chunk.is_complete or chunk.error is not None):
                     return
         finally:
@@ -118,6 +118,3 @@ class _AbandonedUpload(HandlerRunner):
 
     def on_upstream_backpressure(self) -> None:
         self._spool.notify_soon()
-
-    def pin_connection(self, connection: UpstreamChannel) -> bool:
-        return False

@@ -91,7 +91,7 @@ class FileChannel(UpstreamChannel):
         self._cached_end, self._checked_at = 0, 0.0
         """The end of the range that was last found in the page cache, and the time of that lookup."""
 
-        self._is_busy = self._is_paused = self._is_closed = False
+        self._is_reading = self._is_paused = self._is_closed = False
 
     @property
     def is_closing(self) -> bool:
@@ -116,7 +116,7 @@ class FileChannel(UpstreamChannel):
 
     def abort(self) -> None:
         self._is_closed = True
-        if not self._is_busy:
+        if not self._is_reading:
             self._close_socket()
 
     def release(self) -> None:
@@ -129,7 +129,7 @@ class FileChannel(UpstreamChannel):
         """Do nothing, because a file is never a tunnel."""
 
     def _continue(self) -> None:
-        if self._is_busy or self._is_paused or self._is_closed:
+        if self._is_reading or self._is_paused or self._is_closed:
             return
         if self._socket < 0 and self.may_bypass_handler and self._supports_sendfile:
             self._duplicate_socket()
@@ -174,7 +174,7 @@ class FileChannel(UpstreamChannel):
         if (descriptor := self._find_cached(size)) >= 0:
             with suppress(OSError):
                 if len(block := os.pread(descriptor, size, self._offset)) == size:
-                    self._is_busy = True  # Other connections get a turn before the next block.
+                    self._is_reading = True  # Other connections get a turn before the next block.
                     self._loop.call_soon(self._on_done, self._on_read, block)
                     return
         self._run(self._on_read, _read_block, size)
@@ -214,11 +214,11 @@ class FileChannel(UpstreamChannel):
             with suppress(RuntimeError):  # The event loop has been closed.
                 self._loop.call_soon_threadsafe(self._on_done, callback, result)
 
-        self._is_busy = True
+        self._is_reading = True
         disk_threads.submit(work)
 
     def _on_done(self, callback: Callable[[Any], None], result: object) -> None:
-        self._is_busy = False
+        self._is_reading = False
         if self._is_closed:
             self.abort()
         elif isinstance(result, ConnectionError | TimeoutError) and self._socket >= 0:

@@ -13,6 +13,7 @@ from collections.abc import Callable
 
 from loadbalancer.errors import LoadBalancerError, UpstreamError, UpstreamOvertakenError
 from loadbalancer.proxy.core.session import DownstreamSession
+from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.proxy.services.route_table import ProxiedService
 from loadbalancer.proxy.upstream.channel import HandlerRunner, UpstreamChannel
@@ -21,10 +22,17 @@ from loadbalancer.routing.upstream import Upstream
 
 class Hedge(HandlerRunner):
     """The copy of a session's request on `upstream`. It counts as in flight there from `send` until `cancel`
-    or `hand_over`.
+    or `hand_over`. If it fails, it reports to `record_result`, which is the method of its `Attempt`.
     """
 
-    def __init__(self, session: DownstreamSession, service: ProxiedService, upstream: Upstream) -> None:
+    def __init__(
+        self,
+        session: DownstreamSession,
+        service: ProxiedService,
+        retry_state: RetryState,
+        upstream: Upstream,
+        record_result: Callable[[Upstream, int | UpstreamError, float], object],
+    ) -> None:
         super().__init__()
         self.upstream = upstream
         self.started_at = service.accounting.clock()
@@ -35,6 +43,8 @@ class Hedge(HandlerRunner):
 
         self._session = session
         self._service = service
+        self._retry_state = retry_state
+        self._record_result = record_result
         self._task: asyncio.Task[None] | None = None
 
     def send(self, write_request: Callable[["Hedge", UpstreamChannel], None]) -> None:
@@ -91,33 +101,21 @@ class Hedge(HandlerRunner):
             self._session.fail(UpstreamOvertakenError(f"{self.upstream.hostname} has responded first"))
         elif value.head is not None:
             seconds = self._service.accounting.clock() - self.started_at
-            self._session.record_result(self.upstream, value.head.info.status, seconds)
+            self._record_result(self.upstream, value.head.info.status, seconds)
             self.cancel()
 
     def _may_win(self, status: int) -> bool:
         # A replica that does not know the client's session gives a 4xx, or redirects to the login page.
-        retry_state = self._session.retry_state
-        if retry_state is not None and self._session.dispatcher.has_affinity(retry_state):
+        if self._session.dispatcher.has_affinity(self._retry_state):
             return 200 <= status < 300 or status == 304
         return 200 <= status < 400
 
     def fail(self, error: BaseException) -> None:
         if isinstance(error, UpstreamError):
-            self._session.record_result(self.upstream, error)
+            self._record_result(self.upstream, error, 0.0)
         elif not isinstance(error, LoadBalancerError):
             self._session.context.log_internal_error(error)
         self.cancel()
-
-    @property
-    def is_retryable(self) -> bool:
-        return True
-
-    def on_upstream_backpressure(self) -> None:
-        """Do nothing, because the request has no body."""
-
-    def pin_connection(self, connection: UpstreamChannel) -> bool:
-        del connection
-        return False
 
     # `Held`, through which health checks see the request
 

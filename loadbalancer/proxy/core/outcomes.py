@@ -1,5 +1,5 @@
 """What the end of a request means for its replica. First attempts, retries, hedges and gRPC calls all use the
-table in this module.
+table in this module, through `Attempt.record_result`.
 
 An outcome can have four effects:
 
@@ -83,13 +83,16 @@ TIMED_OUT: Final = Outcome(PenaltyCause.UNANSWERED, failure=True, unanswered=Tru
 """No response has begun within `response-timeout`."""
 
 ABANDONED: Final = Outcome(PenaltyCause.UNANSWERED, unanswered=True, overdue=True)
-"""The client has left after a second or more, or the request has lost to its hedge."""
+"""The client has left after a second or more."""
 
 CANCELLED: Final = Outcome(PenaltyCause.UNANSWERED, unanswered=True)
 """The client has left sooner, as a search box does with each key press."""
 
 POLL_CLOSED: Final = Outcome(unanswered=True, overdue=True)
 """The client has left a request that was no load even while it was open (`routing.background`)."""
+
+LOST: Final = Outcome(PenaltyCause.UNANSWERED, unanswered=True, overdue=True)
+"""The request has lost to its hedge."""
 
 LOST_WHILE_SLOW: Final = Outcome(PenaltyCause.UNANSWERED)
 """The request has lost to its hedge, on a replica that is known to be merely slow."""
@@ -153,7 +156,7 @@ def classify(
     if isinstance(result, UpstreamOvertakenError):
         if is_on_probation:
             return LOST_ON_PROBATION
-        return LOST_WHILE_SLOW if is_merely_slow else ABANDONED
+        return LOST_WHILE_SLOW if is_merely_slow else LOST
 
     return _classify_error(result, has_failed_before, is_responding)
 

@@ -13,14 +13,15 @@ from loadbalancer.proxy.upstream.channel import HandlerRunner, UpstreamChannel
 from loadbalancer.routing.upstream import Upstream
 
 
-def watch_overtaken(session: DownstreamSession, upstream: Upstream) -> None:
-    """Take the channel from a session and await its response, unless another request is being watched."""
+def watch_overtaken(session: DownstreamSession, upstream: Upstream, key: int, is_owner: bool) -> None:
+    """Take the channel from a session and await its response, unless another request is being watched.
+    `key` and `is_owner` are passed to `record`.
+    """
     channel = session.channel
     if channel is None or upstream.work.is_watched:
         return
 
     session.channel = None
-    key, is_owner = session.describe_key(upstream)
     _OvertakenRequest(channel, upstream, key, is_owner).watch(session.limits.response_timeout)
 
 
@@ -75,14 +76,3 @@ class _OvertakenRequest(HandlerRunner):
         self._channel.abort()
         self._upstream.work.is_watched = False
         self._upstream.work.is_merely_slow = has_succeeded
-
-    @property
-    def is_retryable(self) -> bool:
-        return True
-
-    def on_upstream_backpressure(self) -> None:
-        """Do nothing, because the request has no body."""
-
-    def pin_connection(self, connection: UpstreamChannel) -> bool:
-        del connection
-        return False

@@ -1,17 +1,15 @@
 """Decides whether a response that arrives bit by bit counts as load on its replica.
 
 A subscription may stay open for hours, and costs its replica nearly nothing. A stream of generated text keeps
-a language model busy until it ends. The two look alike, so this is a guess, which only steers requests: a
+a language model at work until it ends. The two look alike, so this is a guess, which only steers requests: a
 client asks for work with a POST, and work produces data without long pauses.
 """
 
 import asyncio
 from typing import Final
 
-from loadbalancer.proxy.core.session import DownstreamSession
+from loadbalancer.proxy.core.attempt import Attempt
 from loadbalancer.proxy.message.response import UNKNOWN_LENGTH, ResponseHead
-from loadbalancer.proxy.services.request_recorder import RequestStats
-from loadbalancer.routing.upstream import Upstream
 
 CHECK_INTERVAL_SECONDS: Final = 1.0
 
@@ -27,19 +25,19 @@ every other request would go to a replica that has just been added.
 class StreamLoad:
     """Counts a stream as load until it looks like a subscription. The owner must `stop` it."""
 
-    def __init__(self, session: DownstreamSession, upstream: Upstream, stats: RequestStats) -> None:
-        self._session = session
-        self._upstream = upstream
-        self._stats = stats
+    def __init__(self, attempt: Attempt) -> None:
+        self._attempt = attempt
+        self._upstream = attempt.upstream
+        self._stats = attempt.stats
         self._age = 0.0
         self._silence = 0.0
 
-        upstream.work.active_streams.add(session)
+        self._upstream.work.active_streams.add(attempt)
         self._timer = self._schedule_check()
 
     def stop(self) -> None:
         self._timer.cancel()
-        self._upstream.work.active_streams.discard(self._session)
+        self._upstream.work.active_streams.discard(self._attempt)
 
     def _schedule_check(self) -> asyncio.TimerHandle:
         loop = asyncio.get_running_loop()
@@ -56,26 +54,26 @@ class StreamLoad:
 
         # A response that is still held may be a slow download. `routing.background` decides about those.
         self.stop()
-        if self._session not in self._upstream.work.held:
-            self._upstream.add_background(self._session, self._session.stream_sent_at)
+        if self._attempt not in self._upstream.work.held:
+            self._upstream.add_background(self._attempt, self._attempt.stream_sent_at)
 
 
-def start_stream(
-    session: DownstreamSession, upstream: Upstream, head: ResponseHead, stats: RequestStats
-) -> StreamLoad | None:
+def start_stream(attempt: Attempt, head: ResponseHead) -> StreamLoad | None:
     """Account for a response that has begun. Return the object that counts it as load, if it may be work."""
+    session, upstream = attempt.session, attempt.upstream
+
     # A tunnel, an event stream or a gRPC stream may be idle for hours. It must not pass for the replica's
     # oldest request, which is taken to be the one that blocks a busy replica.
     is_tunnel = head.info.status == 101
     is_open_ended = is_tunnel or session.is_streaming or session.grpc_call is not None
     if is_open_ended:
-        session.stream_sent_at = upstream.work.held.pop(session)
+        attempt.stream_sent_at = upstream.work.held.pop(attempt)
 
     has_open_length = is_open_ended or head.length == UNKNOWN_LENGTH
-    if has_open_length and not is_tunnel and session.request.method == b"POST" and session.is_work:
-        upstream.remove_background(session)  # It may have been overtaken while it waited for its turn.
-        return StreamLoad(session, upstream, stats)
+    if has_open_length and not is_tunnel and session.request.method == b"POST" and attempt.is_work:
+        upstream.remove_background(attempt)  # It may have been overtaken while it waited for its turn.
+        return StreamLoad(attempt)
 
     if is_open_ended:
-        upstream.add_background(session, session.stream_sent_at)
+        upstream.add_background(attempt, attempt.stream_sent_at)
     return None

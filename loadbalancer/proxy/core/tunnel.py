@@ -80,6 +80,8 @@ def run_tunnel(
                     session.send_tunnel_data(GOING_AWAY_FRAME)
                 break
 
+            # The channel resumes this with the replica's bytes. An empty chunk comes from `wake`, or from the
+            # session when the client has ended its direction.
             chunk = yield
     finally:
         if upstream is not None:

@@ -164,7 +164,7 @@ class ConcurrencyQueue:
             self._set_timer(deadline)
 
     def leave(self, entry: QueueEntry[Waiter]) -> None:
-        """Remove a request whose wait has ended or has been abandoned."""
+        """Remove a request whose wait has ended, or whose client has left."""
         if entry.item in self._deadlines:  # Compiled, this is faster than `pop`.
             del self._deadlines[entry.item]
         self._queue.remove(entry)

@@ -43,6 +43,10 @@ class RetryState:
     """The mistake of a ring file or a policy file that has ended the request's wait in the queue."""
     held_response: HeldResponse | None = None
     """The response after which a skew retry, a hedge or `--retry-on` may still find a better one."""
+    has_moved = False
+    """Whether the request has already been moved or hedged to a second replica. That happens only once,
+    because a slow request would otherwise block every replica in turn.
+    """
     saw_close = False
     """Whether the request has already been retried because a replica closed the connection after accepting
     it.

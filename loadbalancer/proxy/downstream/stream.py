@@ -80,7 +80,7 @@ class DownstreamStream(DownstreamSession):
             self.deadline = self.context.now + self.context.limits.idle_timeout
             self.apply_backpressure()
             self.announce_return()
-            yield
+            yield  # After `announce_return`, the session resumes this at once.
 
     def receive(self, data: bytes, trailers: list[Header] | None) -> None:
         """Forward request body or tunnel data to the upstream. `trailers` is None unless the client's data

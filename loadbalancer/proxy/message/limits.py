@@ -21,7 +21,7 @@ class CoarseClock:
         self.previous_tick = 0.0
         """The event loop time of the previous clock update. A deadline counts as expired only if it is
         earlier than this time, because deadlines are computed from `now`, which lags while the event loop is
-        busy.
+        under load.
         """
 
 

@@ -66,7 +66,7 @@ class BurstQueue:
         self._poller.loop.call_soon(self._start_next)
 
     def _start_next(self) -> None:
-        # The share grows with the other traffic, so that busy connections cannot starve the new ones.
+        # The share grows with the other traffic, so that active connections cannot starve the new ones.
         other_events = self._poller.total_events - self._earlier_events - self._arrivals
         self._arrivals = 0
 

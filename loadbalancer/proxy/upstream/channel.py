@@ -36,10 +36,11 @@ def _exhaust(generator: HandlerSteps[None]) -> None:
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class HandlerRunner(ABC):
+class HandlerRunner(ABC):  # noqa: B024  # `DownstreamSession` adds abstract methods.
     """Runs a request handler, which is a generator, without a task.
 
-    Callbacks pass results, such as response chunks, to `resume`, and errors to `fail`.
+    Callbacks pass results, such as response chunks, to `resume`, and errors to `fail`. The defaults of the
+    other hooks suit a read without a body and without a client of its own, such as a hedge.
     """
 
     __slots__ = ("_generator", "_is_running")
@@ -93,26 +94,26 @@ class HandlerRunner(ABC):
             self._is_running = False
 
     @property
-    @abstractmethod
     def is_retryable(self) -> bool:
         """Whether the request can safely be sent again: it is idempotent, and its body, if any, has been
         received in full and can be replayed.
         """
+        return True
 
     @property
     def allows_connection_reuse(self) -> bool:
         """Whether the request's service lets another request follow on the same HTTP/1.1 connection."""
         return True
 
-    @abstractmethod
-    def on_upstream_backpressure(self) -> None:
+    def on_upstream_backpressure(self) -> None:  # noqa: B027
         """Called when the upstream stops or resumes reading the request body, or has taken all of it."""
 
-    @abstractmethod
     def pin_connection(self, connection: "UpstreamChannel") -> bool:
         """Reserve an authenticated upstream connection for this client's later requests. Return False if the
         session does not support this.
         """
+        del connection
+        return False
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)

@@ -14,7 +14,7 @@ from loadbalancer.util.tasks import TaskCancelledError
 GRACE_ITERATIONS: Final = 5
 """The number of extra event loop iterations that a connection attempt gets after its timeout.
 
-A busy event loop can run late, and it handles timers before sockets. The timer may therefore fire although
+A loaded event loop can run late, and it handles timers before sockets. The timer may therefore fire although
 the replica has accepted the connection in time. An attempt needs several iterations to start, to detect that
 the socket is connected, and to run the resulting callbacks.
 """
@@ -41,7 +41,7 @@ class ConnectAttempt:
         if self.error is None and self.task.cancel():
             self.error = error
 
-    def abandon(self) -> None:
+    def cancel(self) -> None:
         """Cancel the attempt without reporting an outcome. After the outcome, this has no effect."""
         if self.on_outcome is not None:
             self.on_outcome = None
@@ -54,7 +54,7 @@ class ConnectAttempts:
     Args:
         name: The replica's name, used in messages.
         timeout: The maximum seconds for an attempt.
-        on_ended: Called with the outcome of every attempt, and with whether the attempt has been abandoned.
+        on_ended: Called with the outcome of every attempt, and with whether the attempt has been cancelled.
         max_extension: The most seconds that `restart_timeouts` may add to an attempt.
     """
 
@@ -90,9 +90,9 @@ class ConnectAttempts:
             attempt.fail(error)
 
     def abandon_all(self) -> "list[asyncio.Task[Any]]":
-        """Abandon all attempts, and return their tasks."""
+        """Cancel all attempts, and return their tasks."""
         for attempt in self.pending.values():
-            attempt.abandon()
+            attempt.cancel()
         return list(self.pending)
 
     def _on_task_done(self, task: "asyncio.Task[Any]") -> None:
@@ -117,7 +117,7 @@ class ConnectAttempts:
         self._expire(max(deadline, asyncio.get_running_loop().time()), GRACE_ITERATIONS)
 
     def _expire(self, now: float, grace_iterations: int) -> None:
-        """Fail the attempts that were overdue at the time `now`, and set the timer for the next one."""
+        """Fail the attempts that had timed out at the time `now`, and set the timer for the next one."""
         if grace_iterations and self.pending:
             asyncio.get_running_loop().call_soon(self._expire, now, grace_iterations - 1)
             return

@@ -10,6 +10,6 @@ import pytest
 def test_old_name_resolves_in_a_module_that_another_has_loaded():
     program = (
         "import loadbalancer.proxy.core.handler\n"
-        "from loadbalancer.proxy.core.attempt import ensure_timeline\n"
+        "from loadbalancer.proxy.core.attempt import try_upstream\n"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
