@@ -9,7 +9,6 @@ import pytest
 @pytest.mark.slow
 def test_old_name_resolves_in_a_module_that_another_has_loaded():
     program = (
-        "import loadbalancer.proxy.core.handler\n"
-        "from loadbalancer.proxy.core.attempt import try_upstream\n"
+        "import loadbalancer.proxy.core.handler\nfrom loadbalancer.proxy.core.attempt import try_upstream\n"
     )
     subprocess.run([sys.executable, "-c", program], check=True)

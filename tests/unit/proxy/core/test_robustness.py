@@ -149,6 +149,31 @@ async def test_drain_serves_first_request_of_new_connection() -> None:
 
 
 @scenario
+async def test_drain_waits_for_a_connection_that_opens_after_the_last_has_closed() -> None:
+    async with proxy_rig() as proxy:
+        proxy.add_idle_connection()
+        first = proxy.connect_client()
+        first.send(GET)
+        proxy.upstream_transports[0].send(OK)
+
+        # The drain closes the idle connection, while another is still in its handshake.
+        proxy.server._admission.opening[asyncio.create_task(asyncio.sleep(0.1))] = now()
+        drain = asyncio.create_task(proxy.server.drain(WAIT_TIMEOUT))
+        await proxy.settle()
+        assert first.closed
+
+        late = proxy.connect_client()
+        late.send(GET)
+        await advance_time(1)
+        assert not drain.done()
+
+        proxy.upstream_transports[0].send(OK)
+        await advance_time(0.1)
+        assert late.written.endswith(b"ok")
+        assert drain.done()
+
+
+@scenario
 async def test_drain_finishes_when_request_body_ends() -> None:
     async with proxy_rig(buffering="off") as proxy:
         proxy.add_idle_connection()
