@@ -66,7 +66,7 @@ def try_upstream(
         # The channel resumes the handler with each chunk that it reads from the replica.
         chunk: ResponseChunk = (yield) if hedge is None or hedge.response is None else hedge.response
         while (head := session.process_heads(chunk)) is None:
-            chunk = yield
+            chunk = yield  # The final head is still to come, so the channel resumes this again.
 
         # Most responses are good and arrive in one piece. They need no further generator.
         if not _relay_at_once(attempt, channel, head, chunk):
@@ -75,11 +75,7 @@ def try_upstream(
             return None
         hedge = attempt.detach_hedge()
     except (UpstreamError, ResourcesExhaustedError) as error:
-        if isinstance(error, UpstreamError):
-            attempt.record_failure(error)
-
-        # The load balancer's own shortage would be the same for any other replica.
-        if not isinstance(error, UpstreamError) or not _continues_after_failure(attempt, error):
+        if not _handle_failure(attempt, error):
             # The client is better off with a held response than with the proxy's own error.
             if retry_state.held_response is None or session.is_responding:
                 raise
@@ -345,9 +341,17 @@ def _finish_skew_retry(
     stats.is_finished = True
 
 
-def _continues_after_failure(attempt: Attempt, error: UpstreamError) -> bool:
-    """Return whether another attempt follows. None does once the client has a part of the response."""
+def _handle_failure(attempt: Attempt, error: Exception) -> bool:
+    """Record a failed attempt, and return whether another one follows. None does once the client has received
+    a part of the response.
+    """
+    # The load balancer's own shortage would be the same for any other replica.
+    if not isinstance(error, UpstreamError):
+        return False
+
     session, upstream = attempt.session, attempt.upstream
+    attempt.record_failure(error)
+
     if session.skew_retry is not None:
         # A refusal says nothing about the version, so another of its replicas may still be asked.
         if not isinstance(error, UpstreamRefusedError):

@@ -215,7 +215,8 @@ def record(
         upstream.record_answer(500, seconds)
 
     if outcome.is_unanswered:
-        # Only the keys of requests that hang can put a replica under suspicion, and a poll does not hang.
+        # A replica is suspected once several keys have gone unanswered. A long poll is meant to stay
+        # unanswered, so its key is left out.
         keys = [] if outcome is POLL_CLOSED else [key]
         upstream.work.stall.record_unanswered(keys, upstream.successes, overdue=int(outcome.is_overdue))
     if outcome.is_refusal:

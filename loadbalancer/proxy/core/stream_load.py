@@ -52,7 +52,8 @@ class StreamLoad:
             self._timer = self._schedule_check()
             return
 
-        # A response that is still held may be a slow download. `routing.background` decides about those.
+        # Only event streams and gRPC streams have left `held`. Any other response may be a slow download,
+        # which stays load until `routing.background` finds it overtaken.
         self.stop()
         if self._attempt not in self._upstream.work.held:
             self._upstream.add_background(self._attempt, self._attempt.stream_sent_at)
