@@ -34,14 +34,10 @@ Spawn = Callable[[Coroutine[Any, Any, None], str, Callable[[BaseException], None
 
 
 class Http2Pool(UpstreamConnector[Http2UpstreamConnection, Http2UpstreamStream]):
-    """A pool of HTTP/2 connections to one replica.
+    """A pool of HTTP/2 connections to one replica. `UpstreamConnector` has the other arguments.
 
     Args:
-        name: The replica's name, used in messages.
-        host: The replica's address.
-        port: The replica's port.
         clock: The server's coarse clock.
-        limits: Provides the connect and queue timeouts.
         batch: The server's I/O batch.
         spawn: See `ProxyContext.spawn`.
     """
