@@ -4,9 +4,8 @@
 slow page, until its replica serves a request that was sent much later. A stuck or single-threaded replica
 never does that, so its requests keep counting as load.
 
-A replica that is full of long polls looks too busy to get such a later request. Like a failing replica, it
-therefore gets a *trial* now and then: a request that shows whether it still has to be avoided. Until that
-request arrives, it counts as lightly loaded.
+A replica that is full of long polls looks too loaded to get such a later request. It therefore gets a *trial*
+now and then: a request that shows whether it is free. Until that request arrives, it counts as lightly loaded.
 """
 
 from typing import Final

@@ -15,10 +15,6 @@ PATIENCE_SECONDS: Final = 10.0
 that the service has, and another replica may be able to serve it.
 """
 
-# Unused. A program for an earlier release may still import them.
-MANY_KEYS: Final = 5
-SHORT_PATIENCE_SECONDS: Final = 2.0
-
 
 class FailedKeys:
     """The latest key whose request has ended badly on one replica."""

@@ -206,7 +206,8 @@ class Prequal:
         self._hot_threshold = loads[int(HOT * (len(loads) - 1))] if loads else 0
 
     def _is_hot(self, probe: _Probe) -> bool:
-        # Failures are often fast. A canary has no penalty, so a failing one would attract most requests.
+        # A replica that fails at once looks fastest. Its penalty usually makes up for that, but penalties are
+        # off during a deployment, so a failing canary would attract most requests.
         return probe.in_flight > self._hot_threshold or probe.upstream.consecutive_failures > 0
 
     def _find_best(self, probes: Collection[_Probe]) -> _Probe:

@@ -25,7 +25,7 @@ MAX_PENALTY: Final = 8
 FAILING_STREAK: Final = 5
 """A replica is failing once it has had this many failures beyond the baseline, without a success."""
 
-TRIAL_INTERVAL_SECONDS: Final = 2.0
+LAST_PLACE_SECONDS: Final = 2.0
 """How long a failing replica comes last. It may then get a request, which shows whether it has recovered."""
 
 MAX_BASELINE: Final = 32
@@ -127,7 +127,7 @@ class Steering:
         return choose(key, avoided) or chosen
 
     def _comes_last(self, upstream: Upstream) -> bool:
-        is_recent = upstream.penalty is not None and upstream.penalty.age < TRIAL_INTERVAL_SECONDS
+        is_recent = upstream.penalty is not None and upstream.penalty.age < LAST_PLACE_SECONDS
         return is_recent and self.is_failing(upstream)
 
     def _count_excused(self, penalty: Penalty) -> int:
@@ -135,7 +135,7 @@ class Steering:
         baseline = self._compute_baseline()
 
         # Where all replicas fail now and then, a longer run may be bad luck, so the replica gets another try.
-        if baseline and penalty.age >= TRIAL_INTERVAL_SECONDS:
+        if baseline and penalty.age >= LAST_PLACE_SECONDS:
             return penalty.failures
         return min(penalty.failures, baseline)
 

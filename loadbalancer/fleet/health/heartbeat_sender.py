@@ -57,7 +57,7 @@ class HeartbeatSender:
         """
         upstream = self._upstream
         successes = upstream.successes
-        abandoned = upstream.work.abandoned
+        abandoned = upstream.work.orphaned
         self._had_work = self._instance.may_be_working
 
         sent_at = self._clock()
@@ -90,7 +90,7 @@ class HeartbeatSender:
             miss.timed_out,
             idle=instance.probe_history.idle or is_idle,
             stopped=instance.is_paused,
-            overdue=now - first_missed_at >= timing.response,
+            expired=now - first_missed_at >= timing.response,
             reason=self._explain_miss(miss),
             first_missed_at=first_missed_at,
         )

@@ -69,7 +69,7 @@ class LoadReports:
     def record_outage(self, *, is_refusing: bool) -> None:
         """Note after a failed heartbeat whether the instance still serves requests."""
         instance, upstream = self._instance, self._upstream
-        outcomes = RequestOutcomes(upstream.successes, upstream.failures + upstream.work.abandoned)
+        outcomes = RequestOutcomes(upstream.successes, upstream.failures + upstream.work.orphaned)
         accepts_requests = not is_refusing and upstream in self._replica_set.publisher.snapshot.upstreams
         instance.record_outage(
             update_outage_record(

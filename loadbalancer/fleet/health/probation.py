@@ -85,7 +85,7 @@ class Probation:
         return not self._is_excused and seconds >= self._replica_set.options.timing.response
 
     @property
-    def _is_overdue(self) -> bool:
+    def _is_due_for_restart(self) -> bool:
         if not self._is_active.is_set() or self._is_excused:
             return False
 
@@ -160,7 +160,7 @@ class Probation:
         """Replace an instance that has stayed stuck, as `restart` does. Call this after each ejection."""
         replica, replica_set = self._replica, self._replica_set
 
-        if not self._is_overdue:
+        if not self._is_due_for_restart:
             return
 
         # The load balancer does not run an external server, and a restart would discard replicated state.
@@ -199,7 +199,7 @@ class Probation:
         if not self._is_active.is_set():
             self._is_active.set()
             self._started_at = self._clock()
-            self._stall.set_timeout(min(STALL_SECONDS, self._replica_set.options.timing.response / 2))
+            self._stall.begin_probation(min(STALL_SECONDS, self._replica_set.options.timing.response / 2))
 
     def _end(self) -> None:
         if self._upstream.successes > self._counts.successes:
@@ -212,4 +212,4 @@ class Probation:
         self._has_warned = False
         self._is_active.clear()
         self._seems_stuck = False
-        self._stall.set_timeout(0.0)
+        self._stall.end_probation()

@@ -6,6 +6,7 @@ They are added at run time, so type checkers do not see them and new code cannot
 
 import functools
 from collections.abc import Collection, Sequence
+from pathlib import PurePath
 from typing import Any, cast
 
 from loadbalancer.util.deprecation import ClassT, renamed_field, warn_deprecated
@@ -94,6 +95,15 @@ class _MovedMember:
 
 def add_spec_alias(instance_class: ClassT) -> ClassT:
     return renamed_field("spec", "identity")(instance_class)
+
+
+def add_select_files(data_class: ClassT) -> ClassT:
+    """Give `ContainerData` the method with which a seeder of 1.4.0 finds the files for a volume."""
+    patched: Any = data_class
+    patched.select_files = lambda self, mount: [
+        file for file in self.files if file.directory == PurePath(mount.target)
+    ]
+    return data_class
 
 
 def accept_disposable(seeder_class: ClassT) -> ClassT:

@@ -40,7 +40,7 @@ class ProbeHistory:
             refused connection or a bad status.
         idle: Whether any missed heartbeat timed out while the replica had no request or stream to work on.
         stopped: Whether the replica's processes are suspended.
-        overdue: Whether the replica has been missing heartbeats for `--response-timeout`.
+        expired: Whether the replica has been missing heartbeats for `--response-timeout`.
         reason: Why the last heartbeat was missed.
         first_missed_at: The event loop time of the first of these misses.
     """
@@ -49,7 +49,7 @@ class ProbeHistory:
     timed_out: bool = False
     idle: bool = False
     stopped: bool = False
-    overdue: bool = False
+    expired: bool = False
     reason: str = ""
     first_missed_at: float = 0.0
 
@@ -58,7 +58,7 @@ class ProbeHistory:
         """Whether the heartbeats are timing out, and the likely cause is that the replica is handling a
         request.
         """
-        return self.timed_out and not (self.idle or self.stopped or self.overdue)
+        return self.timed_out and not (self.idle or self.stopped or self.expired)
 
 
 def classify_liveness(history: ProbeHistory, max_fail_count: int) -> Liveness:

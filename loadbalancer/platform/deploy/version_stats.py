@@ -69,7 +69,7 @@ class VersionStats:
 
         self._observe_connections()
 
-        for upstream in [known for known in self._versions if known not in current and not known.busy]:
+        for upstream in [known for known in self._versions if known not in current and not known.is_in_use]:
             if (version := self._versions.pop(upstream)) in self._retired:
                 self._retired[version] += RequestOutcomes.from_upstream(upstream)
 
@@ -83,7 +83,7 @@ class VersionStats:
             if version == self._old:
                 open_websockets += upstream.accepted_websockets - upstream.ended_websockets
                 has_closed_early = upstream.is_closing_websockets and self.websocket_clients > 0
-                self.has_cut_connections |= upstream.overdue or has_closed_early
+                self.has_cut_connections |= upstream.drain_expired or has_closed_early
 
         self.websocket_clients = max(self.websocket_clients, open_websockets)
 

@@ -87,4 +87,4 @@ def _is_unused(replica: Replica) -> bool:
     upstream = replica.upstream
     if upstream is None or not replica.is_settled or replica.reason is not None:
         return False
-    return not (upstream.successes or upstream.failures or upstream.in_flight or upstream.work.abandoned)
+    return not (upstream.successes or upstream.failures or upstream.in_flight or upstream.work.orphaned)

@@ -82,7 +82,7 @@ class Hedge(HandlerRunner):
         channel, self.channel = self.channel, None
         if channel is not None:
             channel.abort()
-            self.upstream.work.abandoned += 1
+            self.upstream.work.orphaned += 1
 
         self.upstream.work.held.pop(self, None)
         self.upstream.remove_background(self)

@@ -44,7 +44,7 @@ def run_tunnel(
     # An idle tunnel gets no chunks, so an empty one makes the loop notice that it has to end.
     wake = partial(session.resume, ResponseChunk())
     if upstream is not None:
-        upstream.on_overdue.add(wake)
+        upstream.on_drain_end.add(wake)
         upstream.accepted_websockets += int(is_websocket)
 
     try:
@@ -85,7 +85,7 @@ def run_tunnel(
             chunk = yield
     finally:
         if upstream is not None:
-            upstream.on_overdue.discard(wake)
+            upstream.on_drain_end.discard(wake)
             upstream.ended_websockets += int(is_websocket)
 
     session.channel = None

@@ -8,7 +8,7 @@ import pytest
 from loadbalancer.routing.keys import ClientKey, RandomKey
 from loadbalancer.routing.penalty import PENALTY_SECONDS
 from loadbalancer.routing.snapshot import snapshot_maker
-from loadbalancer.routing.steering import FAILING_STREAK, MAX_BASELINE, TRIAL_INTERVAL_SECONDS
+from loadbalancer.routing.steering import FAILING_STREAK, MAX_BASELINE, LAST_PLACE_SECONDS
 from loadbalancer.routing.upstream import Upstream
 
 LOAD_AWARE = ["consistent-hash", "least-connections", "power-of-two", "peak-ewma", "prequal"]
@@ -67,7 +67,7 @@ def test_failing_replicas_come_last_however_idle_they_are(policy, key_type, weig
     rotation.penalize(*range(2, len(weights) + 1))
     assert set(rotation.route(make_keys(key_type), overlap=True)) == {1}
 
-    rotation.now += TRIAL_INTERVAL_SECONDS
+    rotation.now += LAST_PLACE_SECONDS
     assert set(rotation.route(make_keys(key_type))) != {1}
 
 
@@ -149,7 +149,7 @@ def test_hot_key_spills_only_onto_working_replicas():
     rotation, key = Rotation(), ClientKey("alice")
     owner, failing, working = rotation.snapshot.ring.walk(key)
     rotation.penalize(failing)
-    rotation.now += TRIAL_INTERVAL_SECONDS
+    rotation.now += LAST_PLACE_SECONDS
     assert Counter(rotation.route([key] * 80, overlap=True)) == {owner: 50, working: 30}
 
 

@@ -85,14 +85,14 @@ def test_counts_agree_after_any_events(steps: list[tuple[str, int]]) -> None:
         for upstream in pair.known:
             latest = [one for one in pair.known if one.hostname == upstream.hostname][-1]
             leased = upstream in present or (upstream is latest and upstream.hostname in busy)
-            assert upstream.busy == leased, "the worker has a lease while it may use the upstream"
+            assert upstream.is_in_use == leased, "the worker has a lease while it may use the upstream"
 
         while requests.in_flight:
             requests.end(0, 200)
         pair.fleet.snapshot = pair.fleet.make(())
         pair.send_rotation()
         await advance_time(0)
-        assert not any(upstream.busy for upstream in pair.known)
+        assert not any(upstream.is_in_use for upstream in pair.known)
         assert pair.total.in_flight == 0
         total = sum(sum(latency) for _, _, latency, _ in pair.total.take_counts().requests)
         assert total == requests.successes + requests.failures
@@ -167,7 +167,7 @@ def test_worker_exit_releases_leases() -> None:
         pair.follower.report(0)
         assert pair.total.in_flight == 1
         pair.leases.release_all()
-        assert not any(known.busy for known in pair.known)
+        assert not any(known.is_in_use for known in pair.known)
         assert pair.total.in_flight == 0
 
     run(main())
@@ -193,7 +193,7 @@ def test_returning_replica_keeps_in_flight_count() -> None:
         seen.release()
         pair.follower.report(0)
         assert ejected.in_flight == 0
-        assert ejected.busy, "the worker may still use it"
+        assert ejected.is_in_use, "the worker may still use it"
 
     run(body())
 
@@ -242,7 +242,7 @@ def test_tunnels_close_after_drain_timeout() -> None:
         (seen,) = pair.follower.publisher.snapshot.upstreams
         ended: list[str] = []
         seen.acquire()
-        seen.on_overdue.add(lambda: ended.append("tunnel"))
+        seen.on_drain_end.add(lambda: ended.append("tunnel"))
         pair.fleet.snapshot = pair.fleet.make(())
         pair.send_rotation()
         assert not ended, "it has its time"
@@ -268,7 +268,7 @@ def test_evidence_of_a_stuck_replica_counts_each_key_once() -> None:
             pair.follower.report(0)
         assert (stall.unanswered, stall.get_keys(0), stall.rescued_stateless) == (3, {7}, 3)
 
-        stall.set_timeout(1)
+        stall.begin_probation(1)
         pair.send_rotation()
         request = mock.Mock()
         local.work.held[request] = now()

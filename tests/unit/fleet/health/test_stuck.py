@@ -225,7 +225,7 @@ async def test_replica_that_recovers_is_kept():
         await site.visit(60)
         assert site.events("ejected") == ["Server-2"] * 2
         assert site.events("replaced") == []
-        assert site.suspect.work.stall.timeout == 0
+        assert not site.suspect.is_on_probation
 
 
 @scenario

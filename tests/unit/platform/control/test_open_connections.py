@@ -129,5 +129,5 @@ async def test_restore_closes_websockets_at_once_and_lets_requests_finish(world)
     await advance_time(1)
 
     for upstream in upstreams:
-        assert (upstream.is_closing_websockets, upstream.overdue) == (True, False)
+        assert (upstream.is_closing_websockets, upstream.drain_expired) == (True, False)
         upstream.release()
