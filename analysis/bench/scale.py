@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from loadbalancer.fleet.health.probe import HeartbeatConfig, HeartbeatProber
+from loadbalancer.fleet.health.probe.prober import HeartbeatConfig, HeartbeatProber
 from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream

@@ -12,7 +12,7 @@ from loadbalancer.backends.docker.containers.names import FORMER_MARKER, NEXT_MA
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError, BadRequestError
-from loadbalancer.fleet.health.probe import HeartbeatOutcome
+from loadbalancer.fleet.health.probe.prober import HeartbeatOutcome
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.storage import StateStorage

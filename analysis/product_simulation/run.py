@@ -31,7 +31,7 @@ from analysis.simulation.loop import VirtualTimeLoop
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError, BadRequestError, LoadBalancerError, ShuttingDownError
-from loadbalancer.fleet.health.probe import HeartbeatNotReady
+from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.rules.timing import FleetTiming
 from loadbalancer.platform.deploy.request import DeploymentRequest

@@ -25,6 +25,7 @@ from loadbalancer.fleet.api_views import describe_fleet, describe_processes
 from loadbalancer.fleet.autoscaler import Autoscaler, RequestDemand, ScalingObserver
 from loadbalancer.fleet.freeze import Freezer
 from loadbalancer.fleet.health.monitor import HealthProbe
+from loadbalancer.fleet.health.reporting import run_reporting
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.dependencies import ListDependencies
 from loadbalancer.fleet.model.external import check_own_replicas
@@ -44,7 +45,7 @@ from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.telemetry.metrics import FleetGauges
 from loadbalancer.util.clock_and_random import WallClock, new_rng, wall_time
-from loadbalancer.util.tasks import BackgroundTasks
+from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask
 from loadbalancer.util.waiting import wait_shielded
 
 log = structlog.get_logger(__name__)
@@ -124,6 +125,7 @@ class Fleet(Generic[DesiredT]):
         self.freezer = Freezer(backend, replica_set, self.pauses, list_jobs)
         self.resources = ResourceSampler(backend, replica_set)
         self.ring_history = RingHistory(replica_set)
+        self._reporting = SupervisedTask(lambda: run_reporting(replica_set), "health reporting")
 
     # Commands
 
@@ -316,6 +318,7 @@ class Fleet(Generic[DesiredT]):
         self.replica_set.phase = FleetPhase.OPEN
         self.replica_set.publish()
         self._reconciler.start()
+        self._reporting.start()
         self._backend.start_rebalancing(self.restart)
 
     def force_shutdown(self) -> None:
@@ -345,5 +348,6 @@ class Fleet(Generic[DesiredT]):
 
     async def close(self) -> None:
         """Stop watching the instances. Call `drain` first."""
+        await self._reporting.stop()
         await self._reconciler.close()
         await self._backend.detach_instances()

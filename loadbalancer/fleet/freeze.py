@@ -20,6 +20,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.replacement import find_stop_problem
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.pause import PauseController, ResumeCause
 
@@ -124,7 +125,7 @@ async def freeze(
             stack.enter_context(fleet.replica_set.freeze_gate.close())
         for fleet in (*fleets, *dependents):
             for instance in fleet.list_instances():
-                stack.enter_context(instance.excuse_for_freeze())
+                stack.enter_context(instance.health.excuse_for_freeze())
         for fleet in fleets:
             stack.enter_context(fleet.hold_requests(seconds + THAW_SECONDS))
 
@@ -156,12 +157,14 @@ async def wait_until_stopped(replica_set: ReplicaSet) -> None:
                 instance.stop_lingering()
 
     await replica_set.wait_until(
-        lambda: all(not replica.instances or replica.stop_problem for replica in replica_set.all_replicas)
+        lambda: all(
+            not replica.instances or find_stop_problem(replica) for replica in replica_set.all_replicas
+        )
     )
     for replica in replica_set.all_replicas:
         if replica.instances:
             raise BackendError(
-                f"{replica.hostname} could not be stopped: {replica.stop_problem}",
+                f"{replica.hostname} could not be stopped: {find_stop_problem(replica)}",
                 code=ErrorCode.REPLICA_STOP_FAILED,
             )
 

@@ -5,7 +5,7 @@ slow page, until its replica serves a request that was sent much later. A stuck 
 never does that, so its requests keep counting as load.
 
 A replica that is full of long polls looks too loaded to get such a later request. It therefore gets a *trial*
-now and then: a request that shows whether it is free. Until that request arrives, it counts as lightly loaded.
+now and then: a request that shows whether it is free. Until that one arrives, it counts as lightly loaded.
 """
 
 from typing import Final

@@ -22,8 +22,8 @@ from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.core import Fleet
-from loadbalancer.fleet.health.probe import HeartbeatConfig
-from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
+from loadbalancer.fleet.health.probe.http2 import MultiProtocolProber
+from loadbalancer.fleet.health.probe.prober import HeartbeatConfig
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.state.replicas import DesiredReplicas

@@ -8,8 +8,13 @@ from pathlib import Path
 from typing import Any
 
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.health.probe import HeartbeatConfig, HeartbeatMiss, HeartbeatOutcome, HeartbeatUnsent
-from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
+from loadbalancer.fleet.health.probe.http2 import MultiProtocolProber
+from loadbalancer.fleet.health.probe.prober import (
+    HeartbeatConfig,
+    HeartbeatMiss,
+    HeartbeatOutcome,
+    HeartbeatUnsent,
+)
 from tests.support.harness import LoadBalancer
 
 

@@ -17,6 +17,7 @@ OWNERS = {
     "Replica": f"{MODEL}/replica.py",
     "Instance": f"{MODEL}/instance.py",
     "InstanceRuntime": f"{MODEL}/instance_runtime.py",
+    "InstanceHealth": f"{MODEL}/instance_health.py",
 }
 REPLICA_SET = f"{MODEL}/replica_set.py"
 
@@ -33,6 +34,7 @@ OTHER_OBJECTS = {
     "self",
     "self._backend",
     "self.backend",
+    "self.health",
     "self.upstream",
     "self._replica_set",
     "self.replica_set",

@@ -1,6 +1,6 @@
 """Ejection: a replica that is alive, but fails requests or seems stuck, leaves the rotation for a while.
 
-This is Envoy's outlier detection. `rules.ejection_verdict` decides, from the evidence that is collected here.
+This is Envoy's outlier detection. `rules.health.ejection_verdict` judges the evidence collected here.
 """
 
 import asyncio
@@ -15,8 +15,8 @@ from loadbalancer.fleet.health.slow_start import SlowStart
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.rules.backups import BackupHistory
-from loadbalancer.fleet.rules.ejection_verdict import (
+from loadbalancer.fleet.rules.health.backups import BackupHistory
+from loadbalancer.fleet.rules.health.ejection_verdict import (
     Eject,
     EjectionEvidence,
     Keep,
@@ -24,12 +24,12 @@ from loadbalancer.fleet.rules.ejection_verdict import (
     judge_ejection,
     may_eject_another,
 )
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
-from loadbalancer.fleet.rules.outlier_detection import (
+from loadbalancer.fleet.rules.health.outlier_detection import (
     OUTLIER_WINDOW_SECONDS,
-    count_ejection_outcomes,
+    count_blamed,
     is_outlier,
 )
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.fleet.rules.timing import FleetTiming
 from loadbalancer.routing.upstream import Upstream
@@ -109,7 +109,7 @@ class Ejector:
             return
         if not 0 < self._streak_length < consecutive_failures:
             others = self._list_other_upstreams()
-            self._streak_baseline = {other: count_ejection_outcomes(other) for other in others}
+            self._streak_baseline = {other: count_blamed(other) for other in others}
         self._streak_length = consecutive_failures
         if consecutive_failures >= self._timing.eject_after:
             self._failing.set()
@@ -137,7 +137,7 @@ class Ejector:
     def _collect_evidence(self) -> EjectionEvidence:
         own, others = self._replica_set.recent_outcomes(self._replica)
         during_streak = [
-            count_ejection_outcomes(other) - self._streak_baseline.get(other, RequestOutcomes())
+            count_blamed(other) - self._streak_baseline.get(other, RequestOutcomes())
             for other in self._list_other_upstreams()
         ]
         judged = self._judged_failures

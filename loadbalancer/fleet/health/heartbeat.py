@@ -11,7 +11,7 @@ from typing import NoReturn
 
 from loadbalancer.fleet.health.heartbeat_sender import HeartbeatSender
 from loadbalancer.fleet.health.load_reports import LoadReports
-from loadbalancer.fleet.health.probe import (
+from loadbalancer.fleet.health.probe.prober import (
     FixedRateTicker,
     HeartbeatMiss,
     HeartbeatNotReady,
@@ -49,7 +49,7 @@ class Heartbeat:
             self.after_each()
 
             # After the first miss, only heartbeats decide whether the replica recovers.
-            interrupts = () if instance.missed_heartbeats else (interrupted,)
+            interrupts = () if instance.health.missed_heartbeats else (interrupted,)
             outcome = await self._wait_for_outcome(ticker, interrupts)
             interrupted = instance.interruption.future  # Discard earlier interruptions.
 
@@ -97,7 +97,7 @@ class Heartbeat:
                 return outcome
 
             # A healthy replica has passed again. No count changes, so the lock is not needed.
-            self.instance.mark_alive(asyncio.get_running_loop().time())
+            self.instance.health.mark_alive(asyncio.get_running_loop().time())
             self._log_heartbeat(HeartbeatResult.PASSED)
             self.after_each()
 
@@ -106,7 +106,7 @@ class Heartbeat:
         handling.
         """
         instance = self.instance
-        has_problem = instance.missed_heartbeats or instance.is_paused or instance.outage
+        has_problem = instance.health.missed_heartbeats or instance.is_paused or instance.health.outage
         return (
             not has_problem
             and instance.phase is InstancePhase.SERVING
@@ -141,7 +141,7 @@ class Heartbeat:
                 self.reports.record_outage(is_refusing=False)
             else:
                 self._log_heartbeat(HeartbeatResult.PASSED)
-                self.instance.record_outage(None)
+                self.instance.health.record_outage(None)
 
             previous_load = self.replica.load
             self.replica_set.record_passed_heartbeat(self.instance, asyncio.get_running_loop().time())

@@ -5,14 +5,14 @@ from dataclasses import replace
 from typing import Protocol
 
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.health.probe import (
+from loadbalancer.fleet.health.probe.prober import (
     HeartbeatMiss,
     HeartbeatNotReady,
     HeartbeatOutcome,
     HeartbeatUnsent,
 )
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.fleet.rules.busy_detection import Liveness, ProbeHistory, classify_liveness
+from loadbalancer.fleet.rules.health.busy_detection import Liveness, ProbeHistory, classify_liveness
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.rules.timing import FleetTiming
 from loadbalancer.routing.server_kind import ServerKind
@@ -57,18 +57,18 @@ class HeartbeatSender:
         """
         upstream = self._upstream
         successes = upstream.successes
-        abandoned = upstream.work.orphaned
-        self._had_work = self._instance.may_be_working
+        orphaned = upstream.work.orphaned
+        self._had_work = self._may_be_working()
 
         sent_at = self._clock()
         outcome = await self._probe.probe(self._instance.host, self._instance.port, self._instance.probe_spec)
 
         has_failed = isinstance(outcome, HeartbeatMiss | HeartbeatNotReady)
-        if has_failed and self._instance.overlaps_freeze_since(sent_at):
+        if has_failed and self._instance.health.overlaps_freeze_since(sent_at):
             return HeartbeatUnsent("a freeze was in progress")
 
         if not isinstance(outcome, HeartbeatMiss | HeartbeatUnsent):
-            self._instance.confirm_abandoned(abandoned)
+            self._instance.health.confirm_orphans(orphaned)
             self._last_response = outcome
         elif isinstance(outcome, HeartbeatMiss) and outcome.timed_out and upstream.successes > successes:
             self._had_work = True
@@ -82,13 +82,15 @@ class HeartbeatSender:
 
         # The limit for a busy replica counts from the first miss, so that the request which blocks it times
         # out first. That request would otherwise be retried, and block the next replica too.
-        first_missed_at = instance.probe_history.first_missed_at if instance.missed_heartbeats else now
+        first_missed_at = (
+            instance.health.probe_history.first_missed_at if instance.health.missed_heartbeats else now
+        )
 
-        is_idle = miss.timed_out and not self._had_work and not instance.may_be_working
+        is_idle = miss.timed_out and not self._had_work and not self._may_be_working()
         history = ProbeHistory(
-            instance.missed_heartbeats + 1,
+            instance.health.missed_heartbeats + 1,
             miss.timed_out,
-            idle=instance.probe_history.idle or is_idle,
+            idle=instance.health.probe_history.idle or is_idle,
             stopped=instance.is_paused,
             expired=now - first_missed_at >= timing.response,
             reason=self._explain_miss(miss),
@@ -98,6 +100,12 @@ class HeartbeatSender:
             # Query the backend only when the result can change the decision.
             return replace(history, stopped=await instance.is_stopped())
         return history
+
+    def _may_be_working(self) -> bool:
+        """Return whether the instance may be handling a request, even one that the proxy has given up on."""
+        instance = self._instance
+        has_orphans = self._upstream.work.orphaned > instance.health.finished_orphans
+        return instance.has_pending_requests or instance.has_open_requests or has_orphans
 
     def _explain_miss(self, miss: HeartbeatMiss) -> str:
         """Return the reason for a miss. A longer timeout would not help a heartbeat that waits in a queue."""

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from loadbalancer.fleet.health.probe import (
+from loadbalancer.fleet.health.probe.prober import (
     HeartbeatNotReady,
 )
 from loadbalancer.fleet.health.slow_start import SlowStart
@@ -10,9 +10,9 @@ from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica import RECOVERED_REASON, Replica
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
+from loadbalancer.fleet.rules.health.shared_outage import update_outage_record
 from loadbalancer.fleet.rules.reason_codes import Reason
-from loadbalancer.fleet.rules.shared_outage import update_outage_record
 from loadbalancer.routing.upstream import Upstream
 
 
@@ -69,11 +69,11 @@ class LoadReports:
     def record_outage(self, *, is_refusing: bool) -> None:
         """Note after a failed heartbeat whether the instance still serves requests."""
         instance, upstream = self._instance, self._upstream
-        outcomes = RequestOutcomes(upstream.successes, upstream.failures + upstream.work.orphaned)
+        outcomes = RequestOutcomes.from_upstream(upstream)
         accepts_requests = not is_refusing and upstream in self._replica_set.publisher.snapshot.upstreams
-        instance.record_outage(
+        instance.health.record_outage(
             update_outage_record(
-                instance.outage,
+                instance.health.outage,
                 outcomes,
                 self._clock(),
                 instance.version.spec.start_timeout,

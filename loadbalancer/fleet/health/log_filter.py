@@ -5,7 +5,7 @@ Many servers log every request. At one heartbeat per second, those lines would b
 
 import re
 
-from loadbalancer.fleet.health.probe import USER_AGENT
+from loadbalancer.fleet.health.probe.prober import USER_AGENT
 from loadbalancer.fleet.model.instance import Lines
 from loadbalancer.util.printable import make_printable
 

@@ -1,5 +1,5 @@
-"""Applies `rules.stuck_detection` to one serving instance: watches it, tests it on probation, and restarts
-it. `Ejector` carries out the ejections.
+"""Applies `rules.health.stuck_detection` to one serving instance: watches it, tests it on probation, and
+restarts it. `Ejector` carries out the ejections.
 """
 
 import asyncio
@@ -12,16 +12,16 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
-from loadbalancer.fleet.rules.stuck_detection import (
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
+from loadbalancer.fleet.rules.health.stuck_detection import (
     StallHistory,
     compute_grace,
     count_futile_restarts,
-    count_unanswered,
     is_proven_stuck,
     seems_stuck,
     seems_stuck_alone,
 )
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.routing.work import STALL_SECONDS
 
@@ -51,7 +51,7 @@ class Probation:
         self._clock = asyncio.get_running_loop().time
 
         self._history = StallHistory()
-        self._counts = count_unanswered(upstream)
+        self._counts = RequestOutcomes.from_upstream(upstream)
         self._overdue_before = self._stall.overdue
         self._is_active = asyncio.Event()
         self._unanswered_since = math.inf
@@ -71,7 +71,7 @@ class Probation:
         is busy with a long request.
         """
         has_succeeded = self._upstream.successes > self._counts.successes
-        return has_succeeded or self._instance.outage is not None or not self._eject_after
+        return has_succeeded or self._instance.health.outage is not None or not self._eject_after
 
     @property
     def seems_stuck(self) -> bool:
@@ -109,8 +109,8 @@ class Probation:
             self._end()
             return
 
-        previous, self._counts = self._counts, count_unanswered(self._upstream)
-        if self._counts == previous:
+        previous, self._counts = self._counts, RequestOutcomes.from_upstream(self._upstream)
+        if self._counts.unanswered == previous.unanswered:
             return
         self._unanswered_since = min(self._unanswered_since, self._clock())
 
@@ -205,7 +205,7 @@ class Probation:
         if self._upstream.successes > self._counts.successes:
             self._succeeded_at = self._clock()
 
-        self._counts = count_unanswered(self._upstream)
+        self._counts = RequestOutcomes.from_upstream(self._upstream)
         self._overdue_before = self._stall.overdue
         self._unanswered_since = math.inf
         self._history.clear()

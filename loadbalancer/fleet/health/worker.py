@@ -81,6 +81,6 @@ async def _check(instance: Instance, worker: ProcessSpec) -> str | None:
     except BackendError:
         return None
 
-    if failure and instance.overlaps_freeze_since(started_at):
+    if failure and instance.health.overlaps_freeze_since(started_at):
         return None
     return failure

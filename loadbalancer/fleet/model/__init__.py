@@ -3,8 +3,11 @@
 The modules, in reading order:
 
 - `replica`: a stable identity and its instances.
+- `replacement`: how far the replacement of a replica's instance has come.
+- `compose`: what only a replica of a Compose service needs.
 - `identity`: the hostname and number of a replica or a job.
-- `instance`: one container or process, with its phase and its health.
+- `instance`: one container or process, with its phase.
+- `instance_health`: what heartbeats and requests have shown about an instance.
 - `instance_runtime`: what an instance runs, and what its backend reports about it.
 - `inspector`: the backend's functions for looking into a running instance.
 - `replica_set`: the observed state of all replicas, and its observers.
@@ -22,7 +25,7 @@ The modules, in reading order:
 - `process_plan`: which process types run, and which workers to add and remove.
 - `output_tail`: reads the last output of a running instance.
 - `heartbeat_log`: a replica's latest heartbeat results, for the dashboard.
-- `replica_health`: how sick a replica is.
+- `replica_health`: how sick a replica is, and which ones to remove first.
 - `replica_load`: the load that a replica reports.
 - `shared_secret`: the secret shared by the replicas and the load balancer.
 - `container_data`: the files that a container has written outside its named volumes.

@@ -6,6 +6,7 @@ They are added at run time, so type checkers do not see them and new code cannot
 
 import functools
 from collections.abc import Collection, Sequence
+from operator import attrgetter
 from pathlib import PurePath
 from typing import Any, cast
 
@@ -95,6 +96,15 @@ class _MovedMember:
 
 def add_spec_alias(instance_class: ClassT) -> ClassT:
     return renamed_field("spec", "identity")(instance_class)
+
+
+def add_old_instance_members(instance_class: ClassT) -> ClassT:
+    """Give `Instance` its old argument, and the members that a backend now finds in its `health`."""
+    patched: Any = instance_class
+    patched.overlaps_freeze_since = lambda self, time: self.health.overlaps_freeze_since(time)
+    for name in ("probe_history", "missed_heartbeats", "last_heartbeat_at"):
+        setattr(patched, name, property(attrgetter(f"health.{name}")))
+    return add_spec_alias(instance_class)
 
 
 def add_select_files(data_class: ClassT) -> ClassT:

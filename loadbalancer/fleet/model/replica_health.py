@@ -1,11 +1,12 @@
 """Says how sick a replica is, for `status`, the dashboard and the choice of the replicas to remove."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
 
-from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
-from loadbalancer.fleet.rules.unanswered_requests import count_outcomes, has_far_higher_odds
+from loadbalancer.fleet.model.instance import Instance, InstancePhase
+from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
+from loadbalancer.fleet.model.replica_load import ReportedLoad
+from loadbalancer.fleet.rules.health.unanswered_requests import has_far_higher_odds
 from loadbalancer.routing.snapshot import Snapshot
 
 
@@ -21,17 +22,10 @@ class ReplicaCondition(StrEnum):
     """The replica has failed too many heartbeats, but stays in rotation because no other one does better."""
 
 
-def sample_unanswered(replicas: Iterable[Replica], now: float) -> None:
-    """Bring `Instance.unanswered` up to date for all serving instances of a fleet."""
-    samples = {
-        instance: count_outcomes(instance.upstream) - instance.unanswered.lifetime
-        for replica in replicas
-        if (instance := replica.serving_instance) is not None and instance.upstream is not None
-    }
-
-    total = sum(samples.values(), RequestOutcomes())
-    for instance, own in samples.items():
-        instance.unanswered.record_sample(own, total - own, now)
+def is_stuck(instance: Instance) -> bool:
+    """Return whether an instance is on probation, or leaves far more requests unanswered than the others."""
+    is_on_probation = instance.upstream is not None and instance.upstream.is_on_probation
+    return is_on_probation or instance.health.unanswered.stands_out
 
 
 def find_condition(replica: Replica) -> ReplicaCondition | None:
@@ -48,9 +42,9 @@ def find_condition(replica: Replica) -> ReplicaCondition | None:
         return ReplicaCondition.EJECTED
     if not replica.is_in_rotation:
         return None
-    if instance.outage and instance.problem:
+    if instance.health.outage and instance.problem:
         return ReplicaCondition.UNHEALTHY
-    return ReplicaCondition.STUCK if instance.is_stuck else None
+    return ReplicaCondition.STUCK if is_stuck(instance) else None
 
 
 def explain_avoidance(replica: Replica, snapshot: Snapshot) -> str | None:
@@ -70,9 +64,90 @@ def rank_for_removal(replica: Replica) -> tuple[bool, ...]:
 
     # Routing avoids a sick replica, so a verdict may take minutes. One replica has to go anyway, and a
     # suspicion is a better guide than the age.
-    history = instance.unanswered
+    history = instance.health.unanswered
     is_suspect = (
         has_far_higher_odds(history.own, history.others) or instance.upstream.consecutive_failures > 1
     )
 
     return replica.is_in_rotation, find_condition(replica) is None, not is_suspect
+
+
+def has_per_replica_data(replicas: Iterable[Replica]) -> bool:
+    """Return whether the replicas of a process type keep data in anonymous volumes or in their containers.
+
+    That data belongs to a replica's number, so scaling in removes the highest numbers, as Compose does. A
+    replica that is starting, as in a rollout, is then not the first to go.
+    """
+    return any(
+        replica.target.spec.container_template is not None
+        or any(instance.anonymous_volumes for instance in replica.instances)
+        for replica in replicas
+    )
+
+
+def rank_for_keeping(replica: Replica) -> tuple[bool, int]:
+    """Return a sort key for replicas with their own data, whose count has to fall and cannot be refused.
+
+    The last ones are removed. Those that have failed come last, or the site could be left with nothing else.
+    """
+    return replica.is_recovering, replica.number
+
+
+def removes_last_healthy(members: Sequence[Replica], surplus: Sequence[Replica]) -> bool:
+    """Return whether removing `surplus` by number would keep only members that are down, ejected or stuck,
+    in place of a healthier one. Scaling to zero does not count.
+    """
+
+    def rank_health(replica: Replica) -> tuple[bool, bool]:
+        instance = replica.serving_instance
+        return instance is not None, instance is not None and not (replica.is_ejected or is_stuck(instance))
+
+    remaining = set(members).difference(surplus)
+    if not (surplus and remaining and has_per_replica_data(members)):
+        return False
+    return max(map(rank_health, surplus)) > max(map(rank_health, remaining))
+
+
+def may_fail_open(replica: Replica) -> bool:
+    """Whether the replica is out of rotation because its heartbeats report that it is not ready. One that
+    is paused or unresponsive has the same load, but could not serve a request.
+    """
+    serving = replica.serving_instance
+    if serving is None or serving.upstream is None or replica.load is not ReportedLoad.UNREADY:
+        return False
+    return replica.should_run and not (serving.is_paused or serving.upstream.silent)
+
+
+def get_display_state(replica: Replica) -> str:
+    """The state shown to users. A replica that is up but receives no requests is shown as `down` or
+    `draining`.
+
+    A busy replica is the exception: it is shown as `up`, with the load `busy`.
+    """
+    if replica.is_worker:
+        return replica.state.value
+    if (
+        replica.state is ReplicaStatus.UP
+        and not replica.is_in_rotation
+        and replica.load is not ReportedLoad.BUSY
+    ):
+        return (ReplicaStatus.DRAINING if replica.load is ReportedLoad.DRAINING else ReplicaStatus.DOWN).value
+    return replica.state.value
+
+
+def get_display_reason(replica: Replica) -> str | None:
+    """The reason shown to users. A problem with the current start takes precedence over the last exit."""
+    start_problem = next(
+        (
+            instance.problem
+            for instance in replica.live_instances
+            if instance.problem and instance.phase is InstancePhase.STARTING
+        ),
+        "",
+    )
+    return start_problem if start_problem and replica.serving_instance is None else replica.reason
+
+
+def count_missed_heartbeats(replica: Replica) -> int:
+    """The number of consecutive missed heartbeats."""
+    return replica.serving_instance.health.missed_heartbeats if replica.serving_instance is not None else 0

@@ -1,11 +1,21 @@
 """Released rules that the fleet no longer applies. `renamed.toml` directs their old names here."""
 
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
+from loadbalancer.routing.upstream import Upstream
 from loadbalancer.routing.work import Stall
 
-__all__ = ["should_double_timeout", "should_restart"]
+__all__ = ["count_outcomes", "count_unanswered", "should_double_timeout", "should_restart"]
 
 PROOFS_BEFORE_RESTART = 2
 TIMEOUT_TRIAL_FACTOR = 3
+
+
+def count_unanswered(upstream: Upstream) -> RequestOutcomes:
+    return RequestOutcomes(upstream.successes, upstream.work.stall.unanswered)
+
+
+def count_outcomes(upstream: Upstream) -> RequestOutcomes:
+    return RequestOutcomes(upstream.successes, upstream.work.stall.overdue)
 
 
 def should_restart(stall: Stall, proofs: int, eject_after: int) -> bool:

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from loadbalancer.config.dependencies import compute_stop_order
 from loadbalancer.fleet.model.dependencies import DependencyState
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
+from loadbalancer.fleet.model.replica_health import get_display_state
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.rules.exit_reasons import strip_log_tail
 from loadbalancer.platform.control.service_controller import ServiceController
@@ -123,4 +124,4 @@ def _is_changing(controller: ServiceController) -> bool:
 
 
 def _is_healthy(replica: Replica) -> bool:
-    return replica.display_state == ReplicaStatus.UP
+    return get_display_state(replica) == ReplicaStatus.UP

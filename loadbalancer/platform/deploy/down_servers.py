@@ -7,6 +7,7 @@ version without a heartbeat, and enters the rotation when the server returns.
 from loadbalancer.config.service_spec import ServiceVersion, get_spec
 from loadbalancer.fleet.model.instance import InstancePhase
 from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica_health import count_missed_heartbeats
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.platform.state.shared_replicas import restarts_replicas
@@ -40,7 +41,9 @@ def _list_healthy_urls(replica_set: ReplicaSet) -> set[str]:
 
     urls = set()
     for replica in replica_set.members():
-        is_passing = replica.load is not ReportedLoad.UNREADY and replica.missed_heartbeats < max_fail_count
+        is_passing = (
+            replica.load is not ReportedLoad.UNREADY and count_missed_heartbeats(replica) < max_fail_count
+        )
         for instance in replica.instances:
             is_serving = instance.phase is InstancePhase.SERVING and is_passing
             if instance.origin is not None and (is_serving or instance.phase is InstancePhase.READY):

@@ -8,8 +8,8 @@ from dataclasses import replace
 import h2.exceptions
 
 from loadbalancer.config.options.middleware import parse_header
-from loadbalancer.fleet.health.probe_http1 import HeartbeatProtocol, HeartbeatResponse
-from loadbalancer.fleet.health.probe_http2 import send_http2_request
+from loadbalancer.fleet.health.probe.http1 import HeartbeatProtocol, HeartbeatResponse
+from loadbalancer.fleet.health.probe.http2 import send_http2_request
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.page_check import PageRequest, PageResponse
 from loadbalancer.net.hostnames import LOOPBACK

@@ -10,7 +10,8 @@ It is blamed only if the old version's clients have not come back either.
 
 from dataclasses import dataclass, field
 
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes, has_higher_failure_rate
+from loadbalancer.fleet.rules.health.failure_rates import has_higher_failure_rate
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 
 MIN_REFUSALS = 10
 """Fewer refusals may come from a scanner, or from one browser tab whose login has expired."""

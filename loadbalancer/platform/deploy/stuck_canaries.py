@@ -9,16 +9,16 @@ import math
 from collections.abc import Collection
 from dataclasses import dataclass
 
+from loadbalancer.fleet.health.reporting import sample_unanswered
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.fleet.model.replica_health import sample_unanswered
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
-from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
-from loadbalancer.fleet.rules.unanswered_requests import (
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
+from loadbalancer.fleet.rules.health.unanswered_requests import (
     MIN_UNANSWERED,
     UnansweredHistory,
     has_far_higher_odds,
     leaves_more_unanswered,
 )
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.routing.work import STALL_SECONDS
 
 CHECK_INTERVAL_SECONDS = 0.25
@@ -73,10 +73,10 @@ class StuckCanaryDetector:
                 continue
 
             if instance.version.number == self._new:
-                canaries.append((upstream, instance.unanswered))
+                canaries.append((upstream, instance.health.unanswered))
             elif instance.version.number == self._old:
                 is_old_serving = True
-                self._predecessors[upstream.hostname] = instance.unanswered
+                self._predecessors[upstream.hostname] = instance.health.unanswered
                 self._longest_old_wait = max(self._longest_old_wait, now - (upstream.work.since or now))
 
         # Once the old version is gone, its last requests stand in for those of the other replicas.
@@ -88,7 +88,7 @@ class StuckCanaryDetector:
             predecessor = self._predecessors.get(upstream.hostname) or UnansweredHistory()
             if is_canary_stuck(history, upstream.in_flight, predecessor, others):
                 reason = (
-                    f"{upstream.hostname} of the new version left {history.own} unanswered, "
+                    f"{upstream.hostname} of the new version left {history.own.overdue_rate} unanswered, "
                     "far more than the old version"
                 )
                 return CanaryFindings(stuck_reason=Reason(reason, ReasonCode.STUCK))
@@ -104,19 +104,19 @@ def is_canary_stuck(
     history: UnansweredHistory, in_flight: int, predecessor: UnansweredHistory, others: RequestOutcomes
 ) -> bool:
     """Return whether a canary does far worse than both the other replicas and its predecessor."""
-    if not history.is_persistent or history.own.failures < MIN_CANARY_UNANSWERED:
+    if not history.is_persistent or history.own.overdue < MIN_CANARY_UNANSWERED:
         return False
 
     # The first long polls to end on a new replica are the abandoned ones. The rest may yet be answered.
     own = history.own + RequestOutcomes(successes=in_flight)
 
     # If the other replicas have the same trouble now, the cause is something that they share.
-    if others.failures and not leaves_more_unanswered(own, others):
+    if others.overdue and not leaves_more_unanswered(own, others):
         return False
 
     # A canary inherits its predecessor's keys and sticky clients, and with them perhaps all long polls.
     for earlier in (predecessor.own, predecessor.lifetime):
-        if earlier.failures >= MIN_UNANSWERED and not has_far_higher_odds(own, earlier):
+        if earlier.overdue >= MIN_UNANSWERED and not has_far_higher_odds(own, earlier):
             return False
 
     return leaves_more_unanswered(own, others + predecessor.lifetime)

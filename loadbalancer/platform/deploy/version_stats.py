@@ -3,7 +3,8 @@
 from collections.abc import Iterable
 
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.fleet.rules.failure_rates import MIN_SAMPLE_SIZE, RequestOutcomes
+from loadbalancer.fleet.rules.health.failure_rates import MIN_SAMPLE_SIZE
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.platform.deploy.refused_websockets import WebSocketOutcomes
 from loadbalancer.routing.upstream import Upstream
 

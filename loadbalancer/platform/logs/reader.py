@@ -8,6 +8,7 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Lines
 from loadbalancer.fleet.model.output_tail import read_instance_tail
 from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica_health import get_display_reason
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.platform.jobs.runner import JobKind
 from loadbalancer.platform.logs.archive import ArchiveSnapshot, ChunkQueue, LogArchive
@@ -94,8 +95,8 @@ class ReplicaLogReader:
         async for lines in self._read_stored(snapshot, selection, tail, formatter):
             yield lines
         for replica in self._select_replicas(selection):
-            if replica.instance is None and replica.display_reason and selection.version is None:
-                yield [f"{replica.hostname} | ({replica.state}: {replica.display_reason})"]
+            if replica.instance is None and get_display_reason(replica) and selection.version is None:
+                yield [f"{replica.hostname} | ({replica.state}: {get_display_reason(replica)})"]
 
     async def follow(
         self, selection: OutputFilter, tail: int | None, *, timestamps: bool = False

@@ -93,10 +93,10 @@ def _list_waits(replica: Replica, response_timeout: float, now: float) -> Iterat
         yield f"{name} ({math.ceil(replica.next_start_at - now)} s left)", "to end its restart backoff"
 
     for instance in replica.live_instances:
-        if not instance.missed_heartbeats:
+        if not instance.health.missed_heartbeats:
             continue
 
-        subject = f"{name} ({now - instance.probe_history.first_missed_at:.0f} s so far)"
+        subject = f"{name} ({now - instance.health.probe_history.first_missed_at:.0f} s so far)"
         long_request = f"to respond, for up to {response_timeout:g} s, in case a request is just long"
 
         if instance.outage and instance.problem:

@@ -15,6 +15,7 @@ from weakref import WeakKeyDictionary
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.fleet.model.instance import InstancePhase
 from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica_health import count_missed_heartbeats
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.rules.exit_reasons import strip_log_tail
 from loadbalancer.platform.playground.choices import get_choice_name
@@ -89,9 +90,9 @@ def describe_event(event: str, replica: Replica, cause: str) -> Step | None:
     step = partial(Step, event, hostname=name)
 
     match event:
-        case "missed" if replica.missed_heartbeats > 1:
-            return step("warn", f"{name} missed {replica.missed_heartbeats} heartbeats in a row.")
-        case "missed" if replica.missed_heartbeats:
+        case "missed" if count_missed_heartbeats(replica) > 1:
+            return step("warn", f"{name} missed {count_missed_heartbeats(replica)} heartbeats in a row.")
+        case "missed" if count_missed_heartbeats(replica):
             return step("warn", f"{name} missed a heartbeat.")
         case "down":
             return step("bad", f"{name} went down ({cause}), so the load balancer stopped using it.", "down")

@@ -25,6 +25,7 @@ from loadbalancer.config.services import FileSource, is_sample_or_variant
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError, LoadBalancerError
 from loadbalancer.fleet.core import Fleet
 from loadbalancer.fleet.model.backend import FullBackend, check_uploaded
+from loadbalancer.fleet.model.compose import is_stopped_externally
 from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica_set import FleetPhase
@@ -302,7 +303,7 @@ class Service:
             for replica in self._replica_set.all_members():
                 if replica.serving_instance is None:  # The new options may fix the failure.
                     replica.retry_now()
-                if request.force and replica.is_stopped_externally and not self.deployer.is_running:
+                if request.force and is_stopped_externally(replica) and not self.deployer.is_running:
                     replica.request_restart()
         self._replica_set.request_reconcile()
 

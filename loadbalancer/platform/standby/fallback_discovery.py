@@ -12,8 +12,13 @@ from collections.abc import Container, Mapping
 
 from loadbalancer.backends.docker.state.leader_lock import LeaderLock
 from loadbalancer.config.values.types import parse_weights
-from loadbalancer.fleet.health.probe import HeartbeatConfig, HeartbeatMiss, HeartbeatOutcome, HeartbeatUnsent
-from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
+from loadbalancer.fleet.health.probe.http2 import MultiProtocolProber
+from loadbalancer.fleet.health.probe.prober import (
+    HeartbeatConfig,
+    HeartbeatMiss,
+    HeartbeatOutcome,
+    HeartbeatUnsent,
+)
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.proxy.services.registry import RegisteredService

@@ -8,12 +8,18 @@ from dataclasses import replace
 import structlog
 
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.fleet.model.compose import get_healthcheck_failure, is_waiting_for_user
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
-from loadbalancer.fleet.model.replica_health import ReplicaCondition, find_condition
+from loadbalancer.fleet.model.replica_health import (
+    ReplicaCondition,
+    find_condition,
+    get_display_reason,
+    may_fail_open,
+)
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.reconcile.planner import ALL_FAILING_REASON
+from loadbalancer.fleet.rules.health.unanswered_requests import UnansweredHistory
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
-from loadbalancer.fleet.rules.unanswered_requests import UnansweredHistory
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.rollback import find_default_target
 from loadbalancer.platform.status.diagnosis import (
@@ -221,7 +227,7 @@ class StatusMonitor:
             replica_problems=[
                 self._build_problem(replica, reason)
                 for replica in members
-                if (reason := replica.display_reason)
+                if (reason := get_display_reason(replica))
                 and (replica.down_count or not replica.is_in_gap)
                 and not self._is_returning(replica)
             ],
@@ -235,12 +241,12 @@ class StatusMonitor:
                 ReplicaProblem(
                     worker.hostname,
                     reason,
-                    worker.is_recovering or worker.is_waiting_for_user,
+                    worker.is_recovering or is_waiting_for_user(worker),
                     len(self._list_recent_crashes(worker)),
-                    is_waiting_for_user=worker.is_waiting_for_user,
+                    is_waiting_for_user=is_waiting_for_user(worker),
                 )
                 for worker in workers
-                if (reason := worker.display_reason) and not self._is_returning(worker)
+                if (reason := get_display_reason(worker)) and not self._is_returning(worker)
             ],
             has_web=has_web,
             is_moved=fleet.replica_set.is_moved,
@@ -255,7 +261,7 @@ class StatusMonitor:
             suspects=_list_suspects(members),
             is_shared_outage=not spec.upstream and _is_shared_outage(members),
             fail_open=fleet.replica_set.options.fail_open,
-            may_fail_open=any(replica.may_fail_open for replica in members),
+            may_fail_open=any(may_fail_open(replica) for replica in members),
         )
 
     def _may_rollback_help(self, members: Sequence[Replica]) -> bool:
@@ -323,9 +329,9 @@ class StatusMonitor:
 
 def _list_failing_healthchecks(replicas: Iterable[Replica]) -> list[ReplicaProblem]:
     return [
-        ReplicaProblem(replica.hostname, replica.healthcheck_failure, is_out_of_rotation=False)
+        ReplicaProblem(replica.hostname, get_healthcheck_failure(replica), is_out_of_rotation=False)
         for replica in replicas
-        if replica.healthcheck_failure
+        if get_healthcheck_failure(replica)
     ]
 
 
@@ -338,9 +344,9 @@ def _list_suspects(members: Iterable[Replica]) -> list[ReplicaProblem]:
 
         condition = find_condition(replica)
         if condition is ReplicaCondition.UNHEALTHY:
-            reason = Reason(instance.problem, Reason.from_source(instance.probe_history.reason).code)
+            reason = Reason(instance.problem, Reason.from_source(instance.health.probe_history.reason).code)
         elif condition is ReplicaCondition.STUCK:
-            reason = Reason(_describe_stuck(instance.unanswered), ReasonCode.STUCK)
+            reason = Reason(_describe_stuck(instance.health.unanswered), ReasonCode.STUCK)
         else:
             continue
         suspects.append(ReplicaProblem(replica.hostname, reason, is_out_of_rotation=False))
@@ -350,13 +356,16 @@ def _list_suspects(members: Iterable[Replica]) -> list[ReplicaProblem]:
 def _describe_stuck(history: UnansweredHistory) -> str:
     if not history.stands_out:
         return "it is on probation, because it completes no request"
-    return f"it has left {history.own} unanswered, and the other replicas {history.others}"
+
+    own, others = history.own.overdue_rate, history.others.overdue_rate
+    return f"it has left {own} unanswered, and the other replicas {others}"
 
 
 def _is_shared_outage(members: Sequence[Replica]) -> bool:
     """Return whether all running replicas are spared, or will be if they stay unready."""
     are_spared = [
-        instance.outage is not None and (replica.may_fail_open or instance.problem == ALL_FAILING_REASON)
+        instance.health.outage is not None
+        and (may_fail_open(replica) or instance.problem == ALL_FAILING_REASON)
         for replica in members
         if (instance := replica.serving_instance) is not None
     ]

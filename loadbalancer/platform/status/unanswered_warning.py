@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
+from loadbalancer.fleet.rules.health.request_outcomes import Rate
 from loadbalancer.platform.status.problems import MAX_LISTED_REPLICAS
 from loadbalancer.platform.status.summary import Severity, StatusProblem
 
@@ -18,15 +18,15 @@ def find_unanswered_warning(service: str, members: Sequence[Replica]) -> StatusP
     the service does not count as impaired.
     """
     histories = {
-        replica.hostname: instance.unanswered
+        replica.hostname: instance.health.unanswered
         for replica in members
-        if (instance := replica.serving_instance) is not None and instance.unanswered.is_persistent
+        if (instance := replica.serving_instance) is not None and instance.health.unanswered.is_persistent
     }
 
     # Each history also counts the other replicas, so the longest one has the best figures for the service.
-    totals = (history.own + history.others for history in histories.values())
-    total = max(totals, key=lambda outcomes: outcomes.total, default=RequestOutcomes())
-    if total.failures < MIN_UNANSWERED_COUNT or total.failure_rate < MIN_UNANSWERED_RATE:
+    totals = ((history.own + history.others).overdue_rate for history in histories.values())
+    total = max(totals, key=lambda rate: rate.total, default=Rate(0, 0))
+    if total.part < MIN_UNANSWERED_COUNT or total.fraction < MIN_UNANSWERED_RATE:
         return None
 
     trouble = f"{total} recently went unanswered; {_join_names(list(histories))} may be stuck on some pages"

@@ -3,6 +3,7 @@
 from loadbalancer.errors import UpstreamError
 from loadbalancer.proxy.core.outcomes import IGNORED, classify, record
 from loadbalancer.routing.latency import Clock
+from loadbalancer.routing.penalty import PenaltyCause
 from loadbalancer.routing.upstream import Upstream
 
 __all__ = ["RecentIds", "penalize_error", "record_status"]
@@ -17,7 +18,7 @@ def record_status(upstream: Upstream, status: int, seconds: float, clock: Clock)
 
 def penalize_error(upstream: Upstream, error: UpstreamError, clock: Clock) -> None:
     if classify(error) is not IGNORED:
-        upstream.penalize(clock, is_failure=True)
+        upstream.add_penalty(clock, PenaltyCause.FAILURES)
 
 
 class RecentIds:

@@ -49,6 +49,7 @@ OUTCOMES = {
     "run_probations": (Outcome.RESUMED, "instance of Server-N"),
     "run_slow_starts": (Outcome.RESUMED, "instance of Server-N"),
     "run_ejections": (Outcome.RESUMED, "instance of Server-N"),
+    "health reporting": (Outcome.RESUMED, "health reporting"),
     "services": (Outcome.RESUMED, "services"),
     "control loop": (Outcome.RESUMED, "control loop"),
     "wait": (Outcome.RESUMED, "fleet"),

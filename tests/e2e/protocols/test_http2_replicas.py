@@ -13,8 +13,8 @@ import h2.events
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.fleet.health import probe_http2
-from loadbalancer.fleet.health.probe import (
+from loadbalancer.fleet.health.probe import http2 as probe_http2
+from loadbalancer.fleet.health.probe.prober import (
     HeartbeatConfig,
     HeartbeatMiss,
     HeartbeatNotReady,

@@ -16,7 +16,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.health.probe import HeartbeatConfig, HeartbeatProber, HeartbeatUnsent
+from loadbalancer.fleet.health.probe.prober import HeartbeatConfig, HeartbeatProber, HeartbeatUnsent
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, replica_command
 

@@ -14,8 +14,8 @@ import pytest
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.health.probe import HeartbeatConfig, HeartbeatMiss
-from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
+from loadbalancer.fleet.health.probe.http2 import MultiProtocolProber
+from loadbalancer.fleet.health.probe.prober import HeartbeatConfig, HeartbeatMiss
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.external_servers import CA_TEXT, CERTIFICATE, run_server
 from tests.support.harness import HEARTBEAT_TIMEOUT, WAIT_TIMEOUT, LoadBalancer

@@ -14,8 +14,13 @@ import pytest
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.health.probe import HeartbeatConfig, HeartbeatMiss, HeartbeatOutcome, HeartbeatUnsent
-from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
+from loadbalancer.fleet.health.probe.http2 import MultiProtocolProber
+from loadbalancer.fleet.health.probe.prober import (
+    HeartbeatConfig,
+    HeartbeatMiss,
+    HeartbeatOutcome,
+    HeartbeatUnsent,
+)
 from loadbalancer.fleet.reconcile import external_servers
 from loadbalancer.net import sockets
 from tests.support.harness import HEARTBEAT_TIMEOUT, WAIT_TIMEOUT, LoadBalancer, free_port

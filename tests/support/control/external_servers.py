@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from typing import Any
 from unittest import mock
 
-from loadbalancer.fleet.health.probe import HeartbeatNotReady, HeartbeatOutcome, make_refused_miss
-from loadbalancer.fleet.health.probe_http2 import MultiProtocolProber
+from loadbalancer.fleet.health.probe.http2 import MultiProtocolProber
+from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady, HeartbeatOutcome, make_refused_miss
 from loadbalancer.fleet.reconcile import external_servers
 from loadbalancer.routing.server_kind import ServerKind
 from tests.support.control.rig import ControlPlaneRig

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.health.probe import HeartbeatNotReady
+from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.routing.policies import MIN_CLIENT_KEY_BOUND
 from tests.support.fleet.fakes import FakeBackend, advance_time, now

@@ -5,7 +5,7 @@ import random
 from collections.abc import Sequence
 
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.health.probe import HeartbeatOutcome
+from loadbalancer.fleet.health.probe.prober import HeartbeatOutcome
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.options import FleetOptions

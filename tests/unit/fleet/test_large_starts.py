@@ -6,7 +6,7 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.health.probe import HeartbeatNotReady
+from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady
 from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,

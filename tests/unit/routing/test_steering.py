@@ -8,7 +8,7 @@ import pytest
 from loadbalancer.routing.keys import ClientKey, RandomKey
 from loadbalancer.routing.penalty import PENALTY_SECONDS
 from loadbalancer.routing.snapshot import snapshot_maker
-from loadbalancer.routing.steering import FAILING_STREAK, MAX_BASELINE, LAST_PLACE_SECONDS
+from loadbalancer.routing.steering import FAILING_STREAK, LAST_PLACE_SECONDS, MAX_BASELINE
 from loadbalancer.routing.upstream import Upstream
 
 LOAD_AWARE = ["consistent-hash", "least-connections", "power-of-two", "peak-ewma", "prequal"]

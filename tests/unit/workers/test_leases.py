@@ -228,7 +228,7 @@ def test_shutdown_of_the_leader_spares_the_streams_of_a_standby() -> None:
         serving.expire()
         pair.send_rotation()
         (seen,) = pair.follower.publisher.snapshot.upstreams
-        assert not seen.overdue
+        assert not seen.drain_expired
 
     run(body())
 

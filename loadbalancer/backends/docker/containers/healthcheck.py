@@ -6,8 +6,8 @@ after it has passed in some container of the same image.
 
 If the check fails in all containers, only one replica is replaced at first, as with heartbeats. If the
 replacement is healthy, the other replicas are replaced too, unless their next check passes. A busy replica
-(see `fleet.rules.busy_detection`) cannot respond to checks, so only failures after it has finished its work
-count.
+(see `fleet.rules.health.busy_detection`) cannot respond to checks, so only failures after it has finished its
+work count.
 
 A container from a template is never replaced for its check (see `fleet.health.container_healthcheck`).
 """

@@ -9,8 +9,8 @@ from loadbalancer.backends.docker.containers.health_command import run_health_co
 from loadbalancer.backends.docker.engine_types import ContainerConfig
 from loadbalancer.config.container_template import build_healthcheck_command
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.health.probe import TEMPLATE_HOST
-from loadbalancer.fleet.health.protocol_detection import PortProtocol, detect_protocol
+from loadbalancer.fleet.health.probe.prober import TEMPLATE_HOST
+from loadbalancer.fleet.health.probe.protocol_detection import PortProtocol, detect_protocol
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 

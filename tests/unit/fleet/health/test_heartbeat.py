@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadbalancer.fleet.health.probe import HeartbeatMiss, HeartbeatNotReady
+from loadbalancer.fleet.health.probe.prober import HeartbeatMiss, HeartbeatNotReady
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from tests.support.fleet.fakes import FakeBackend, advance_time, run, running_fleet, scenario, upstream_names
 

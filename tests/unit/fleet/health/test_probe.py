@@ -2,7 +2,7 @@
 
 import asyncio
 
-from loadbalancer.fleet.health.probe import HeartbeatConfig, HeartbeatProber
+from loadbalancer.fleet.health.probe.prober import HeartbeatConfig, HeartbeatProber
 from tests.support.harness import WAIT_TIMEOUT
 
 

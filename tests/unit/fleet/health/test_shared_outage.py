@@ -6,10 +6,10 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.health.probe import HeartbeatMiss, HeartbeatNotReady
+from loadbalancer.fleet.health.probe.prober import HeartbeatMiss, HeartbeatNotReady
 from loadbalancer.fleet.model.replica_load import ReportedLoad
+from loadbalancer.fleet.rules.health.shared_outage import SPARED_START_TIMEOUTS
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
-from loadbalancer.fleet.rules.shared_outage import SPARED_START_TIMEOUTS
 from loadbalancer.platform.status.diagnosis import ServiceStatus
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.metrics import ServiceMetrics

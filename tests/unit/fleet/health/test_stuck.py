@@ -7,10 +7,10 @@ import asyncio
 
 import pytest
 
-from loadbalancer.fleet.health.probe import HeartbeatNotReady
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
+from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
+from loadbalancer.fleet.rules.health.stuck_detection import count_futile_restarts, seems_stuck
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
-from loadbalancer.fleet.rules.stuck_detection import count_futile_restarts, seems_stuck
 from loadbalancer.platform.service.event_recorder import EventRecorder
 from loadbalancer.proxy.dispatch.sticky import compute_cookie_value
 from loadbalancer.telemetry.event_stream import EventStream
@@ -287,8 +287,8 @@ async def test_eject_after_0_turns_the_detection_off():
     ],
 )
 def test_suspicion(own, keys, others, expected):
-    rest = [RequestOutcomes(*counts) for counts in others]
-    assert seems_stuck(RequestOutcomes(*own), keys, rest, 5) is expected
+    rest = [RequestOutcomes(successes, unanswered=unanswered) for successes, unanswered in others]
+    assert seems_stuck(RequestOutcomes(own[0], unanswered=own[1]), keys, rest, 5) is expected
 
 
 @pytest.mark.parametrize("patience", [3, 50])

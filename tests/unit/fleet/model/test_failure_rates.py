@@ -4,8 +4,9 @@ import random
 
 import pytest
 
-from loadbalancer.fleet.rules import outlier_detection
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes, has_higher_failure_rate
+from loadbalancer.fleet.rules.health import outlier_detection
+from loadbalancer.fleet.rules.health.failure_rates import has_higher_failure_rate
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.platform.deploy import rollout
 
 RUNS = 200

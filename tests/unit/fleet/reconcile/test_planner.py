@@ -9,7 +9,7 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
 from loadbalancer.fleet.model.replica import MembershipState, Replica
 from loadbalancer.fleet.reconcile.planner import MAX_CONCURRENT_STARTS, ActionKind, plan_actions
-from loadbalancer.fleet.rules.busy_detection import ProbeHistory
+from loadbalancer.fleet.rules.health.busy_detection import ProbeHistory
 from loadbalancer.fleet.rules.timing import FleetTiming, RestartBackoff
 from tests.support.error_assertions import assert_mentions
 from tests.support.fleet.fakes import run
@@ -33,7 +33,7 @@ def make_replica(
         if "dead" in odd:
             instance.failure = BackendError("killed by SIGKILL")
         if "silent" in odd:
-            instance.probe_history = ProbeHistory(3, reason="no heartbeat within 1 s")
+            instance.health.probe_history = ProbeHistory(3, reason="no heartbeat within 1 s")
         result.instances.append(instance)
     return result
 

@@ -11,6 +11,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.container_template import COMPOSE_SERVICE_KEY, CONTENT_DIGEST_KEY
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.errors import BackendError, BadRequestError
+from loadbalancer.fleet.model.compose import is_waiting_for_user
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.exit_reasons import describe_stop_signal
 from tests.support.container_templates import SECRET, image_id, make_inspect_data
@@ -358,7 +359,7 @@ async def test_a_deployment_replaces_a_worker_that_compose_has_stopped(world: Co
         worker.down_count = 1
         worker.instances[0].terminating.set_result(reason)
         await asyncio.sleep(60)
-        assert worker.is_waiting_for_user
+        assert is_waiting_for_user(worker)
         assert not worker.is_recovering
         await up(world, build_options(3, 4))
     assert get_images(world) == {"web-1": image_id(3), "web-celery-1": image_id(4)}

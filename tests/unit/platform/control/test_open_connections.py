@@ -21,7 +21,7 @@ async def test_reconnections_decide_the_change_of_a_single_replica(world, status
     old.acquire()
 
     change = asyncio.create_task(world.apply(file.replace("shop:1", "shop:2")))
-    await wait_until(lambda: old.overdue, within=120)
+    await wait_until(lambda: old.drain_expired, within=120)
     old.release()
     await advance_time(3)
 
@@ -112,7 +112,7 @@ async def test_drain_closes_websockets_at_once_only_while_visitors_wait(world, k
 
     change = asyncio.create_task(world.apply(file.replace("shop:1", "shop:2")))
     await wait_until(lambda: old.is_closing_websockets, within=120)
-    assert old.overdue != is_closed_early
+    assert old.drain_expired != is_closed_early
 
     old.release()
     await change

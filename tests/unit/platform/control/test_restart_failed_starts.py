@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from loadbalancer.fleet.model.replica_health import get_display_reason
 from tests.support.control.process_types import JOBS, process_table, running, start
 from tests.support.control.rig import scenario, service_table
 from tests.support.fleet.fakes import advance_time, wait_until
@@ -144,7 +145,7 @@ async def test_replica_shows_the_error_of_the_edit(world):
 
     await wait_until(lambda: replica.down_count == 6, within=30)
     assert replica.version.number == 2
-    assert "code 2; version 1 did not start either" in replica.display_reason
+    assert "code 2; version 1 did not start either" in get_display_reason(replica)
 
 
 @scenario

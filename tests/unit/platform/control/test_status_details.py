@@ -11,7 +11,7 @@ from rich.console import Console
 from loadbalancer.backends.process.output_buffer import OutputBuffer
 from loadbalancer.cli.follow.status_render import render_status
 from loadbalancer.fleet import resource_usage
-from loadbalancer.fleet.health.probe import HeartbeatMiss
+from loadbalancer.fleet.health.probe.prober import HeartbeatMiss
 from loadbalancer.fleet.model.backend import ResourceReading
 from loadbalancer.fleet.model.instance import Instance, InstanceInspector
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.platform.deploy.rollout import (
     MAX_BACKOFF_SECONDS,
     MAX_ROLLBACK_ATTEMPTS,

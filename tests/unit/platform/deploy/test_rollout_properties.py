@@ -6,7 +6,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.platform.deploy.rollout import (
     MAX_BACKOFF_SECONDS,
     CancelReplacement,

@@ -3,7 +3,7 @@
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.platform.deploy.version_stats import VersionStats
 from loadbalancer.routing.upstream import Upstream
 from tests.support.fleet.fakes import scenario

@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadbalancer.fleet.health.probe import HeartbeatMiss, HeartbeatNotReady, HeartbeatOutcome
+from loadbalancer.fleet.health.probe.prober import HeartbeatMiss, HeartbeatNotReady, HeartbeatOutcome
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.platform.standby.fallback_discovery import choose_instances

@@ -46,7 +46,7 @@ def test_pages_that_hang_everywhere_blame_no_single_replica(every, is_warned):
             members = service.fleet.replica_set.members()
             for _ in range(60):
                 await advance_time(1)
-                assert not any(replica.serving_instance.unanswered.stands_out for replica in members)
+                assert not any(replica.serving_instance.health.unanswered.stands_out for replica in members)
 
             warning = find_unanswered_warning("shop", members)
             assert (warning is not None) is is_warned

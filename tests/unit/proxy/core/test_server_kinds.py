@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadbalancer.fleet.health.probe_keep_alive import BODY_TIMEOUT_SECONDS, KeepAliveProbe
+from loadbalancer.fleet.health.probe.keep_alive import BODY_TIMEOUT_SECONDS, KeepAliveProbe
 from loadbalancer.proxy.upstream.keep_alive import MAX_CONSECUTIVE_CLOSES
 from loadbalancer.routing.server_kind import ServerKind
 from tests.support.fleet.fakes import advance_time, run, scenario

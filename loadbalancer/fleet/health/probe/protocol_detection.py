@@ -9,8 +9,8 @@ import ssl
 from contextlib import closing, suppress
 from enum import StrEnum
 
-from loadbalancer.fleet.health.probe import USER_AGENT
-from loadbalancer.fleet.health.probe_http1 import HeartbeatProtocol, HeartbeatResponse
+from loadbalancer.fleet.health.probe.http1 import HeartbeatProtocol, HeartbeatResponse
+from loadbalancer.fleet.health.probe.prober import USER_AGENT
 
 HTTP_TIMEOUT_SECONDS = 30.0
 """An application may load its code during its first request."""

@@ -4,15 +4,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
-from loadbalancer.fleet.rules.backups import fails_often
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
-from loadbalancer.fleet.rules.outlier_detection import (
+from loadbalancer.fleet.rules.health.backups import fails_often
+from loadbalancer.fleet.rules.health.outlier_detection import (
     OUTLIER_WINDOW_SECONDS,
     STREAK_PATIENCE_FACTOR,
     are_most_failing,
     is_outlier,
     may_most_be_failing,
 )
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 
 STUCK_REASON = Reason("it completed no request, while the other replicas completed theirs", ReasonCode.STUCK)

@@ -13,7 +13,8 @@ read: a replica that lacks a chat room may respond at once where its owner right
 from collections import deque
 from collections.abc import Mapping, Sequence
 
-from loadbalancer.fleet.rules.failure_rates import FAILURE_RATE_MARGIN, RequestOutcomes
+from loadbalancer.fleet.rules.health.failure_rates import FAILURE_RATE_MARGIN
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.routing.work import MAX_STALL_KEYS, Stall
 
@@ -29,11 +30,9 @@ replicas would hide the one that has not recovered from it.
 class StallHistory:
     """The request counts of all replicas, sampled whenever one replica has left more requests unanswered.
 
-    In these counts, a failure is an unanswered request.
-
-    `UnansweredHistory` cannot take its place. That one judges replicas that serve some pages, so it must
-    ignore clients that leave within a second, and would never eject a replica whose clients all do. It also
-    adds up the other replicas, so that two stuck ones hide each other, and lose about twice as many requests.
+    `UnansweredHistory` looks similar, but is for replicas that still serve some pages. It leaves out clients
+    that give up within a second, and adds up the other replicas. An ejection needs those clients, who may be
+    the only ones, and needs each replica's own counts, or two stuck replicas would hide each other.
     """
 
     def __init__(self) -> None:
@@ -41,7 +40,7 @@ class StallHistory:
 
     def record_sample(self, upstreams: Sequence[Upstream]) -> list[RequestOutcomes]:
         """Take a sample, and return each upstream's counts since the oldest one."""
-        sample = {upstream: count_unanswered(upstream) for upstream in upstreams}
+        sample = {upstream: RequestOutcomes.from_upstream(upstream) for upstream in upstreams}
         self._samples.append(sample)
 
         oldest = self._samples[0]
@@ -49,11 +48,6 @@ class StallHistory:
 
     def clear(self) -> None:
         self._samples.clear()
-
-
-def count_unanswered(upstream: Upstream) -> RequestOutcomes:
-    """Return the numbers of an upstream's successful and unanswered requests."""
-    return RequestOutcomes(upstream.successes, upstream.work.stall.unanswered)
 
 
 def seems_stuck(own: RequestOutcomes, keys: int, others: Sequence[RequestOutcomes], eject_after: int) -> bool:
@@ -64,7 +58,7 @@ def seems_stuck(own: RequestOutcomes, keys: int, others: Sequence[RequestOutcome
         keys: The number of distinct keys among its unanswered requests.
         others: The counts of the other replicas over the same time.
     """
-    if own.successes or own.failures < eject_after or keys < min(eject_after, MAX_STALL_KEYS):
+    if own.successes or own.unanswered < eject_after or keys < min(eject_after, MAX_STALL_KEYS):
         return False
 
     working = sum((outcomes for outcomes in others if outcomes.successes), RequestOutcomes())
@@ -73,11 +67,12 @@ def seems_stuck(own: RequestOutcomes, keys: int, others: Sequence[RequestOutcome
 
     # A second replica may be stuck too. Its requests are left out once the rest have shown that clients stay.
     compared = working if working.successes >= MAX_STALL_KEYS else sum(others, RequestOutcomes())
-    if own.failures > UNANSWERED_RATIO * compared.failures:
+    if own.unanswered > UNANSWERED_RATIO * compared.unanswered:
         return True
 
     # On a large site, some clients always give up. Many keys without a success are no coincidence there.
-    return keys >= MAX_STALL_KEYS and working.failure_rate < FAILURE_RATE_MARGIN
+    usual_share = working.unanswered / (working.successes + working.unanswered)
+    return keys >= MAX_STALL_KEYS and usual_share < FAILURE_RATE_MARGIN
 
 
 def seems_stuck_alone(own: RequestOutcomes, keys: int, overdue: int, eject_after: int) -> bool:
@@ -86,7 +81,7 @@ def seems_stuck_alone(own: RequestOutcomes, keys: int, overdue: int, eject_after
     """
     return (
         not own.successes
-        and min(own.failures, overdue) >= eject_after
+        and min(own.unanswered, overdue) >= eject_after
         and keys >= min(eject_after, MAX_STALL_KEYS)
     )
 

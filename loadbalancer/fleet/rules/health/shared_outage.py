@@ -9,7 +9,7 @@ outage. A replica that serves nobody costs little to stop, so it is spared only 
 
 from dataclasses import dataclass
 
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 
 SPARED_START_TIMEOUTS = 5
 """A replica that serves nobody is spared for this multiple of its start timeout."""
@@ -43,7 +43,8 @@ def update_outage_record(
         return OutageRecord(now, outcomes)
 
     # A replica that merely has no visitors may well serve the next one.
-    if accepts_requests and outcomes == record.outcomes:
+    recent = outcomes - record.outcomes
+    if accepts_requests and not (recent.failures or recent.orphaned):
         return record
 
     # On a quiet site, one failed request says little about the time before it.

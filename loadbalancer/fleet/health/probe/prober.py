@@ -22,8 +22,8 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.values.types import parse_statuses
 from loadbalancer.errors import is_resource_exhaustion
-from loadbalancer.fleet.health.probe_http1 import HeartbeatProtocol
-from loadbalancer.fleet.health.probe_keep_alive import KeepAliveProbe
+from loadbalancer.fleet.health.probe.http1 import HeartbeatProtocol
+from loadbalancer.fleet.health.probe.keep_alive import KeepAliveProbe
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.net.loop_detection import LOOP_HEADER, format_heartbeat_markers

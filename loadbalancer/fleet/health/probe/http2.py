@@ -19,7 +19,7 @@ import h2.exceptions
 
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import is_resource_exhaustion
-from loadbalancer.fleet.health.probe import (
+from loadbalancer.fleet.health.probe.prober import (
     USER_AGENT,
     HeartbeatConfig,
     HeartbeatMiss,

@@ -4,14 +4,14 @@ A deployment, `status` and scaling all read it. Routing sends such a replica few
 would hold mostly the successes from before the fault. The counts therefore begin with the first unanswered
 request, and are dropped when the replica has recovered.
 
-The clients of a healthy replica also abandon long polls, so only a comparison says anything about it. In all
-counts of this module, a failure is an unanswered request.
+The clients of a healthy replica also abandon long polls, so only a comparison says anything about it.
+Only the `overdue` requests count, because impatient clients also leave healthy replicas.
 """
 
 from collections import deque
 
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes, has_higher_failure_rate
-from loadbalancer.routing.upstream import Upstream
+from loadbalancer.fleet.rules.health.failure_rates import is_higher_rate
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 
 MIN_UNANSWERED, MIN_DURATION_SECONDS = 3, 2.0
 """Fewer unanswered requests, or ones that are closer together, may be due to one client that has left."""
@@ -32,11 +32,6 @@ ODDS_RATIO = 5
 
 LIKELIHOOD_RATIO = 1000.0
 """The likelihood ratio that is required to rule out chance."""
-
-
-def count_outcomes(upstream: Upstream) -> RequestOutcomes:
-    """Return the numbers of successful and unanswered requests over an upstream's whole lifetime."""
-    return RequestOutcomes(upstream.successes, upstream.work.stall.overdue)
 
 
 class UnansweredHistory:
@@ -65,7 +60,7 @@ class UnansweredHistory:
     def is_persistent(self) -> bool:
         """Whether the instance keeps leaving requests unanswered."""
         has_lasted = self._latest_at - self._first_at >= MIN_DURATION_SECONDS
-        return has_lasted and self.own.failures >= MIN_UNANSWERED
+        return has_lasted and self.own.overdue >= MIN_UNANSWERED
 
     @property
     def stands_out(self) -> bool:
@@ -78,11 +73,11 @@ class UnansweredHistory:
         """Add the requests that have ended since the previous sample."""
         self.lifetime += own
 
-        if own.failures:
+        if own.overdue:
             # The successes of the first sample may be from before the fault.
             if not self._own:
                 self._first_at = now
-                own = RequestOutcomes(failures=own.failures)
+                own = RequestOutcomes(overdue=own.overdue)
 
             self._own.append(own)
             self._others.append(others)
@@ -99,11 +94,11 @@ class UnansweredHistory:
 
 def has_far_higher_odds(own: RequestOutcomes, baseline: RequestOutcomes) -> bool:
     """Return whether the odds of `own` exceed those of `baseline` by `ODDS_RATIO`, even if only by chance."""
-    return own.failures * baseline.successes > ODDS_RATIO * baseline.failures * own.successes
+    return own.overdue * baseline.successes > ODDS_RATIO * baseline.overdue * own.successes
 
 
 def leaves_more_unanswered(own: RequestOutcomes, baseline: RequestOutcomes) -> bool:
     """Return whether `own` has far more unanswered requests than `baseline`, and not by chance."""
-    return has_far_higher_odds(own, baseline) and has_higher_failure_rate(
-        own, baseline, likelihood_ratio=LIKELIHOOD_RATIO, min_requests=MIN_UNANSWERED
+    return has_far_higher_odds(own, baseline) and is_higher_rate(
+        own.overdue_rate, baseline.overdue_rate, LIKELIHOOD_RATIO, MIN_UNANSWERED
     )

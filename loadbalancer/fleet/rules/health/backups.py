@@ -6,7 +6,7 @@ taken to work, unless it has had the same trouble in the last minute.
 
 from collections import deque
 
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.routing.upstream import Upstream
 
 BACKUP_WINDOW_SECONDS = 60.0
@@ -20,11 +20,10 @@ class BackupHistory:
 
     def __init__(self, upstream: Upstream) -> None:
         self._upstream = upstream
-        self._samples: deque[tuple[float, RequestOutcomes, int]] = deque()
+        self._samples: deque[tuple[float, RequestOutcomes]] = deque()
 
     def record_sample(self, now: float) -> None:
-        upstream = self._upstream
-        self._samples.append((now, RequestOutcomes.from_upstream(upstream), upstream.work.stall.overdue))
+        self._samples.append((now, RequestOutcomes.from_upstream(self._upstream)))
         while self._samples[0][0] < now - BACKUP_WINDOW_SECONDS:
             self._samples.popleft()
 
@@ -32,9 +31,8 @@ class BackupHistory:
         if not self._samples:
             return True
 
-        _, earlier, earlier_overdue = self._samples[0]
-        recent = RequestOutcomes.from_upstream(self._upstream) - earlier
-        hangs = not recent.successes and self._upstream.work.stall.overdue - earlier_overdue >= eject_after
+        recent = RequestOutcomes.from_upstream(self._upstream) - self._samples[0][1]
+        hangs = not recent.successes and recent.overdue >= eject_after
         return not hangs and not fails_often(recent, eject_after)
 
 

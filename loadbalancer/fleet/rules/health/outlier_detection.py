@@ -7,8 +7,10 @@ too, ejecting the replica would not help.
 
 from collections import deque
 from collections.abc import Sequence
+from dataclasses import replace
 
-from loadbalancer.fleet.rules.failure_rates import RequestOutcomes, has_higher_failure_rate
+from loadbalancer.fleet.rules.health.failure_rates import has_higher_failure_rate
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.routing.upstream import Upstream
 
 OUTLIER_WINDOW_SECONDS = 10.0
@@ -46,7 +48,7 @@ class OutlierDetector:
     def record_sample(self, upstream: Upstream, now: float) -> None:
         """Sample an upstream's counters. Call this periodically, with `now` in seconds."""
         samples = self._samples.setdefault(upstream, deque())
-        samples.append((now, count_ejection_outcomes(upstream)))
+        samples.append((now, count_blamed(upstream)))
         while len(samples) > 1 and samples[1][0] <= now - OUTLIER_WINDOW_SECONDS:
             samples.popleft()
 
@@ -59,18 +61,19 @@ class OutlierDetector:
         `OUTLIER_WINDOW_SECONDS`.
         """
         samples = self._samples.get(upstream)
-        return count_ejection_outcomes(upstream) - samples[0][1] if samples else RequestOutcomes()
+        return count_blamed(upstream) - samples[0][1] if samples else RequestOutcomes()
 
     def outcomes_since_first_failure(self, upstream: Upstream) -> RequestOutcomes:
         """Like `recent_outcomes`, without the seconds before the first failure."""
         samples = [outcomes for _, outcomes in self._samples.get(upstream, ())]
         earlier = [outcomes for outcomes in samples if outcomes.failures == samples[0].failures]
-        return count_ejection_outcomes(upstream) - earlier[-1] if earlier else RequestOutcomes()
+        return count_blamed(upstream) - earlier[-1] if earlier else RequestOutcomes()
 
 
-def count_ejection_outcomes(upstream: Upstream) -> RequestOutcomes:
-    """Return an upstream's request counts, without the failures that are blamed on a single key."""
-    return RequestOutcomes(upstream.successes, upstream.failures - upstream.isolated_failures)
+def count_blamed(upstream: Upstream) -> RequestOutcomes:
+    """Return an upstream's counts, with only those failures that are blamed on the replica."""
+    counts = RequestOutcomes.from_upstream(upstream)
+    return replace(counts, failures=counts.failures - counts.isolated_failures, isolated_failures=0)
 
 
 def is_outlier(outcomes: RequestOutcomes, others: Sequence[RequestOutcomes]) -> bool:

@@ -1,0 +1,43 @@
+"""How far the replacement of a replica's instance has come, as a deployment or a removal needs to know."""
+
+from loadbalancer.fleet.model.instance import InstancePhase
+from loadbalancer.fleet.model.replica import Replica
+
+
+def has_temporary_replacement(replica: Replica) -> bool:
+    """Whether a second instance of the same version was started because the first is or was too busy to
+    answer heartbeats.
+    """
+    return sum(instance.revision == replica.revision for instance in replica.live_instances) > 1
+
+
+def is_draining(replica: Replica) -> bool:
+    """Whether a previous instance is still draining or stopping, after its skew window.
+
+    A hung instance does not count. It has no requests left, and the deployment that repairs it must not
+    wait for its stop timeout.
+    """
+    return any(
+        instance.phase is InstancePhase.STOPPING
+        and not (instance.problem or instance.is_lingering or instance.is_hung)
+        for instance in replica.instances
+    )
+
+
+def is_lingering(replica: Replica) -> bool:
+    """Whether a previous instance is waiting for the end of its skew window before it stops."""
+    return any(
+        instance.is_lingering and instance.phase is InstancePhase.STOPPING for instance in replica.instances
+    )
+
+
+def find_stop_problem(replica: Replica) -> str:
+    """Why one of the instances cannot be stopped, or an empty string if there is no such problem."""
+    return next(
+        (
+            instance.problem
+            for instance in replica.instances
+            if instance.problem and instance.phase is InstancePhase.STOPPING
+        ),
+        "",
+    )
