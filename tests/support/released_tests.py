@@ -17,6 +17,7 @@ from tests.support.releases import (
     WITH_HEDGING,
     WITH_LIVE_BACKUPS,
     WITH_MIDDLEWARE,
+    WITH_POLICY_FILES,
     WITH_PROBATION,
     WITH_PROCESS_TYPES,
     WITH_PROJECTS,
@@ -36,6 +37,7 @@ TUTORIAL_TESTS = {
         WITH_LIVE_BACKUPS: "tests/docker/test_django_tutorial.py",
         WITH_PROBATION: "tests/docker/test_django_tutorial.py",
         WITH_HEDGING: "tests/docker/test_django_tutorial.py",
+        WITH_POLICY_FILES: "tests/docker/test_django_tutorial.py",
     },
     "without Docker": {
         WITH_PROCESS_TYPES: "tests/extended/test_django_tutorial.py",
@@ -46,6 +48,7 @@ TUTORIAL_TESTS = {
         WITH_LIVE_BACKUPS: "tests/e2e/guides/test_django_tutorial.py",
         WITH_PROBATION: "tests/e2e/guides/test_django_tutorial.py",
         WITH_HEDGING: "tests/e2e/guides/test_django_tutorial.py",
+        WITH_POLICY_FILES: "tests/e2e/guides/test_django_tutorial.py",
     },
 }
 """For each variant of the Django tutorial, the test file of each release that has that variant."""

@@ -52,6 +52,9 @@ WITH_PROBATION = "5a082d78"
 WITH_HEDGING = "b4bce98e"
 """1.7.0, the first release with `hedge-after`."""
 
+WITH_POLICY_FILES = "565fcb13"
+"""1.8.0, the first release with policy files and weight 0."""
+
 WITH_HOT_RESTART = (
     WITH_PROJECTS,
     WITH_BACKUPS,
@@ -60,6 +63,7 @@ WITH_HOT_RESTART = (
     WITH_LIVE_BACKUPS,
     WITH_PROBATION,
     WITH_HEDGING,
+    WITH_POLICY_FILES,
 )
 """The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
 
