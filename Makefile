@@ -51,6 +51,8 @@ OWN_SERVICE_VARIABLES := LB_CONFIG LB_COMMAND LB_IMAGE LB_FOLDER LB_STATIC LB_PR
 ifeq ($(filter $(OWN_SERVICE_OPTIONS),$(ARGS))$(filter $(OWN_SERVICE_VARIABLES),$(.VARIABLES)),)
 run: export LB_FLEET ?= sample
 endif
+# The samples log text even into a file or a pipe, as they do under Compose. Your own application keeps its JSON log.
+run: export LOADBALANCER_TEXT_FOR_SAMPLES := 1
 # The stateful sample services need more packages than the sample replica.
 run: $(VENV)/.installed$(if $(findstring server/,$(subst server/coursework/,,$(ARGS) $(LB_CONFIG))),-server) ## serve three local replicas on http://127.0.0.1:5000 (ARGS="--replicas 5")
 	@PATH="$(abspath $(BIN)):$$PATH" exec $(BIN)/loadbalancer serve $(ARGS)

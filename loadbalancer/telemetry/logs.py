@@ -20,8 +20,8 @@ TRACEBACK_TRANSFORMER = structlog.tracebacks.ExceptionDictTransformer(show_local
 """Renders tracebacks without local variables, which may contain a private key, a header or a token."""
 
 TEXT_FOR_SAMPLES_VARIABLE = "LOADBALANCER_TEXT_FOR_SAMPLES"
-"""The environment variable that `docker-compose.yml` sets to 1. A container has no terminal, although
-somebody who tries the samples is watching its log.
+"""The environment variable that `docker-compose.yml` and `make run` set to 1. A container or an editor's
+task has no terminal, although somebody who tries the samples is watching its log.
 """
 
 COMPOSE_COLUMNS = 100 - len("postgresql-1  | ")
@@ -136,8 +136,8 @@ def log_lines(log_method: Callable[..., object], event: str, lines: Sequence[str
 def is_text_for_samples() -> bool:
     """Return whether the log is text only because of the samples.
 
-    In a container, the log is text only while the project's own Compose file runs nothing but samples,
-    because a log collector may read that of any other application.
+    Without a terminal, the log is text only while `make run` or the project's own Compose file runs nothing
+    but samples, because a log collector may read that of any other application.
     """
     return _renderer.is_text_for_samples
 

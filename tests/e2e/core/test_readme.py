@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -46,9 +47,7 @@ class Checkout:
     @contextmanager
     def serve(self, command: str, replicas: int) -> Iterator[None]:
         """Run a command that starts a load balancer, and end it as Ctrl-C does."""
-        environment = make_environment(
-            LB_PORT=str(self.port), LB_LOG_FORMAT="text", XDG_STATE_HOME=str(self.folder / "state")
-        )
+        environment = make_environment(LB_PORT=str(self.port), XDG_STATE_HOME=str(self.folder / "state"))
         argv = ["sh", "-c", "exec " + command.replace("make run", f"make run {NO_INSTALLATION}")]
         with self.log.open("w") as file:
             process = subprocess.Popen(
@@ -192,6 +191,29 @@ def test_examples_work_in_order(tmp_path: Path) -> None:
         check_benchmark(run_make_load(port))
     with checkout.serve("loadbalancer serve --empty", replicas=3):
         assert request(port, "GET", "/").body == b"Version 1\n", "no example discards a deployment"
+
+
+@pytest.mark.parametrize(
+    ("command", "is_text"),
+    [
+        ("make run ARGS='--replicas 1'", True),
+        ("make run ARGS='--replicas 1 --log-format json'", False),
+        ("make run ARGS='--replicas 1 --command \"python app.py\"'", False),
+        ("loadbalancer serve --replicas 1", False),
+    ],
+    ids=["sample", "format-given", "own-application", "without-make"],
+)
+def test_log_in_a_file_is_text_only_for_the_sample_of_make_run(
+    tmp_path: Path, command: str, is_text: bool
+) -> None:
+    checkout = Checkout(tmp_path)
+    shutil.copy(ROOT / "tests/replicas/plain.py", tmp_path / "app.py")
+
+    ready = "Ready: 1 replica" if is_text else '"code": "ready"'
+    with checkout.serve(command, replicas=1):
+        eventually(lambda: ready in checkout.log.read_text(), "the start is announced")
+
+    assert ('"event":' not in checkout.log.read_text()) is is_text
 
 
 def test_pictures_exist() -> None:
