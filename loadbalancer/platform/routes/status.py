@@ -57,9 +57,11 @@ from loadbalancer.platform.status.problems import (
     describe_recovered_list,
     describe_recovered_service,
     describe_reverted_rollback,
+    describe_split_change,
     find_failed_change,
     find_outdated_failure,
     find_reverted_rollback,
+    find_split_change,
     list_problems,
 )
 from loadbalancer.platform.status.summary import (
@@ -161,6 +163,9 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
     warnings += _find_server_warnings(control)
     for controller, row in zip(controllers, rows, strict=True):
         warnings += _find_service_warnings(controller.service, row, excused)
+        states = (other.service.desired for other in controllers)
+        if kept := find_split_change(controller.service.desired, states):
+            warnings.append(describe_split_change(row.service, kept))
 
     unmatched = control.context.registry.metrics.counters.unmatched_requests
     published = [controller.published for controller in controllers]

@@ -309,6 +309,23 @@ async def test_failure_of_another_service_undoes_no_edit_that_has_served(world, 
     assert world.running_images() == {"shop": [f"shop:{version}"], "api": ["api:1"]}
 
 
+@scenario
+async def test_status_names_the_service_that_has_kept_an_edit_until_the_other_has_it(world):
+    async def list_troubled():
+        _, report = await world.admin_request("GET", "/lb/status")
+        return sorted(name for problem in report["problems"] for name in problem["services"])
+
+    await start(world, service_table("shop") + service_table("api"))
+    shop = service_table("shop", image="shop:2")
+    await world.restart("stop", shop + service_table("api", image="bad:2", release_command="10"))
+    await world.settle()
+    assert await list_troubled() == ["api", "shop"]
+
+    await world.apply(shop + service_table("api", image="api:2"))
+    await world.settle()
+    assert await list_troubled() == []
+
+
 @pytest.mark.parametrize("number", [2, 3], ids=["same", "broken"])
 @scenario
 async def test_second_restart_undoes_no_edit_that_has_served(world, number):
