@@ -89,7 +89,7 @@ class ConnectAttempts:
         for attempt in self.pending.values():
             attempt.fail(error)
 
-    def abandon_all(self) -> "list[asyncio.Task[Any]]":
+    def cancel_all(self) -> "list[asyncio.Task[Any]]":
         """Cancel all attempts, and return their tasks."""
         for attempt in self.pending.values():
             attempt.cancel()
