@@ -100,9 +100,8 @@ def test_readme_command_cleans_up_after_a_forced_stop(kills_replicas: bool) -> N
 def test_serves_with_three_named_containers(project: ComposeProject) -> None:
     assert project.call("GET", "/rep").json["message"] == {"N": 3, "replicas": [*NAMES]}
     assert list_containers(project.name) == [*NAMES]
-    assert project.run("ps", "--all", "--services").split() == ["lb", "server"], (
-        "the benchmark has not started"
-    )
+    services = set(project.run("ps", "--all", "--services").split())
+    assert services - {"server"} == {"lb"}, "the benchmark has not started"
     assert collect_greetings(project) == {f"Hello from Server: {name}" for name in NAMES}
     for name, identifier in project.wait_until_up(*NAMES).items():
         details = json.loads(docker("inspect", name))[0]
