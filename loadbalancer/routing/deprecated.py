@@ -24,11 +24,19 @@ def add_old_stall_members(stall_class: _ClassT) -> _ClassT:
         self.rescued += count
         self._add_keys(self.rescued_keys, keys)
 
+    # In earlier releases, a timeout above 0 was the verdict, so assigning one must still begin a probation.
+    slot = vars(stall_class)["timeout"]
+
+    def assign_timeout(self: Any, seconds: float) -> None:
+        slot.__set__(self, seconds)
+        self.is_on_probation = seconds > 0
+
     def set_timeout(self: Any, seconds: float) -> None:
-        self.timeout, self.is_on_probation = seconds, seconds > 0
+        self.timeout = seconds
         self.moved = self.rescued = self.rescued_stateless = 0
 
-    return _add_members(stall_class, record_rescued=record_rescued, set_timeout=set_timeout)
+    timeout = property(slot.__get__, assign_timeout)
+    return _add_members(stall_class, record_rescued=record_rescued, set_timeout=set_timeout, timeout=timeout)
 
 
 def add_old_work_members(work_class: _ClassT) -> _ClassT:

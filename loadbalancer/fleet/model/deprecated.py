@@ -102,9 +102,20 @@ def add_old_instance_members(instance_class: ClassT) -> ClassT:
     """Give `Instance` its old argument, and the members that a backend now finds in its `health`."""
     patched: Any = instance_class
     patched.overlaps_freeze_since = lambda self, time: self.health.overlaps_freeze_since(time)
-    for name in ("probe_history", "missed_heartbeats", "last_heartbeat_at"):
-        setattr(patched, name, property(attrgetter(f"health.{name}")))
+    for name in (
+        "probe_history",
+        "missed_heartbeats",
+        "last_heartbeat_at",
+        "outage",
+        "unanswered",
+        "freezes",
+    ):
+        setattr(patched, name, _forward_to_health(name))
     return add_spec_alias(instance_class)
+
+
+def _forward_to_health(name: str) -> property:
+    return property(attrgetter(f"health.{name}"), lambda self, value: setattr(self.health, name, value))
 
 
 def add_select_files(data_class: ClassT) -> ClassT:

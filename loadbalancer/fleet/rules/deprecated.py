@@ -11,11 +11,13 @@ TIMEOUT_TRIAL_FACTOR = 3
 
 
 def count_unanswered(upstream: Upstream) -> RequestOutcomes:
-    return RequestOutcomes(upstream.successes, upstream.work.stall.unanswered)
+    count = upstream.work.stall.unanswered
+    return RequestOutcomes(upstream.successes, count, unanswered=count)
 
 
 def count_outcomes(upstream: Upstream) -> RequestOutcomes:
-    return RequestOutcomes(upstream.successes, upstream.work.stall.overdue)
+    count = upstream.work.stall.overdue
+    return RequestOutcomes(upstream.successes, count, overdue=count)
 
 
 def should_restart(stall: Stall, proofs: int, eject_after: int) -> bool:

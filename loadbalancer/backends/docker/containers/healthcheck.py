@@ -35,7 +35,7 @@ sends no event, because the status does not change.
 DEFAULT_RETRIES = 3
 
 SUSPECT_TIMEOUT_SECONDS = 300.0
-"""When all containers are unhealthy, one replica is replaced as a trial. This is how long to wait for that
+"""When all containers are unhealthy, one replica is replaced as a test. This is how long to wait for that
 replica to recover before trying another.
 """
 
@@ -100,7 +100,7 @@ class HealthcheckEvaluator:
         """
 
         self._suspect = ""
-        """The hostname of the replica that is replaced as a trial when all containers are unhealthy."""
+        """The hostname of the replica that is replaced as a test when all containers are unhealthy."""
         self._suspect_seen_at = -math.inf
         self._deferred: dict[str, int] = {}
         """The number of consecutive failed checks, by container ID, for each unhealthy container whose
@@ -156,7 +156,7 @@ class HealthcheckEvaluator:
                 )
 
         # If any container is healthy or has no check, the fault lies with the failing ones. Otherwise the
-        # cause may be a service that they all depend on, so only one is replaced, as a trial.
+        # cause may be a service that they all depend on, so only one is replaced, as a test.
         if any(
             not health.status or (health.status == HEALTHY and not health.failing_streak)
             for health in containers

@@ -1,19 +1,20 @@
 """The rules that judge a replica. They are pure: five loops collect the evidence, and apply the verdicts.
 
-Loop        Evidence                  Rules                  Run by               Remedy
-----------  ------------------------  ---------------------  -------------------  -------------------------
-steering    penalties and loads       `routing.steering`     each proxy process   avoid the replica
-ejection    `failures`                `ejection_verdict`     `health.ejection`    eject it for a while
-probation   `unanswered` requests     `stuck_detection`      `health.probation`   eject, test and restart it
-reporting   `overdue` requests        `unanswered_requests`  `health.reporting`   warn; `/rm` takes it first
-heartbeats  misses and open requests  `busy_detection`       `reconcile.planner`  wait for it, or replace it
+Loop        Evidence                  Rules                Run by                    Remedy
+----------  ------------------------  -------------------  ------------------------  -----------------------
+steering    penalties and loads       routing.steering     each proxy process        avoid the replica
+ejection    `failures`                ejection_verdict     fleet.health.ejection     eject it for a while
+probation   `unanswered` requests     stuck_detection      fleet.health.probation    eject, test, restart it
+reporting   `overdue` requests        unanswered_requests  fleet.health.reporting    warn; /rm it first
+heartbeats  misses and open requests  busy_detection       fleet.reconcile.planner   wait, or replace it
 
 Steering lives in `routing`, because each process steers by its own requests. `proxy.core.outcomes` decides
-how the end of a request is counted. A new rule belongs in the module of its loop, and `make grid` judges it.
+how the end of a request is counted. A new rule belongs beside the rules of its loop. The module that runs the
+loop must collect any new evidence for it, and `make grid` shows its effect.
 
 The modules, in reading order:
 
-- `request_outcomes`: the counts of a replica's requests, which all the rules below read.
+- `request_outcomes`: the counts of a replica's requests, as the rules read them.
 - `ejection_verdict`: whether a replica that has failed requests is ejected.
 - `outlier_detection`: finds replicas that fail more often than the others.
 - `backups`: whether a replica of weight 0 may do better than its primaries.

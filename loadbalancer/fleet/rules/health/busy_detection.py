@@ -16,6 +16,8 @@ being retried on another replica.
 from dataclasses import dataclass
 from enum import StrEnum
 
+from loadbalancer.util.deprecation import renamed_field
+
 
 class Liveness(StrEnum):
     """Whether a replica is considered alive, busy or dead, judging by its missed heartbeats."""
@@ -30,6 +32,7 @@ class Liveness(StrEnum):
     """The replica must be replaced."""
 
 
+@renamed_field("overdue", "expired")
 @dataclass(frozen=True, slots=True)
 class ProbeHistory:
     """What is known about an instance's missed heartbeats since its last successful one.

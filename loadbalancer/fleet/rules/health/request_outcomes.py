@@ -30,7 +30,7 @@ class RequestOutcomes:
         failures: Requests with a status of 500 or above, or with no response.
         isolated_failures: The failures that are blamed on a single key, and not on the replica.
         unanswered: Requests that were abandoned, timed out, lost to their hedge, or failed after a long wait.
-        overdue: Those of them that have waited a second or more without any response.
+        overdue: Those of them that got no response, without the ones whose clients left within a second.
         orphaned: Requests for which the proxy has stopped waiting, while the replica may still work on them.
     """
 

@@ -169,7 +169,8 @@ def test_budget_saves_up_no_more_than_a_burst():
 @pytest.mark.parametrize("is_on_probation", [False, True])
 def test_only_probation_hedges_without_a_budget(is_on_probation):
     def spend_budget(rig):
-        rig.upstreams[FIRST].work.stall.set_timeout(float(is_on_probation))
+        if is_on_probation:
+            rig.upstreams[FIRST].work.stall.begin_probation(1.0)
         for _ in range(int(HEDGE_BURST)):
             rig.service.dispatcher.hedge_budget.withdraw()
 
