@@ -50,7 +50,7 @@ import { drawArcs, drawShares } from "./ring-pictures.js";
 const MAX_CARDS = 4;
 
 const RING_RULE =
-  "The policy consistent-hash places each replica on a ring several times, as virtual servers. " +
+  "The policy consistent-hash places each replica on a ring many times, as virtual servers. " +
   "A request's random ID is hashed to a slot, and goes clockwise to the next virtual server.";
 
 const BOUND_RULE = "With the load bound, it skips a replica that has too many requests waiting.";

@@ -239,7 +239,7 @@ class Row {
     setText(cells.cpu, cpu);
     setText(cells.age, duration((now - Date.parse(record.since)) / 1000));
     const reason = formatReason(describeTrouble(record, state, fleet.failures.get(hostname), now));
-    const trouble = reason && fleet.clicked.includes(hostname) ? "You broke it in the playground." : reason;
+    const trouble = reason && fleet.clicked.includes(hostname) ? "Its last fault came from the playground." : reason;
     const lastMinute = fleet.lastMinute[hostname];
     const notes = [trouble, describeAvoidance(record), describeZeroWeight(record, inFlight, lastMinute), describeAbandoned(lastMinute)];
     setText(cells.reason, notes.filter(Boolean).join("\n"));
