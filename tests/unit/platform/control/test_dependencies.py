@@ -128,6 +128,7 @@ async def test_migration_waits_for_the_deployment_of_its_database(
     assert world.running_images() == {"shop": ["shop:2"], "db": ["db:2"]}
 
 
+@pytest.mark.smoke
 @pytest.mark.parametrize("how", ["shutdown", "apply"])
 @scenario
 async def test_dependency_stops_last(world: ControlPlaneRig, how: str) -> None:
