@@ -99,7 +99,7 @@ def _list_waits(replica: Replica, response_timeout: float, now: float) -> Iterat
         subject = f"{name} ({now - instance.health.probe_history.first_missed_at:.0f} s so far)"
         long_request = f"to respond, for up to {response_timeout:g} s, in case a request is just long"
 
-        if instance.outage and instance.problem:
+        if instance.health.outage and instance.problem:
             yield subject, "to respond. All replicas miss their heartbeats, so only one is replaced for now"
         elif instance.problem:
             yield subject, f"to respond: {instance.problem}"
