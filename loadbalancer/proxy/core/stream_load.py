@@ -2,7 +2,7 @@
 
 A subscription may stay open for hours, and costs its replica nearly nothing. A stream of generated text keeps
 a language model at work until it ends. The two look alike, so this is a guess, which only steers requests: a
-client asks for work with a POST, and work produces data without long pauses.
+client asks for work with a POST, and work produces data every second.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from loadbalancer.proxy.message.response import UNKNOWN_LENGTH, ResponseHead
 CHECK_INTERVAL_SECONDS: Final = 1.0
 
 MAX_SILENCE_SECONDS: Final = 5.0
-"""A stream that sends nothing for this long is a subscription. Its later messages do not change that."""
+"""A stream whose pauses add up to this is a subscription, even if it sends a ping every few seconds."""
 
 MAX_AGE_SECONDS: Final = 120.0
 """An older stream is a subscription too. Otherwise, those with frequent messages would be load for ever, and
@@ -44,9 +44,9 @@ class StreamLoad:
         return loop.call_later(CHECK_INTERVAL_SECONDS, self._check, self._stats.sent_bytes)
 
     def _check(self, previous_bytes: int) -> None:
-        is_silent = self._stats.sent_bytes == previous_bytes
-        self._silence = self._silence + CHECK_INTERVAL_SECONDS if is_silent else 0.0
         self._age += CHECK_INTERVAL_SECONDS
+        if self._stats.sent_bytes == previous_bytes:
+            self._silence += CHECK_INTERVAL_SECONDS
 
         if self._silence < MAX_SILENCE_SECONDS and self._age < MAX_AGE_SECONDS:
             self._timer = self._schedule_check()

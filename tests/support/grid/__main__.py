@@ -1,6 +1,6 @@
 """Runs a seeded sample of the grid, and prints the cells that are behind their reference.
 
-The exit status is 1 if a key or a sticky client has left its replica without a cause.
+The exit status is 1 if a key or a sticky client has left its replica without a cause, or a policy file fails.
 """
 
 import argparse

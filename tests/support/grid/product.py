@@ -7,6 +7,7 @@ from collections import defaultdict
 from contextlib import asynccontextmanager
 from functools import partial
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady
 from loadbalancer.platform.deploy.request import DeploymentRequest
@@ -89,6 +90,10 @@ class Product:
             if replica := re.search(rb"(?i)x-replica: (\S+)", data):
                 self._record_replica(call, replica[1].decode())
 
+        if ErrorCode.ROUTING_FILE_FAILED.encode() in data:
+            self.violations.append(
+                f"at {now():.1f} s, the policy file failed; `loadbalancer serve` shows why"
+            )
         if re.search(rb"grpc-status: [1-9]", data):
             call.status = 500
 

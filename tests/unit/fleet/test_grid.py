@@ -55,3 +55,10 @@ def test_policy_file_that_overloads_a_replica_is_behind(tmp_path):
     path.write_text("def pick(key, replicas): return replicas[0]")
 
     assert measure(Cell("pages", "none", "healthy", "three"), 1, read_policy(str(path))).is_behind
+
+
+def test_policy_file_that_raises_is_a_violation(tmp_path):
+    path = tmp_path / "my.py"
+    path.write_text("def pick(key, replicas): return 1 / 0")
+
+    assert measure(Cell("tokens-post", "none", "healthy", "three"), 1, read_policy(str(path))).violations

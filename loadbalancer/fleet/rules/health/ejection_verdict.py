@@ -96,9 +96,13 @@ def judge_ejection(evidence: EjectionEvidence, eject_after: int) -> Eject | Keep
 
 def fails_too_many(evidence: EjectionEvidence, eject_after: int) -> bool:
     """Return whether a backup should take over from a primary that still serves some requests."""
+    # Failures on other replicas point to a broken page. `is_outlier` then has something to compare.
+    if not evidence.has_backup or any(others.failures for others in evidence.others):
+        return False
+
     # The successes from before a fault would hide it for seconds. Without them, chance is harder to rule out.
     is_sudden = fails_often(evidence.since_first_failure, 2 * eject_after)
-    return evidence.has_backup and (is_sudden or fails_often(evidence.own, eject_after))
+    return is_sudden or fails_often(evidence.own, eject_after)
 
 
 def may_eject_another(running: int, out_of_rotation: int) -> bool:

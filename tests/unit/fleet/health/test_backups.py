@@ -118,6 +118,15 @@ async def test_broken_page_leaves_the_backup_idle():
 
 
 @scenario
+async def test_popular_page_that_is_broken_on_all_primaries_leaves_the_backup_idle():
+    async with site_with_backup(2, policy="round-robin") as site:
+        site.behave = lambda _, path: FAILING if path == "/broken" else QUICK
+        await site.visit(30, ["/broken", "/broken", "/", "/"], rate=10)
+
+        assert site.events("ejected") == []
+
+
+@scenario
 async def test_polls_that_clients_leave_keep_the_backup_idle():
     async with site_with_backup() as site:
         site.behave = lambda _, path: NEVER if path == "/poll" else QUICK

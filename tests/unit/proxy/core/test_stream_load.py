@@ -67,6 +67,15 @@ def test_silent_stream_is_a_subscription_for_good(media_type):
 
 
 @scenario
+async def test_stream_with_a_ping_every_three_seconds_is_a_subscription():
+    async with site_with_stream("POST", EVENTS) as (upstream, keep_going):
+        for _ in range(3):
+            await keep_going(1)
+            await keep_going(2, is_silent=True)
+        assert upstream.waiting == 0
+
+
+@scenario
 async def test_stream_that_never_ends_is_a_subscription():
     async with site_with_stream("POST", EVENTS) as (upstream, keep_going):
         await keep_going(MAX_AGE_SECONDS + 1)
