@@ -26,7 +26,7 @@ class InstanceHealth:
     readiness_failure: str = ""
     """Why the instance has been unready for its whole start timeout, until the reconciler has decided."""
     finished_orphans: int = 0
-    """How many of its orphaned requests must have ended, because it has answered a later heartbeat."""
+    """How many of its orphaned requests must have ended, because it has passed a later heartbeat."""
     unanswered: UnansweredHistory = field(default_factory=UnansweredHistory, repr=False)
     freezes: int = 0
     """How many freezes in progress hold the instance, or a program for which it may be waiting."""

@@ -7,19 +7,25 @@ import pytest
 from tests.support.harness import LoadBalancer, loadbalancer, replica_command
 
 
+def write_service(file, options):
+    lines = [f"{key} = {json.dumps(value)}" for key, value in options.items()]
+    file.write_text("\n".join(["[service.shop]", *lines]))
+
+
 @pytest.mark.wording
-def test_failed_release_command_warns_before_data_is_moved(tmp_path):
+@pytest.mark.parametrize("key", ["release-command", "command"])
+def test_failed_edit_warns_before_data_is_moved(tmp_path, key):
     file = tmp_path / "lb.toml"
-    working = f"[service.shop]\ncommand = {json.dumps(replica_command('plain'))}\nreplicas = 1\n"
-    file.write_text(working)
+    working = {"command": replica_command("plain"), "replicas": 1}
+    write_service(file, working)
 
     with LoadBalancer("--config", str(file), replicas=None, wait_for_replicas=1) as lb:
-        file.write_text(f'{working}env = {{ DATABASE = "new" }}\nrelease-command = "false"\n')
+        write_service(file, working | {key: "false", "env": ["DATABASE=new"]})
         failed = loadbalancer("apply", str(file), "--url", f"http://127.0.0.1:{lb.port}")
         assert failed.returncode == 1
-        assert "before you move any data" in failed.stderr
+        assert "to move data without losing writes" in failed.stderr
 
-        file.write_text(working)
+        write_service(file, working)
         undone = loadbalancer("apply", str(file), "--url", f"http://127.0.0.1:{lb.port}")
         assert undone.returncode == 0
-        assert "before you move any data" not in undone.stderr
+        assert "to move data without losing writes" not in undone.stderr
