@@ -60,18 +60,14 @@ def failure_response(
         code: The stable error code. It is sent in a header, because the body has a fixed format.
     """
     text = json.dumps({"message": f"{ERROR_PREFIX}{message}", "status": "failure"}, ensure_ascii=False)
+    # The message may quote a lone surrogate, which UTF-8 cannot encode but JSON can escape.
+    body = text.encode(errors="backslashreplace")
     return LocalResponse(
         status,
-        encode_json_body(text),
+        body,
         (("Content-Type", "application/json"), (ERROR_CODE_HEADER, code.value), *headers),
         message,
     )
-
-
-def encode_json_body(text: str) -> bytes:
-    """Encode a JSON document with a final newline, so that a shell's next prompt starts on its own line."""
-    # A message may quote a lone surrogate, which UTF-8 cannot encode but JSON can escape.
-    return f"{text}\n".encode(errors="backslashreplace")
 
 
 def encode_response_headers(response: LocalResponse) -> list[tuple[bytes, bytes]]:

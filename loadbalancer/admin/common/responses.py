@@ -6,18 +6,19 @@ from typing import Any
 from quart import Response
 from werkzeug.datastructures import Headers
 
-from loadbalancer.local_response import LocalResponse, encode_json_body
+from loadbalancer.local_response import LocalResponse
 
 
 def success_response(message: Any, status: int = 200) -> Response:
     """Return a JSON response with the body `{"message": message, "status": "successful"}`. `message` may
     contain dataclasses.
     """
-    text = json.dumps(
+    body = json.dumps(
         {"message": message, "status": "successful"}, ensure_ascii=False, default=dataclass_to_dict
     )
-    body = encode_json_body(text)
-    return to_quart_response(LocalResponse(status, body, (("Content-Type", "application/json"),)))
+    return to_quart_response(
+        LocalResponse(status, body.encode(errors="backslashreplace"), (("Content-Type", "application/json"),))
+    )
 
 
 def dataclass_to_dict(value: Any) -> dict[str, Any]:
@@ -28,4 +29,5 @@ def dataclass_to_dict(value: Any) -> dict[str, Any]:
 
 
 def to_quart_response(response: LocalResponse) -> Response:
-    return Response(response.body, response.status, Headers(response.headers))
+    # The newline lets a shell's next prompt start on its own line after `curl`.
+    return Response(response.body + b"\n", response.status, Headers(response.headers))
