@@ -264,11 +264,14 @@ async def test_exit_is_noticed_after_the_shim_was_killed(backends: list[SingleVe
 
 
 @pytest.mark.parametrize(
-    ("count", "size", "words"), [(1, 5_000_000, "V0.*5,000,0"), (70, 100_000, r"7,0\d\d,\d\d\d")]
+    ("count", "size", "words"), [(1, 2_000_000, "V0.*2,000,0"), (70, 100_000, r"7,0\d\d,\d\d\d")]
 )
 def test_oversized_environment_fails_startup(tmp_path: Path, count: int, size: int, words: str) -> None:
-    (tmp_path / "env").write_text("".join(f"V{number}={'x' * size}\n" for number in range(count)))
-    lb = LoadBalancer("--env-file", str(tmp_path / "env"), replicas=1)
+    # Each variable has its own file, because a single file of this size would be refused before the start.
+    for number in range(count):
+        (tmp_path / f"{number}.env").write_text(f"V{number}={'x' * size}\n")
+
+    lb = LoadBalancer(*(f"--env-file={file}" for file in tmp_path.glob("*.env")), replicas=1)
     with pytest.raises(AssertionError, match=words):
         lb.start()
     assert lb.process.poll() == 1
