@@ -13,6 +13,7 @@ SAMPLE_INTERVAL_SECONDS = 1.0
 
 async def run_reporting(replica_set: ReplicaSet) -> NoReturn:
     while True:
+        await replica_set.wait_until(lambda: replica_set.replicas)
         await asyncio.sleep(SAMPLE_INTERVAL_SECONDS)
         sample_unanswered(replica_set.replicas, asyncio.get_running_loop().time())
 
