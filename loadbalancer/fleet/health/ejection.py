@@ -72,8 +72,10 @@ class Ejector:
         self._streak_baseline: dict[Upstream, RequestOutcomes] = {}
         """The other replicas' request counts when this replica's current run of failures began."""
         self._streak_length = 0
-        self._judged_failures = RequestOutcomes()
-        """The consecutive failures that have led to no ejection, with the number of successes before them."""
+        self._judged_failures = 0
+        """The consecutive failures that have led to no ejection."""
+        self._successes_when_judged = 0
+        """The replica's successes at the last verdict. A further one ends the run of `_judged_failures`."""
         self._was_outage = False
         """Whether most replicas were failing when this replica was last considered for ejection."""
 
@@ -96,8 +98,8 @@ class Ejector:
             # The next verdict needs new evidence, so that a replica that has recovered can show it.
             if verdict is not Keep.UNDECIDED:
                 self._was_outage = verdict is Keep.SHARED_OUTAGE
-                judged = 0 if was_ejected else evidence.judged_failures + evidence.streak
-                self._judged_failures = RequestOutcomes(self._upstream.successes, judged)
+                self._judged_failures = 0 if was_ejected else evidence.judged_failures + evidence.streak
+                self._successes_when_judged = self._upstream.successes
                 self._upstream.consecutive_failures = self._streak_length = 0
                 self._probation.discard_evidence()
             self._failing.clear()
@@ -130,8 +132,11 @@ class Ejector:
         if not (eject_after and replica_set.outliers.recent_outcomes(upstream).failures):
             return  # Skip the comparison, which is slow in a large fleet.
 
-        evidence = self._collect_evidence()
-        if is_outlier(evidence.own, evidence.others) or fails_too_many(evidence, eject_after):
+        if is_outlier(*replica_set.recent_outcomes(self._replica)):
+            self._failing.set()
+
+        # The whole evidence takes further passes over the replicas, and matters only beside a backup.
+        if replica_set.backups and fails_too_many(self._collect_evidence(), eject_after):
             self._failing.set()
 
     def _collect_evidence(self) -> EjectionEvidence:
@@ -140,7 +145,8 @@ class Ejector:
             count_blamed(other) - self._streak_baseline.get(other, RequestOutcomes())
             for other in self._list_other_upstreams()
         ]
-        judged = self._judged_failures
+        has_succeeded = self._upstream.successes != self._successes_when_judged
+
         return EjectionEvidence(
             streak=self._upstream.consecutive_failures,
             own=own,
@@ -150,7 +156,7 @@ class Ejector:
             seems_stuck=self._probation.seems_stuck,
             has_backup=self._replica_set.has_working_backup(self._upstream),
             since_first_failure=self._replica_set.outliers.outcomes_since_first_failure(self._upstream),
-            judged_failures=judged.failures if judged.successes == self._upstream.successes else 0,
+            judged_failures=0 if has_succeeded else self._judged_failures,
         )
 
     def _list_other_upstreams(self) -> list[Upstream]:

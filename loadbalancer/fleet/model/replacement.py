@@ -6,7 +6,7 @@ from loadbalancer.fleet.model.replica import Replica
 
 def has_temporary_replacement(replica: Replica) -> bool:
     """Whether a second instance of the same version was started because the first is or was too busy to
-    answer heartbeats.
+    pass heartbeats.
     """
     return sum(instance.revision == replica.revision for instance in replica.live_instances) > 1
 
