@@ -216,6 +216,9 @@ def _describe_output(record: Record) -> str:
 
 
 def _describe_starting(record: Record) -> str:
+    # The load balancer does not run an external server, so it starts nothing.
+    if record.get("external"):
+        return f"Waiting for {record['replica']} to pass a heartbeat"
     return f"{record['replica']} is starting{' again' if record.get('restarts') else ''}"
 
 
@@ -231,6 +234,8 @@ def _describe_down(record: Record) -> str:
 
 
 def _describe_removed(record: Record) -> str:
+    if record.get("external"):
+        return f"{record['replica']} is no longer used"
     if record.get("keeps_running"):
         return f"{record['replica']} is left running"
     return f"{record['replica']} has stopped{_describe_duration(record)}"
