@@ -30,6 +30,21 @@ def format_keys(keys: Iterable[str]) -> str:
     return ", ".join(_KEY_LABELS.get(key, key) for key in keys)
 
 
+def explain_retry_at_start(cause: str | None) -> str:
+    """Return the warning for an edit that has failed beside the old version, or "" if it needs none.
+
+    An edit that cannot start may only lack data that has yet to be moved. A user who then stops the load
+    balancer, moves the data and starts it would lose the writes that the old version takes during the retry.
+    """
+    if cause not in ("preparation_failed", "start_failed"):
+        return ""
+
+    return (
+        "a restart retries the edit while the old version serves; to move data without losing writes, first "
+        "undo the edit and apply that, then stop the load balancer, move the data, and repeat the edit"
+    )
+
+
 def explain_held_controls(
     controls: Sequence[str], version: int = 0, service: str = ""
 ) -> tuple[str, Message]:

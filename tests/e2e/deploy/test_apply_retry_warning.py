@@ -1,9 +1,11 @@
-"""A failed `apply` warns that a restart retries its edit beside the old version."""
+"""A failed `apply` or reload warns that a restart retries its edit beside the old version."""
 
 import json
+import signal
 
 import pytest
 
+from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, loadbalancer, replica_command
 
 
@@ -29,3 +31,9 @@ def test_failed_edit_warns_before_data_is_moved(tmp_path, key):
         undone = loadbalancer("apply", str(file), "--url", f"http://127.0.0.1:{lb.port}")
         assert undone.returncode == 0
         assert "to move data without losing writes" not in undone.stderr
+
+        mark = lb.mark()
+        write_service(file, working | {key: "false", "env": ["DATABASE=newer"]})
+        lb.process.send_signal(signal.SIGHUP)
+        record = lb.wait_for(LogCode.CONFIG_APPLY_FAILED, after=mark)
+        assert "to move data without losing writes" in record["remedy"]
