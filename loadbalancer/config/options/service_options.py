@@ -611,8 +611,8 @@ class ServiceOptions(
         5,
         ge=0,
         description="A replica is ejected after this many failed requests in a row, which takes it out of "
-        "rotation for `eject-time`. At most half of the replicas are ejected at once. With 0, ejection is "
-        "off.",
+        "rotation for `eject-time`. At most half of the replicas are ejected at once, unless a backup can "
+        "take over. With 0, ejection is off.",
         examples=["eject-after = 10"],
     )
 
