@@ -2,7 +2,8 @@
 
 The page /page/NUMBER?SECONDS takes that long, even if its client leaves. The path /bad always gives 500. The
 second argument is the number of requests, including heartbeats, that are handled at once, or 0 for no limit.
-The event stream /events stays open, and costs nothing.
+The event stream /events stays open, and costs nothing. /tokens/NUMBER?SECONDS streams events for that long,
+once it has one of eight slots, as in a language model server. No fault affects either stream.
 
 The file's keys are:
 
@@ -26,8 +27,11 @@ FAULT_FILE = Path(sys.argv[1])
 WORKERS = int(sys.argv[2])
 NUMBER = int(os.environ["SERVER_ID"].rpartition("-")[2])
 IS_REPLACEMENT = FAULT_FILE.exists()
+TOKEN_SECONDS = 0.25
+EVENT_STREAM_HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nX-Accel-Buffering: no\r\n"
 
 workers = asyncio.Semaphore(WORKERS) if WORKERS else nullcontext()
+token_slots = asyncio.Semaphore(8)
 
 
 def read_fault():
@@ -63,19 +67,37 @@ async def work(target, fault):
     return 200
 
 
+async def stream_tokens(target, reader, writer, is_chunked):
+    def send(data):
+        writer.write(b"%x\r\n%b\r\n" % (len(data), data) if is_chunked else data)
+
+    # A model server sends the head at once, even if the request has to wait.
+    writer.write(EVENT_STREAM_HEAD + (b"Transfer-Encoding: chunked\r\n\r\n" if is_chunked else b"\r\n"))
+
+    async with token_slots:
+        for _ in range(round(float(target.partition(b"?")[2]) / TOKEN_SECONDS)):
+            if reader.at_eof() or writer.is_closing():
+                raise EOFError
+            send(b"data: token\n\n")
+            await asyncio.sleep(TOKEN_SECONDS)
+    send(b"")
+
+
 async def serve(reader, writer):
     with closing(writer), suppress(OSError, EOFError):
         while True:
             head = (await reader.readuntil(b"\r\n\r\n")).lower()
             if head.startswith(b"get /events "):
-                writer.write(
-                    b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nX-Accel-Buffering: no\r\n\r\n:\n"
-                )
+                writer.write(EVENT_STREAM_HEAD + b"\r\n:\n")
                 await reader.read()
                 return
 
-            status = await handle(head.split()[1])
-            writer.write(b"HTTP/1.1 %d Status\r\nContent-Length: 0\r\n\r\n" % status)
+            target = head.split()[1]
+            if target.startswith(b"/tokens/"):
+                await stream_tokens(target, reader, writer, is_chunked=b"http/1.0" not in head)
+            else:
+                writer.write(b"HTTP/1.1 %d Status\r\nContent-Length: 0\r\n\r\n" % await handle(target))
+
             if b"connection: close" in head or b"http/1.0" in head:
                 return
 

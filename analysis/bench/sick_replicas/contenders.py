@@ -178,6 +178,8 @@ def _build_ours(name: str, scenario: Scenario, command: str) -> LoadBalancer:
     options += ["--response-timeout", str(scenario.response_timeout)]
     if scenario.hashes_path:
         options += ["--hash-on", "path"]
+    if scenario.has_backup:
+        options += ["--weights", f"Server-{scenario.replicas}=0"]
     if name == OPTIONS_NAME:
         options += [*OPTIONS, "--max-concurrency", str(scenario.max_concurrency)]
         if scenario.hedge_after:
@@ -196,20 +198,31 @@ def _format_config(name: str, scenario: Scenario, port: int, replica_ports: Sequ
         return _format_nginx_config(scenario, port, replica_ports)
 
     if name == PLAIN_HAPROXY_NAME:
-        template, server = PLAIN_HAPROXY_CONFIG, "  server s{0} 127.0.0.1:{0} check"
+        template, server = PLAIN_HAPROXY_CONFIG, "  server s{0} 127.0.0.1:{0} check {role}"
         policy = "uri" if scenario.hashes_path else "roundrobin"
     else:
-        template, server = PLAIN_NGINX_CONFIG, "server 127.0.0.1:{0};"
+        template, server = PLAIN_NGINX_CONFIG, "server 127.0.0.1:{0} {role};"
         policy = "hash $uri;" if scenario.hashes_path else ""
 
-    servers = "\n".join(map(server.format, replica_ports))
+    roles = _assign_roles(scenario, replica_ports)
+    servers = "\n".join(server.format(replica, role=role) for replica, role in roles)
     return template.format(port=port, timeout=scenario.response_timeout, policy=policy, servers=servers)
 
 
+def _assign_roles(scenario: Scenario, replica_ports: Sequence[int]) -> list[tuple[int, str]]:
+    """Pair each port with the keyword for its role, which both peers share. A primary has none."""
+    backup = replica_ports[-1] if scenario.has_backup else None
+    return [(port, "backup" if port == backup else "") for port in replica_ports]
+
+
 def _format_haproxy_config(scenario: Scenario, port: int, replica_ports: Sequence[int]) -> str:
-    # Each replica is listed again as an unchecked backup, which has the effect of `fail-open`.
-    servers = [f"  server s{replica} 127.0.0.1:{replica} {HAPROXY_CHECK}" for replica in replica_ports]
-    servers += [f"  server b{replica} 127.0.0.1:{replica} backup" for replica in replica_ports]
+    roles = _assign_roles(scenario, replica_ports)
+    servers = [f"  server s{replica} 127.0.0.1:{replica} {HAPROXY_CHECK} {role}" for replica, role in roles]
+
+    # Each replica is listed again as an unchecked backup, which has the effect of `fail-open`. Beside a real
+    # backup, that would send half of the requests to the sick primary.
+    if not scenario.has_backup:
+        servers += [f"  server b{replica} 127.0.0.1:{replica} backup" for replica in replica_ports]
 
     return HAPROXY_CONFIG.format(
         port=port,
@@ -222,10 +235,11 @@ def _format_haproxy_config(scenario: Scenario, port: int, replica_ports: Sequenc
 
 def _format_nginx_config(scenario: Scenario, port: int, replica_ports: Sequence[int]) -> str:
     limits = f"max_fails=1 fail_timeout=10s max_conns={scenario.max_concurrency}"
-    servers = [f"server 127.0.0.1:{replica} {limits};" for replica in replica_ports]
+    roles = _assign_roles(scenario, replica_ports)
+    servers = [f"server 127.0.0.1:{replica} {limits} {role};" for replica, role in roles]
 
     # nginx allows no backups with hashing. With a limit, they would take the requests that exceed it.
-    if not (scenario.hashes_path or scenario.max_concurrency):
+    if not (scenario.hashes_path or scenario.max_concurrency or scenario.has_backup):
         servers += [f"server 127.0.0.1:{replica} backup max_fails=0;" for replica in replica_ports]
 
     return NGINX_CONFIG.format(

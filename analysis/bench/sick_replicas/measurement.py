@@ -151,7 +151,13 @@ def _build_profile(scenario: Scenario, rate: int, seed: int) -> LoadProfile:
 def _build_request(scenario: Scenario, rng: random.Random) -> bytes:
     # The request names its cost, so that every load balancer gets the same work.
     seconds = scenario.page_seconds(rng) if callable(scenario.page_seconds) else scenario.page_seconds
-    head = f"/page/{rng.randrange(PAGES)}?{seconds:.4f} HTTP/1.1\r\nHost: localhost\r\n"
+
+    page = rng.randrange(PAGES)
+    if page < scenario.popular_share * PAGES:
+        page = 0
+
+    kind = "tokens" if scenario.streams_tokens else "page"
+    head = f"/{kind}/{page}?{seconds:.4f} HTTP/1.1\r\nHost: localhost\r\n"
     if rng.random() < scenario.post_share:
         return f"POST {head}Content-Length: 0\r\n\r\n".encode()
     return f"GET {head}\r\n".encode()

@@ -25,6 +25,9 @@ class Scenario:
         open_streams: The event streams that stay open. If there are any, a further replica joins after them.
         measures_latency: Whether the result is the latency rather than the failed requests.
         is_mostly_idle: Whether the scenario needs so little CPU that it can run beside others.
+        streams_tokens: Whether each response is a stream of tokens, which the client reads to its end.
+        popular_share: The fraction of the requests that have the same path.
+        has_backup: Whether the last replica is a backup, for all load balancers.
     """
 
     title: str
@@ -45,6 +48,9 @@ class Scenario:
     measures_latency: bool = False
     is_mostly_idle: bool = False
     open_streams: int = 0
+    streams_tokens: bool = False
+    popular_share: float = 0
+    has_backup: bool = False
 
     @property
     def requests(self) -> int:
@@ -53,6 +59,10 @@ class Scenario:
 
 def _draw_about_50_ms(rng: Random) -> float:
     return rng.uniform(0.03, 0.07)
+
+
+def _draw_about_2_s(rng: Random) -> float:
+    return rng.uniform(1, 3)
 
 
 def _draw_long_tailed(rng: Random) -> float:
@@ -65,6 +75,15 @@ _STUCK = Scenario(
     {"replicas": [2], "stuck_every": 1},
     seconds=40,
     hedge_after=0.5,
+    is_mostly_idle=True,
+)
+
+_BACKUP = Scenario(
+    "With a backup: primary is stuck",
+    {"replicas": [1], "stuck_every": 1},
+    seconds=40,
+    replicas=2,
+    has_backup=True,
     is_mostly_idle=True,
 )
 
@@ -109,6 +128,25 @@ SCENARIOS = {
     # The pages need half of the capacity of three replicas, which is more than the added one has.
     "scale-out": Scenario(
         "A replica joins beside 150 open streams", {}, rate=15, page_seconds=0.1, workers=1, open_streams=150
+    ),
+    # The streams need two thirds of all slots. The popular key alone would fill those of its replica.
+    "popular-streams": Scenario(
+        "Token streams with a popular key",
+        {},
+        seconds=40,
+        rate=8,
+        client_timeout=5,
+        post_share=1,
+        hashes_path=True,
+        max_concurrency=8,
+        page_seconds=_draw_about_2_s,
+        streams_tokens=True,
+        popular_share=0.5,
+    ),
+    "backup-stuck": _BACKUP,
+    "backup-timeout": replace(_BACKUP, title="With a backup: stuck, timeout of 1 s", response_timeout=1),
+    "backup-500": replace(
+        _BACKUP, title="With a backup: primary gives 500", fault={"replicas": [1], "status": 500}
     ),
     "slow-one": _SLOW,
     "pauses": replace(_SLOW, title="Each pauses for 1 s in 10", fault={"pause_every": 10}),

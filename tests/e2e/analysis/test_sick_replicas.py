@@ -7,7 +7,7 @@ import pytest
 
 from analysis.bench.compared_proxies import HAPROXY_NAME, NGINX_NAME
 from analysis.bench.sick_replicas import contenders, report
-from analysis.bench.sick_replicas.contenders import DEFAULTS_NAME, OPTIONS_NAME
+from analysis.bench.sick_replicas.contenders import DEFAULTS_NAME, OPTIONS_NAME, PLAIN_NGINX_NAME
 from analysis.bench.sick_replicas.measurement import Outcome, measure
 from analysis.bench.sick_replicas.scenarios import SCENARIOS, plan_batches
 from loadbalancer.api.log_codes import LogCode
@@ -23,6 +23,21 @@ def test_tuned_peer_retries_the_500s_that_our_defaults_pass_on(peer):
     (outcomes,) = measure([scenario], [1], [DEFAULTS_NAME, OPTIONS_NAME, peer])
     assert outcomes[peer][0].failed == 0
     assert outcomes[DEFAULTS_NAME][0].failed > 0
+
+
+@pytest.mark.skipif(shutil.which("nginx") is None, reason="nginx is not installed")
+def test_token_streams_are_read_to_their_end_and_a_backup_stays_idle():
+    short = {"seconds": 1, "client_timeout": WAIT_TIMEOUT}
+    scenarios = [
+        replace(SCENARIOS["popular-streams"], **short),
+        replace(SCENARIOS["backup-500"], fault={"replicas": [2], "status": 500}, **short),
+    ]
+    streams, broken_backup = measure(scenarios, [1], [DEFAULTS_NAME, PLAIN_NGINX_NAME])
+
+    for name, (outcome,) in streams.items():
+        assert outcome.failed == 0
+        assert outcome.p50 >= 1000
+        assert broken_backup[name][0].failed == 0
 
 
 def test_scenarios_that_run_side_by_side_keep_their_own_faults():
