@@ -11,12 +11,15 @@ import sys
 from pathlib import Path
 
 import structlog
+from pydantic import ValidationError
 
+from loadbalancer.config.settings import Settings
 from loadbalancer.routing.policy_file import PolicyFile
 from loadbalancer.routing.policy_table import POLICIES
 from loadbalancer.routing.routing_file import RoutingFileError
 from tests.support.grid.cells import FAULTS, FLEETS, KEYS, TRAFFIC, sample_cells
 from tests.support.grid.measurement import measure
+from tests.support.grid.product import TUNABLE_OPTIONS
 
 
 def read_policy(name):
@@ -33,6 +36,20 @@ def read_policy(name):
     return file
 
 
+def read_setting(text):
+    name, _, value = text.partition("=")
+    if name not in TUNABLE_OPTIONS or not value:
+        raise argparse.ArgumentTypeError(
+            f"cannot set {text!r}; give OPTION=VALUE for one of {', '.join(TUNABLE_OPTIONS)}"
+        )
+
+    field = name.replace("-", "_")
+    try:
+        return name, getattr(Settings.model_validate({field: value}), field)
+    except ValidationError as error:
+        raise argparse.ArgumentTypeError(f"cannot set {text!r}: {error.errors()[0]['msg']}") from None
+
+
 def parse_arguments():
     values = [*TRAFFIC, *KEYS, *FAULTS, *FLEETS]
     parser = argparse.ArgumentParser(prog="make grid ARGS=", description=__doc__)
@@ -44,6 +61,16 @@ def parse_arguments():
     parser.add_argument(
         "--only", nargs="+", default=[], choices=values, metavar="VALUE", help=f"any of: {', '.join(values)}"
     )
+    parser.add_argument(
+        "--set",
+        nargs="+",
+        action="extend",
+        default=[],
+        type=read_setting,
+        metavar="OPTION=VALUE",
+        help=f"options of the load balancer, not of the reference: {', '.join(TUNABLE_OPTIONS)}",
+    )
+    parser.add_argument("--chart", type=argparse.FileType("wb"), help="an SVG file for a chart of all cells")
     parser.add_argument("--json", type=argparse.FileType("w"), help="a file for the results of all cells")
     return parser.parse_args()
 
@@ -58,13 +85,19 @@ def main():
 
     results = []
     for cell in cells:
-        results.append(result := measure(cell, arguments.seed, arguments.policy))
+        results.append(result := measure(cell, arguments.seed, arguments.policy, dict(arguments.set)))
         if result.is_behind or result.violations:
             print(result, *result.violations[:3], sep="\n    ", flush=True)
 
     if arguments.json:
         with arguments.json as file:
             json.dump([dataclasses.asdict(result) for result in results], file)
+
+    if arguments.chart:
+        from tests.support.grid.chart import save_chart  # matplotlib is slow to import.
+
+        with arguments.chart as file:
+            save_chart(results, file)
 
     behind, ahead = sum(each.is_behind for each in results), sum(each.is_ahead for each in results)
     lost, reference = sum(each.lost for each in results), sum(each.reference for each in results)

@@ -33,18 +33,18 @@ class Measurement:
         return f"{self.cell!s:72} lost {self.lost} of {self.sent}, and the reference {self.reference}"
 
 
-def measure(cell, seed, policy="consistent-hash"):
-    visitors, product = run_product(cell, seed, policy)
+def measure(cell, seed, policy="consistent-hash", settings=None):
+    visitors, product = run_product(cell, seed, policy, settings)
     reference = min(run_textbook(cell, seed, name).lost for name in list_textbook_policies(cell))
     return Measurement(cell, visitors.sent, visitors.lost, reference, product.violations)
 
 
-def run_product(cell, seed, policy="consistent-hash"):
+def run_product(cell, seed, policy="consistent-hash", settings=None):
     """Return the `Visitors` and the `Product` after the cell's traffic."""
 
     async def main():
         replicas = make_replicas(cell)
-        async with running_product(cell, seed, policy, replicas) as product:
+        async with running_product(cell, seed, policy, replicas, settings or {}) as product:
             visitors = Visitors(cell, seed, product, replicas)
             await visitors.run()
         return visitors, product

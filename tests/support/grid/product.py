@@ -19,6 +19,9 @@ from tests.support.grid.replicas import RECOGNITION_SECONDS
 from tests.support.grid.visitors import Call, Request
 from tests.support.grid.wires import GrpcConnection, Http1Reply
 
+TUNABLE_OPTIONS = ("eject-after", "eject-time", "hedge-after", "max-concurrency", "queue-timeout", "retry-on")
+"""The options that reach the proxy or the fleet here. Any other might silently have no effect."""
+
 
 class Product:
     """`violations` lists the promises that the load balancer has broken, apart from lost requests."""
@@ -179,16 +182,22 @@ def _end_call(call):
 
 
 @asynccontextmanager
-async def running_product(cell, seed, policy, replicas):
+async def running_product(cell, seed, policy, replicas, settings):
+    """Run the load balancer of a cell. `settings` has values for some of `TUNABLE_OPTIONS`."""
+    proxy = {name.replace("-", "_"): value for name, value in settings.items()}
+    if cell.keys == "sticky" or cell.fleet == "three+changes":
+        proxy["sticky"] = "seat"
+
     options = {"replicas": cell.replicas, "drain": 3}
+    if "eject_time" in proxy:
+        options["eject"] = proxy.pop("eject_time")
+    if "eject_after" in proxy:
+        options["eject_after"] = proxy.pop("eject_after")
     if cell.backup:
         options["weights"] = {f"Server-{cell.backup}": 0}
     if cell.traffic == "tokens-grpc":
         options["spec"] = ServiceSpec(upstream_protocol="h2c")
 
     backend = FakeBackend()
-    is_sticky = cell.keys == "sticky" or cell.fleet == "three+changes"
-    async with running_site(
-        None, policy, backend, {"sticky": "seat"} if is_sticky else None, **options
-    ) as site:
+    async with running_site(None, policy, backend, proxy, **options) as site:
         yield Product(cell, seed, site, backend, replicas)

@@ -1,13 +1,15 @@
 """A quick, fixed sample of the grid. `make grid` runs a larger one."""
 
+import argparse
 import random
 
 import pytest
 
 from loadbalancer.routing.policy_table import POLICIES
-from tests.support.grid.__main__ import read_policy
+from tests.support.grid.__main__ import read_policy, read_setting
 from tests.support.grid.cells import HARMLESS_FAULTS, OPEN_PATHS, Cell
-from tests.support.grid.measurement import measure, run_product
+from tests.support.grid.chart import count_verdicts, save_chart
+from tests.support.grid.measurement import Measurement, measure, run_product
 
 pytestmark = pytest.mark.slow
 
@@ -62,3 +64,29 @@ def test_policy_file_that_raises_is_a_violation(tmp_path):
     path.write_text("def pick(key, replicas): return 1 / 0")
 
     assert measure(Cell("tokens-post", "none", "healthy", "three"), 1, read_policy(str(path))).violations
+
+
+@pytest.mark.parametrize("text", ["retry-on=500", "eject-time=60", "eject-after=2"])
+def test_option_changes_the_losses_but_not_the_reference(text):
+    cell = Cell("pages", "none", "one-500", "primary+backup")
+    plain, tuned = measure(cell, 1), measure(cell, 1, settings=dict([read_setting(text)]))
+
+    assert tuned.lost < plain.lost
+    assert tuned.reference == plain.reference
+
+
+@pytest.mark.parametrize("text", ["compress=true", "retry-on", "eject-time=soon"])
+def test_unusable_option_is_refused(text):
+    with pytest.raises(argparse.ArgumentTypeError, match=text):
+        read_setting(text)
+
+
+def test_chart_counts_each_cell_by_its_verdict(tmp_path):
+    cell = Cell("pages", "none", "one-500", "three")
+    results = [Measurement(cell, 100, lost, 10, []) for lost in (0, 7, 13, 14, 20, 50)]
+
+    assert count_verdicts(results, "pages") == {"behind": 3, "level": 2, "ahead": 1}
+    assert not any(count_verdicts(results, "three+add").values())
+
+    save_chart(results, tmp_path / "grid.svg")
+    assert "one-500" in (tmp_path / "grid.svg").read_text()
