@@ -119,10 +119,13 @@ class Probation:
         if previous_rescues < self._rescues < self._eject_after:
             return
 
-        own, *others = self._history.record_sample([self._upstream, *self._list_others()])
+        upstreams = self._list_others()
+        own, *others = self._history.record_sample([self._upstream, *upstreams])
+        primaries = [counts for other, counts in zip(upstreams, others, strict=True) if other.weight]
+
         keys = self._stall.get_keys(self._upstream.successes)
         overdue = self._stall.overdue - self._overdue_before
-        hangs = seems_stuck_alone(own, len(keys), overdue, self._eject_after)
+        hangs = seems_stuck_alone(own, len(keys), overdue, primaries, self._eject_after)
         needs_backup = hangs and self._replica_set.has_working_backup(self._upstream)
 
         if needs_backup or self._is_still_stuck or seems_stuck(own, len(keys), others, self._eject_after):

@@ -75,15 +75,21 @@ def seems_stuck(own: RequestOutcomes, keys: int, others: Sequence[RequestOutcome
     return keys >= MAX_STALL_KEYS and usual_share < FAILURE_RATE_MARGIN
 
 
-def seems_stuck_alone(own: RequestOutcomes, keys: int, overdue: int, eject_after: int) -> bool:
-    """Like `seems_stuck`, for a primary whose backup has no requests to compare with. `overdue` counts its
-    unanswered requests without those of impatient clients, who may leave a healthy replica too.
+def seems_stuck_alone(
+    own: RequestOutcomes, keys: int, overdue: int, primaries: Sequence[RequestOutcomes], eject_after: int
+) -> bool:
+    """Like `seems_stuck`, for a primary whose backup has no requests to compare with.
+
+    Args:
+        overdue: Its unanswered requests without those of impatient clients, who may leave a healthy replica.
+        primaries: The counts of the other primaries over the same time.
     """
-    return (
-        not own.successes
-        and min(own.unanswered, overdue) >= eject_after
-        and keys >= min(eject_after, MAX_STALL_KEYS)
-    )
+    if own.successes or min(own.unanswered, overdue) < eject_after:
+        return False
+
+    # A few keys may just be slow. But if no primary serves anything, they are all the clients there are.
+    is_outage = not any(outcomes.successes for outcomes in primaries)
+    return keys >= (1 if is_outage else min(eject_after, MAX_STALL_KEYS))
 
 
 def is_proven_stuck(stall: Stall, eject_after: int) -> bool:

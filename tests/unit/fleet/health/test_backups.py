@@ -45,6 +45,34 @@ def test_backup_takes_over_and_hands_back(primaries, symptom):
     run(body())
 
 
+@pytest.mark.parametrize("primaries", [1, 2])
+def test_backup_takes_over_and_stays_if_all_requests_have_one_key(primaries):
+    async def body():
+        async with site_with_backup(primaries) as site:
+            site.behave = lambda is_backup, _: QUICK if is_backup else NEVER
+            client = {"method": "POST", "header": "X-Request-Id: alice\r\n", "rate": 2}
+            await site.visit(60, **client)
+
+            assert await site.visit(60, **client) < 30
+
+    run(body())
+
+
+@scenario
+async def test_one_hanging_key_ejects_nothing_while_another_primary_serves():
+    async with site_with_backup(2, proxy={"hash_on": "path"}) as site:
+        first, second, _ = site.fleet.snapshot.upstreams
+        site.suspect = first
+        slow = site.list_paths_of_suspect("/report")[0]
+        site.suspect = second
+        quick = site.list_paths_of_suspect("/page")[0]
+
+        site.behave = lambda _, path: NEVER if path == slow else QUICK
+        await site.visit(30, [slow, quick], rate=2)
+
+        assert site.events("ejected") == []
+
+
 @pytest.mark.wording
 @pytest.mark.parametrize(
     ("behave", "reason"),
