@@ -4,6 +4,7 @@
 - `legacy_logs`: adds log codes to the records of releases that have none.
 - `fork_server`: forks load balancers from a process that has already imported their modules.
 - `fork_server_setup`: the one-time setup of that fork server.
+- `url_builders`: makes admin applications quicker to create.
 - `http3_client`: an HTTP/3 client.
 - `docker_cli`: runs the `docker` command.
 - `chromium`: options for runs with a browser.

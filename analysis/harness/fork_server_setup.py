@@ -1,29 +1,39 @@
-"""Imports the load balancer's modules once in the fork server, so that forked load balancers start faster."""
+"""Does the work that is the same for all load balancers once, in the fork server."""
 
 import gc
-from collections.abc import Callable
 from importlib import import_module
-from typing import Any
 
-from werkzeug.routing import Rule
+from analysis.harness.url_builders import defer_url_builders
 
-for module in (
+MODULES = (
     "loadbalancer.app.main",
     "loadbalancer.cli.commands.root",
+    "loadbalancer.cli.early_bind",
     "loadbalancer.cli.main",
+    "loadbalancer.config.loader.last_good",
     "encodings.idna",
-):
-    import_module(module)
-
-_compile_url_builder = Rule._compile_builder
+)
 
 
-def _compile_url_builder_on_use(rule: Rule, append_unknown: bool = True) -> Callable[..., Any]:
-    return lambda _rule, **values: _compile_url_builder(rule, append_unknown)(rule, **values)
+def _fill_caches() -> None:
+    """Compute the dashboard's compressed files, the ring's slot table and the options of `serve`."""
+    from loadbalancer.admin.routes.dashboard import load_assets
+    from loadbalancer.cli.commands.root import serve
+    from loadbalancer.routing.placement import Unshared
+
+    load_assets()
+    Unshared([1])
+    _ = serve.params
 
 
-# Werkzeug compiles two `url_for` builders per route, which slows startup. They are never called.
-Rule._compile_builder = _compile_url_builder_on_use  # type: ignore[method-assign,assignment]
-
-# Otherwise, garbage collection in a child would touch, and so copy, every page of the imported modules.
-gc.freeze()
+# Imports create many objects and no garbage.
+gc.disable()
+try:
+    for module in MODULES:
+        import_module(module)
+    defer_url_builders()
+    _fill_caches()
+finally:
+    # Otherwise, garbage collection in a child would touch, and so copy, every page of the imported modules.
+    gc.freeze()
+    gc.enable()
