@@ -1,4 +1,4 @@
-"""Fixtures, options and hooks for all tests: the event loop, tiers, order, log check and CPU report."""
+"""Fixtures, options and hooks for all tests: the event loop, tiers, order and log check."""
 
 import fcntl
 import gc
@@ -8,7 +8,6 @@ import random
 import resource
 import signal
 import sys
-import time
 from asyncio import AbstractEventLoop
 from collections.abc import Callable, Generator, Iterator, Mapping
 from pathlib import Path
@@ -22,14 +21,19 @@ from hypothesis.internal.constants_ast import Constants
 from xdist.scheduler import LoadScopeScheduling  # type: ignore[import-untyped]
 
 from analysis.harness.load_balancer import unexpected_errors
-from loadbalancer.backends.procfs import iter_processes
+from analysis.harness.url_builders import defer_url_builders
 
 # Failed assertions in shared code show their values only if this call precedes its first import.
 pytest.register_assert_rewrite("tests.support")
 
+from tests.support.cpu_report import CpuReport  # noqa: E402
 from tests.support.fuzzing import EXAMPLES, FUZZ_FACTOR  # noqa: E402
 from tests.support.tiers import assign_tiers, may_have_main_tests  # noqa: E402
-from tests.support.time_limit import pytest_exception_interact, pytest_timeout_set_timer  # noqa: E402, F401
+from tests.support.time_limit import (  # noqa: E402, F401
+    pause_time_limit,
+    pytest_exception_interact,
+    pytest_timeout_set_timer,
+)
 
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
@@ -46,6 +50,8 @@ if FUZZ_FACTOR == 1:
     # Hypothesis also draws the literals of whatever modules a process has imported. The examples would then
     # depend on which tests ran earlier in that process, and change with every edit.
     pytest.MonkeyPatch().setattr(providers, "_get_local_constants", Constants)
+
+defer_url_builders()
 
 # Some tests open 1,000 connections, and the usual soft limit is 1,024 files.
 _soft_limit, _hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -100,6 +106,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    if os.path.exists("/proc/self"):  # Elsewhere, the times of other processes are unknown.
+        config.pluginmanager.register(CpuReport())
+
     if config.getoption("main_tier"):
         expressions = (config.option.markexpr, "not long and not slow")
         config.option.markexpr = " and ".join(f"({expression})" for expression in expressions if expression)
@@ -226,7 +235,8 @@ def _fail_if_skipped(config: pytest.Config, report: Report) -> Report:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    return _fail_if_skipped(item.config, (yield))
+    with pause_time_limit():
+        return _fail_if_skipped(item.config, (yield))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -241,36 +251,3 @@ def pytest_make_collect_report(
         random.Random(collector.config.workerinput["workerid"]).shuffle(report.result)
 
     return _fail_if_skipped(collector.config, report)
-
-
-_worker_cpu_seconds: list[float] = []
-
-
-def _cpu_seconds_with_descendants() -> float:
-    """Return the CPU time of this process and its descendants, excluding orphans."""
-    processes = dict(iter_processes())
-    family = [os.getpid()]
-    for parent in family:
-        family.extend(pid for pid, fields in processes.items() if int(fields[1]) == parent)
-    ticks = sum(int(field) for pid in family for field in processes.get(pid, [])[11:15])
-    return ticks / os.sysconf("SC_CLK_TCK")
-
-
-def pytest_sessionfinish(session: pytest.Session) -> None:
-    if hasattr(session.config, "workeroutput"):
-        session.config.workeroutput["cpu_seconds"] = _cpu_seconds_with_descendants()
-
-
-def pytest_testnodedown(node: Any) -> None:
-    _worker_cpu_seconds.append(getattr(node, "workeroutput", {}).get("cpu_seconds", 0))
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    if not os.path.exists("/proc/self"):  # The times of other processes are unknown.
-        return
-
-    if _worker_cpu_seconds:
-        seconds = time.process_time() + sum(_worker_cpu_seconds)
-    else:
-        seconds = _cpu_seconds_with_descendants()
-    terminalreporter.write_line(f"{seconds:.0f} CPU seconds")

@@ -10,7 +10,8 @@ The plugin raises an exception from a signal handler, once. That is not enough i
 import asyncio
 import signal
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
 from types import FrameType
 from typing import Any
 
@@ -22,6 +23,16 @@ class AsyncTestTimeout(SystemExit):
 
     pytest reports a `SystemExit` as a failure of the test, and continues with the next one.
     """
+
+
+@contextmanager
+def pause_time_limit() -> Iterator[None]:
+    """Stop the timer while pytest formats a failure, because a timeout there would end the whole run."""
+    remaining, limit = signal.setitimer(signal.ITIMER_REAL, 0)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, remaining or limit, limit)
 
 
 @pytest.hookimpl(wrapper=True)
