@@ -36,7 +36,11 @@ def may_have_main_tests(path: Path) -> bool:
         return any(may_have_main_tests(file) for file in path.rglob("test_*.py"))
     if not path.match("test_*.py"):
         return False
-    return not is_scenario_file(path) or "pytest.mark.smoke" in path.read_text("utf-8")
+
+    source = path.read_text("utf-8")
+    if "\npytestmark = pytest.mark.slow\n" in source:
+        return False
+    return not is_scenario_file(path) or "pytest.mark.smoke" in source
 
 
 def assign_tiers(items: list[pytest.Item]) -> None:

@@ -28,6 +28,9 @@ from loadbalancer.config.loader.custom_ring import generate_request_ids, simulat
 from loadbalancer.routing.ring import Ring
 from tests.support.assertions import assert_mentions
 
+# Each test process would take seconds to import matplotlib.
+pytestmark = pytest.mark.slow
+
 
 @given(
     st.lists(st.floats(0, 1e6), min_size=1, max_size=200),
@@ -49,7 +52,6 @@ def test_chi_square_bound_matches_tables(degrees: int, expected: float) -> None:
     assert chi_square_critical_value(degrees) == pytest.approx(expected, rel=0.02)
 
 
-@pytest.mark.slow
 def test_chi_square_false_positive_rate() -> None:
     rng = random.Random(1)
     beyond = 0
@@ -100,7 +102,6 @@ def test_random_ids_match_ring_command() -> None:
     assert all(len(one) == 6 for one in ids)
 
 
-@pytest.mark.slow
 def test_noise_distinguishes_published_counts(monkeypatch: pytest.MonkeyPatch) -> None:
     """The classic rings give each replica what the coursework published, within the noise of random ids."""
     monkeypatch.setattr(coursework_results, "IDS", coursework_results.IDS[::11])
@@ -139,7 +140,6 @@ def test_load_bound_matches_paper() -> None:
     assert [bounded.in_flight_limit(factor) for factor in (0, 2, 1.5, 1.25, 1.1)] == [None, 26, 20, 16, 15]
 
 
-@pytest.mark.slow
 def test_default_ring_moves_fewer_keys_than_modulo(tmp_path: Path) -> None:
     result = asyncio.run(disruption.run(ExperimentContext(tmp_path, quick=True, show=False)))
     rows = {(row["hash"], row["size"]): row for row in result["rows"]}
@@ -166,7 +166,6 @@ def test_all_varied_requests_differ() -> None:
 # -- commands and scripts -------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_reports_missing_extra() -> None:
     """`make run` installs no extra."""
     extras = ("asyncpg", "matplotlib", "msgspec", "numpy", "sqlalchemy", "trustme", "uvicorn")
@@ -187,7 +186,6 @@ main()
     assert_mentions(done.stderr, "matplotlib", "make .venv/.installed-dev")
 
 
-@pytest.mark.slow
 def test_a1_draws_every_case() -> None:
     names = [case.label for case in a1.build_cases(ExperimentContext(Path()))]
     cases = [{"label": name, "counts": [1, 2, 3], "mean": 2, "peak_to_mean": 1.5} for name in names]
@@ -207,7 +205,6 @@ def test_http2_benchmark_handles_many_requests() -> None:
     assert all(micros > 0 for micros in http2_layers.measure_layers(requests).values())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "argv", "sizes"),
     [
@@ -233,7 +230,6 @@ def test_microbenchmarks_print_results(
     assert re.search(r"\d", capsys.readouterr().out)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("words", ["analysis.bench", "analysis peers"])
 def test_developer_commands_require_checkout(tmp_path: Path, words: str) -> None:
     """An installed wheel has the packages, and no folder `tests` beside them."""

@@ -16,6 +16,9 @@ from analysis.commands import choose_report_backend, whole_report
 from analysis.context import ExperimentContext
 from analysis.experiments import a1, a2, a3, a4, bounded, cache, load, policies, scale
 
+# Each test process would take seconds to import matplotlib.
+pytestmark = pytest.mark.slow
+
 STORED = {saved["experiment"]: saved for saved in report.load_results(CHECKOUT / "analysis/results/report")}
 
 

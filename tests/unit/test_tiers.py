@@ -67,6 +67,7 @@ def test_the_main_tier_has_only_the_smoke_tests_among_the_scenarios_of_the_contr
         ("unit/platform/control/test_routes.py", True),
         ("unit/platform/control/test_apply.py", True),
         ("unit/platform/control/test_sequences.py", False),
+        ("unit/test_analysis_report.py", False),
         ("e2e", True),
         ("e2e/core/test_contract.py", True),
         ("e2e/install/test_installed.py", False),

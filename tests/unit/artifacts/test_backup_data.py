@@ -211,6 +211,7 @@ async def test_reports_a_writer_that_is_not_frozen(tmp_path: Path, monkeypatch: 
     assert [(one["path"], one["kind"]) for one in live.result["findings"]] == [("busy", "changed")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_frozen", [False, True])
 @pytest.mark.parametrize("root", ["data", "data/rows ?"])
 async def test_sqlite_has_its_committed_rows(tmp_path: Path, root: str, is_frozen: bool) -> None:
@@ -340,6 +341,7 @@ def test_no_database_is_locked_while_the_output_may_block(tmp_path: Path) -> Non
     assert sent.count(b"SQLite format 3") == len(databases)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "kind"),
     [

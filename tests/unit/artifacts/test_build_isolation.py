@@ -37,6 +37,7 @@ def read_data(folder: Path) -> dict[str, str]:
     return files | {path: (folder / path).read_text() for path in ENTRIES[1:]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("script", "hidden"),
     [

@@ -91,6 +91,7 @@ def test_help_explains_commands_topics_and_options() -> None:
     assert loadbalancer("version").stdout == loadbalancer("--version").stdout
 
 
+@pytest.mark.slow
 def test_help_shows_the_description_example_and_guide_of_every_key() -> None:
     for key in list_keys(*TABLES):
         shown = " ".join(loadbalancer("help", f"--{key.title}").stdout.split())

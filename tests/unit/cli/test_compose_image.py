@@ -97,6 +97,7 @@ def install_docker(folder: Path, monkeypatch: pytest.MonkeyPatch, build: str) ->
     monkeypatch.chdir(folder)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "choice", "attempts"),
     [

@@ -52,6 +52,7 @@ def test_warns_about_an_overridden_target(command: str, option: str, first: str,
     assert "secret" not in warning
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "status"), [('folder = "."', 0), ('memory = "64m"', 0), ('backend = "docker"\nfolder = "."', 1)]
 )
@@ -83,6 +84,7 @@ def test_empty_service_is_refused(call: mock.Mock) -> None:
     assert not call.called
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", ["2026-01-31", "03:00:00", "[2026-01-31T03:00:00Z]"])
 def test_apply_and_up_refuse_a_date_alike(tmp_path: Path, call: mock.Mock, value: str) -> None:
     file = write_files(tmp_path, {"lb.toml": f"[service.shop]\nenv.RELEASED = {value}"}) / "lb.toml"

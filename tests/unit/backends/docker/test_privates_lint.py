@@ -6,6 +6,7 @@ from tests.support.folders import write_files
 from tools.lint.aiodocker_privates import find_violations
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("module", "source", "violations"),
     [

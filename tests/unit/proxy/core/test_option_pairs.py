@@ -50,6 +50,7 @@ def private_targets(options: dict[str, Any]) -> list[bytes]:
     return targets
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("http2", [False, True], ids=["http1", "http2"])
 @pytest.mark.parametrize("pair", [*combinations(OPTIONS, 2)], ids="+".join)
 async def test_options_work_in_pairs(pair: tuple[str, str], http2: bool) -> None:
