@@ -10,7 +10,8 @@ BIN    := $(VENV)/bin
 # The site generator has its own environment, so that `make test` does not install it.
 DOCS_VENV := build/docs-venv
 # Tests often wait for processes, timers and the disk, so they use more processes than there are cores.
-TEST_PROCESSES ?= 4
+# The main tier waits little, and each process takes seconds to collect it, so it uses one fewer on two cores.
+TEST_PROCESSES ?= $(if $(and $(filter quick test,$@),$(filter 1 2,$(shell nproc 2>/dev/null))),3,4)
 VULTURE := $(BIN)/vulture --config tools/lint/vulture.toml
 PYTEST := $(BIN)/python -m pytest
 PYTEST_PARALLEL = $(PYTEST) -n $(TEST_PROCESSES) --dist loadscope
