@@ -4,6 +4,7 @@ import ast
 import subprocess
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from functools import cache
 from importlib import import_module
 
 import pytest
@@ -157,6 +158,12 @@ def find_names_and_constants(module: ast.Module) -> Iterator[str]:
                     yield node.id
 
 
+@cache
+def parse_names(source: str, find_names: Callable[[ast.Module], Iterable[str]]) -> tuple[str, ...]:
+    """Return the names in a module. Many modules are the same in several releases, and parsing is slow."""
+    return tuple(find_names(ast.parse(source)))
+
+
 def find_missing_names(commit: str, find_names: Callable[[ast.Module], Iterable[str]]) -> Iterator[str]:
     """Yield the modules of a release, and the names in them, that cannot be imported today."""
     for path, source in read_release(commit, *(f"{package}/*.py" for package in PACKAGES)).items():
@@ -170,7 +177,7 @@ def find_missing_names(commit: str, find_names: Callable[[ast.Module], Iterable[
             yield module_name
             continue
 
-        for name in find_names(ast.parse(source)):
+        for name in parse_names(source, find_names):
             if not name.startswith("_") and not hasattr(module, name):
                 yield f"{module_name}.{name}"
 
