@@ -18,7 +18,7 @@ def test_destroy_removes_all_but_the_data(fleet: str) -> None:
             assert loadbalancer(*destroy).error_code is ErrorCode.FLEET_IN_USE
         assert loadbalancer(*destroy).returncode == 0
         assert list_containers(fleet) == []
-        names = docker("volume", "ls", "--quiet") + docker("network", "ls") + docker("images")
+        names = " ".join([docker("volume", "ls", "--quiet"), docker("network", "ls"), docker("images")])
         assert [name for name in names.split() if fleet in name] == [data]
     finally:
         loadbalancer(*destroy)
