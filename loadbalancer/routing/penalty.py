@@ -44,6 +44,11 @@ class Penalty:
         """
         return self._clock() - seconds >= self._began_at
 
+    def is_stall_within(self, seconds: float) -> bool:
+        """Return whether the penalty applies for unanswered requests, and has begun in the last `seconds`."""
+        is_stall = self.cause is PenaltyCause.UNANSWERED and self.load > 0
+        return is_stall and not self.is_ended_by_success(seconds)
+
     @property
     def load(self) -> int:
         """The number of recorded requests, or 0 once the penalty has expired."""

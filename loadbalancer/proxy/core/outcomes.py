@@ -91,6 +91,11 @@ CANCELLED: Final = Outcome(PenaltyCause.UNANSWERED, unanswered=True)
 POLL_CLOSED: Final = Outcome(unanswered=True, overdue=True)
 """The client has left a request that was no load even while it was open (`routing.background`)."""
 
+OLD_POLL_SERVED: Final = Outcome()
+"""A long poll has succeeded, while later requests go unanswered. A stuck replica may still end its old
+polls, and each would otherwise erase the evidence against it.
+"""
+
 LOST: Final = Outcome(PenaltyCause.UNANSWERED, unanswered=True, overdue=True)
 """The request has lost to its hedge."""
 
@@ -117,6 +122,7 @@ def classify(
     has_failed_before: bool = False,
     is_responding: bool = False,
     is_background: bool = False,
+    predates_stall: bool = False,
     has_lost: bool = False,
     is_on_probation: bool = False,
     is_merely_slow: bool = False,
@@ -130,6 +136,7 @@ def classify(
         has_failed_before: Whether another replica has accepted this request and failed.
         is_responding: Whether the client has received a part of the response.
         is_background: Whether the replica has meanwhile served much later requests.
+        predates_stall: Whether the replica has begun to leave requests unanswered since this one was sent.
         has_lost: Whether the client has already got the response of the hedge.
         is_on_probation: Whether the replica is suspected of being stuck.
         is_merely_slow: Whether the replica's last request that lost to a hedge succeeded in the end.
@@ -140,6 +147,8 @@ def classify(
     if isinstance(result, int):
         if result == TOO_MANY_REQUESTS:
             return RATE_LIMITED
+        if result < 500 and is_background and predates_stall:
+            return OLD_POLL_SERVED
         if result < 500:
             return SERVED_LATE if has_lost else SERVED
         if has_failed_before:

@@ -26,6 +26,7 @@ CELLS = [
     "pages+post-subscriptions none one-500 three+add",
     "pages+polls none broken-page primary+backup",
     "pages none one-stuck primary+backup",
+    "pages+polls none one-stuck primary+backup",
     "pages users two-500 two+backup",
     "pages sticky one-500-but-static three",
 ]

@@ -167,6 +167,21 @@ async def test_polls_that_clients_leave_keep_the_backup_idle():
         assert site.events("ejected") == []
 
 
+@pytest.mark.parametrize("symptom", [FAILING, NEVER], ids=["failing", "hanging"])
+def test_broken_page_among_long_polls_keeps_the_backup_idle(symptom):
+    async def body():
+        async with site_with_backup() as site:
+            site.behave = lambda _, path: {"/poll": (15, 200), "/broken": symptom}.get(path, QUICK)
+            polls = asyncio.create_task(site.visit(60, ["/poll"], patience=20))
+            await site.visit(20, rate=1)
+            await site.visit(40, ["/broken", "/broken", "/broken", "/"], rate=1)
+
+            assert await polls == 0
+            assert site.events("ejected") == []
+
+    run(body())
+
+
 @scenario
 async def test_impatient_clients_keep_the_backup_idle():
     async with site_with_backup() as site:
