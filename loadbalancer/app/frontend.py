@@ -212,9 +212,13 @@ class Frontend:
         self._closing.set()
 
     async def _drain(self, server: ProxyServer | WorkerSupervisor, shutdown: ShutdownController) -> None:
-        await shutdown.run_unless_forced(
-            server.drain(self.settings.drain_timeout, is_replaced=shutdown.is_replaced)
-        )
+        timeouts = [self.settings.drain_timeout]
+
+        # A hot restart can wait for the slowest service. In a shutdown, that would prolong the outage.
+        if shutdown.is_replaced:
+            timeouts += [each.service.settings.drain_timeout for each in self.registry.services.values()]
+
+        await shutdown.run_unless_forced(server.drain(max(timeouts), is_replaced=shutdown.is_replaced))
 
     async def _stop_server(self, server: SupervisedTask, shutdown: ShutdownController) -> None:
         """Give an internal server the drain timeout plus `FORCE_CLOSE_SECONDS` to finish its requests, and

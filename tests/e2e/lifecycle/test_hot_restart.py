@@ -224,6 +224,28 @@ async def test_websocket_gets_the_drain_timeout() -> None:
             assert websocket.close_code == 1001
 
 
+@pytest.mark.sampled
+@pytest.mark.parametrize("workers", ["1", "2"])
+async def test_connection_gets_the_longer_drain_timeout_of_its_service(tmp_path: Path, workers: str) -> None:
+    file, command = tmp_path / "lb.toml", json.dumps(replica_command("websockets_echo"))
+    options = f"replicas = 1\nheartbeat-timeout = {WAIT_TIMEOUT}\ndrain-timeout = 600"
+    file.write_text(f"[service.chat]\ncommand = {command}\n{options}")
+
+    with LoadBalancer("--config", str(file), "--workers", workers, replicas=None) as lb:
+        lb.wait_for(LogCode.READY)
+        async with connect(f"ws://127.0.0.1:{lb.port}/", open_timeout=WAIT_TIMEOUT) as websocket:
+            await asyncio.to_thread(hot_restart, lb)
+
+            # The load balancer's own timeout would close the connection after 10 s.
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(websocket.recv(), 12)
+
+            await websocket.send("who are you")
+            assert await websocket.recv() == "chat-1"
+
+        await asyncio.to_thread(lb.wait_for, LogCode.STANDBY_DISCONNECTED)
+
+
 @pytest.mark.long  # The next test has HTTP/3, and `test_reload_during_hot_restart.py` has HTTPS.
 @pytest.mark.parametrize("workers", ["1", "2"])
 async def test_https_and_http3(workers: str) -> None:
