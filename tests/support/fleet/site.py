@@ -86,7 +86,8 @@ async def running_site(behave, policy="consistent-hash", backend=None, proxy=Non
         rig.service.accounting.clock = now
         fleet = service.fleet
         site = Site(service, recorder, rig, behave)
-        make_snapshot = snapshot_maker(policy, "default", 1.25, random.Random(1), clock=now)
+        limit = (proxy or {}).get("max_concurrency", 0)
+        make_snapshot = snapshot_maker(policy, "default", 1.25, random.Random(1), limit, clock=now)
         fleet.replica_set.options = replace(fleet.replica_set.options, make_snapshot=make_snapshot)
         fleet.publisher.on_change.append(site.follow_fleet)
         fleet.replica_set.publish()

@@ -50,6 +50,13 @@ def read_setting(text):
         raise argparse.ArgumentTypeError(f"cannot set {text!r}: {error.errors()[0]['msg']}") from None
 
 
+def read_output_path(text):
+    path = Path(text)
+    if path.is_dir() or not path.parent.is_dir():
+        raise argparse.ArgumentTypeError(f"cannot write {text!r}; name a file in a folder that exists")
+    return path
+
+
 def parse_arguments():
     values = [*TRAFFIC, *KEYS, *FAULTS, *FLEETS]
     parser = argparse.ArgumentParser(prog="make grid ARGS=", description=__doc__)
@@ -70,8 +77,8 @@ def parse_arguments():
         metavar="OPTION=VALUE",
         help=f"options of the load balancer, not of the reference: {', '.join(TUNABLE_OPTIONS)}",
     )
-    parser.add_argument("--chart", type=argparse.FileType("wb"), help="an SVG file for a chart of all cells")
-    parser.add_argument("--json", type=argparse.FileType("w"), help="a file for the results of all cells")
+    parser.add_argument("--chart", type=read_output_path, help="an SVG file for a chart of all cells")
+    parser.add_argument("--json", type=read_output_path, help="a file for the results of all cells")
     return parser.parse_args()
 
 
@@ -90,14 +97,13 @@ def main():
             print(result, *result.violations[:3], sep="\n    ", flush=True)
 
     if arguments.json:
-        with arguments.json as file:
+        with arguments.json.open("w") as file:
             json.dump([dataclasses.asdict(result) for result in results], file)
 
     if arguments.chart:
         from tests.support.grid.chart import save_chart  # matplotlib is slow to import.
 
-        with arguments.chart as file:
-            save_chart(results, file)
+        save_chart(results, arguments.chart)
 
     behind, ahead = sum(each.is_behind for each in results), sum(each.is_ahead for each in results)
     lost, reference = sum(each.lost for each in results), sum(each.reference for each in results)

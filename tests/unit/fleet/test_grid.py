@@ -76,6 +76,13 @@ def test_option_changes_the_losses_but_not_the_reference(text):
     assert tuned.reference == plain.reference
 
 
+def test_concurrency_limit_spreads_the_get_streams_of_a_hot_key():
+    cell = Cell("tokens-get", "hot-key", "healthy", "three")
+    settings = {"max-concurrency": 8, "queue-timeout": 5}
+
+    assert measure(cell, 1, settings=settings).lost == 0 < measure(cell, 1).lost
+
+
 @pytest.mark.parametrize("text", ["compress=true", "retry-on", "eject-time=soon"])
 def test_unusable_option_is_refused(text):
     with pytest.raises(argparse.ArgumentTypeError, match=text):
