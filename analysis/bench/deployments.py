@@ -5,6 +5,7 @@ Each time is that of the whole command in a new process, with default settings a
 projects take turns, so that a busy moment of the machine does not affect only one of them.
 """
 
+import json
 import os
 import re
 import shutil
@@ -12,6 +13,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import tomllib
 import uuid
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
@@ -135,6 +137,16 @@ def _prepare_package_managers(caches: Path) -> dict[str, str]:
     }
 
 
+def _add_usual_environment(text: str) -> str:
+    """Add `USUAL_ENVIRONMENT` to the output of `init`, which may have an `env` table already."""
+    (service,) = tomllib.loads(text)["service"].values()
+    variables = [f"{name}={value}" for name, value in service.get("env", {}).items()]
+    variables += tomllib.loads(USUAL_ENVIRONMENT)["env"]
+
+    text = re.sub(r"(?m)^env = .*\n", "", text)
+    return f"{text}env = {json.dumps(variables)}\n"
+
+
 def _run(folder: Path, *argv: str, build: Path | None = None) -> str:
     environment = {name: value for name, value in os.environ.items() if name != "LB_URL"}
     result = subprocess.run(
@@ -180,7 +192,7 @@ def serve_project(
         if keys is None:
             _run(folder, *LOADBALANCER, "init", build=build)
             text = re.sub(r"(?m)^replicas = .*", "replicas = 3", file.read_text())
-            file.write_text(f"{text}{USUAL_ENVIRONMENT}\n")
+            file.write_text(_add_usual_environment(text))
         else:
             file.write_text(f"[service.web]\n{keys}\n")
 
