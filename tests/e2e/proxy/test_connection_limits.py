@@ -144,10 +144,21 @@ def test_idle_handshakes_do_not_block_clients(issued: CertificateFiles) -> None:
 def test_streams_of_one_client_leave_spare_files() -> None:
     # By default, a request would wait for the connection of one that hangs.
     options = ("--command", replica_command("odd"), "--drain-timeout", "0", "--queue-timeout", "0")
+    hang = [(name, b"/hang" if name == b":path" else value) for name, value in REQUEST]
+
     with with_file_limit(150, *options) as lb, Http2TestClient(lb.port) as client:
         for _ in range(128):
-            client.send_request([(name, b"/hang" if name == b":path" else value) for name, value in REQUEST])
-        eventually(lambda: b"ulimit -n" in lb.call("GET", "/home").body, "the files are taken")
+            client.send_request(hang)
+
+        def are_files_taken() -> bool:
+            if b"ulimit -n" in lb.call("GET", "/home").body:
+                return True
+
+            # That request has overtaken some streams, and its idle connection would serve all later ones.
+            client.send_request(hang)
+            return False
+
+        eventually(are_files_taken, "the files are taken")
         assert lb.call("POST", "/add", {"n": 1}).status == 200
 
 
