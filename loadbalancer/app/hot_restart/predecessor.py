@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 
@@ -100,6 +101,10 @@ class Predecessor:
             with suppress(ConnectionError):
                 await self._reader.read()
         finally:
+            # The peer server waits for the old process, so that must first learn that its drain is over.
+            with suppress(OSError):
+                self._inheritance.channel.shutdown(socket.SHUT_WR)
+
             self._end_leases()
             await server_stack.aclose()
             self._writer.close()

@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -244,6 +245,42 @@ async def test_connection_gets_the_longer_drain_timeout_of_its_service(tmp_path:
             assert await websocket.recv() == "chat-1"
 
         await asyncio.to_thread(lb.wait_for, LogCode.STANDBY_DISCONNECTED)
+
+
+@contextmanager
+def request_hanging_at_old_process(lb):
+    lb.wait_for(LogCode.READY)
+    (hostname,) = lb.state()
+
+    with socket.create_connection(("127.0.0.1", lb.port), WAIT_TIMEOUT) as client:
+        client.sendall(b"GET /hang HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        eventually(lambda: lb.state()[hostname]["in_flight"] == 1, "the request is in flight")
+        hot_restart(lb)
+        lb.wait_for(LogCode.STANDBY_CONNECTED)
+        yield
+
+
+def test_shutdown_does_not_wait_for_the_longer_drain_of_the_old_process(tmp_path):
+    file, command = tmp_path / "lb.toml", json.dumps(replica_command("odd"))
+    timeouts = f"heartbeat-timeout = {WAIT_TIMEOUT}\ndrain-timeout = 600\nresponse-timeout = 600"
+    file.write_text(f"[service.chat]\ncommand = {command}\nreplicas = 1\n{timeouts}")
+
+    with LoadBalancer("--config", str(file), replicas=None) as lb, request_hanging_at_old_process(lb):
+        replica = str(lb.pid("chat-1"))
+        assert lb.stop() == 0
+        assert not is_running(replica)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("workers", ["1", "2"])
+def test_second_signal_ends_the_drain_of_the_old_process(workers):
+    timeouts = ("--drain-timeout", "600", "--response-timeout", "600")
+    options = ("--command", replica_command("odd"), "--workers", workers, *timeouts)
+
+    with LoadBalancer(*options, replicas=1) as lb, request_hanging_at_old_process(lb):
+        lb.process.terminate()
+        lb.wait_for(LogCode.STOPPING)
+        assert lb.stop() == 0
 
 
 @pytest.mark.long  # The next test has HTTP/3, and `test_reload_during_hot_restart.py` has HTTPS.
