@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
-from tests.support.harness import LoadBalancer, loadbalancer, replica_command
+from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, loadbalancer, replica_command
 
 
 def write_service(file, options):
@@ -18,7 +18,7 @@ def write_service(file, options):
 @pytest.mark.parametrize("key", ["release-command", "command"])
 def test_failed_edit_warns_before_data_is_moved(tmp_path, key):
     file = tmp_path / "lb.toml"
-    working = {"command": replica_command("plain"), "replicas": 1}
+    working = {"command": replica_command("plain"), "replicas": 1, "heartbeat-timeout": WAIT_TIMEOUT}
     write_service(file, working)
 
     with LoadBalancer("--config", str(file), replicas=None, wait_for_replicas=1) as lb:

@@ -51,6 +51,7 @@ def test_policy_file_and_weight_0_still_apply(tmp_path, is_hot):
                 hot_restart_and_drain(old)
 
             assert list(load.outcomes) == ["200"]
+            old.wait_for(LogCode.READY, 2)
             assert_last_primary_serves(old)
             return
 

@@ -154,7 +154,7 @@ def test_streams_of_one_client_leave_spare_files() -> None:
             if b"ulimit -n" in lb.call("GET", "/home").body:
                 return True
 
-            # That request has overtaken some streams, and its idle connection would serve all later ones.
+            # That request has overtaken some streams, and later checks would reuse its idle connection.
             client.send_request(hang)
             return False
 
