@@ -10,7 +10,7 @@ BIN    := $(VENV)/bin
 # The site generator has its own environment, so that `make test` does not install it.
 DOCS_VENV := build/docs-venv
 # Tests often wait for processes, timers and the disk, so they use more processes than there are cores.
-# The main tier waits little, and each process takes seconds to collect it, so it uses one fewer on two cores.
+# The main tier waits little, and each process takes seconds to collect it, so it uses only three processes on two cores.
 TEST_PROCESSES ?= $(if $(and $(filter quick test,$@),$(filter 1 2,$(shell nproc 2>/dev/null))),3,4)
 VULTURE := $(BIN)/vulture --config tools/lint/vulture.toml
 PYTEST := $(BIN)/python -m pytest
@@ -82,7 +82,7 @@ test-long: $(VENV)/.installed-dev
 	$(PYTEST_PARALLEL) --timeout 3600 -m long $(ARGS)
 
 coverage: $(VENV)/.installed-dev ## measure the coverage of make test-all
-	$(PYTEST_PARALLEL) --timeout 3600 --cov --cov-report=term:skip-covered $(ARGS)
+	$(PYTEST_PARALLEL) --timeout 3600 -p pytest_cov --cov --cov-report=term:skip-covered $(ARGS)
 
 fuzz-compiled: $(VENV)/.installed-dev
 	FUZZ=$(or $(FUZZ),25) $(MAKE) compiled ARGS="--timeout 3600"
