@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 
 PROGRAM = """
@@ -45,7 +47,6 @@ def copy(model: Model, either: Model | Other, computed: str) -> None:
 """
 
 
-@pytest.mark.slow
 def test_reports_exactly_the_unknown_fields(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM)
     # In the project's directory, mypy finds the configuration and its cache of pydantic.

@@ -17,6 +17,8 @@ from analysis.scenarios.deployments import count_other_versions
 from analysis.scenarios.faults import inject_faults
 from server.bookings.cache import VersionedCache
 
+pytestmark = pytest.mark.slow
+
 
 def test_staleness_starts_at_write_acknowledgement() -> None:
     history = BookingHistory(reads=[("a", 1, 4.9), ("a", 1, 5.5), ("a", 2, 9.0), ("a", 0, 3.0)])

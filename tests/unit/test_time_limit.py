@@ -12,6 +12,8 @@ import pytest
 from tests.support.harness import WAIT_TIMEOUT
 from tests.support.releases import ROOT
 
+pytestmark = pytest.mark.slow
+
 TESTS = """
 import asyncio
 import threading
@@ -45,7 +47,6 @@ async def test_passes():
 """
 
 
-@pytest.mark.slow
 def test_hanging_tests_fail_by_name(tmp_path: Path) -> None:
     shutil.copy(ROOT / "tests/conftest.py", tmp_path)
     shutil.copy(ROOT / "pyproject.toml", tmp_path)

@@ -9,6 +9,8 @@ import pytest
 
 from tests.support.releases import ROOT
 
+pytestmark = pytest.mark.slow
+
 UNIX_ONLY = ("fcntl", "grp", "pwd", "resource", "termios", "uvloop")
 
 SERVER = {
@@ -29,7 +31,6 @@ main()
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "exit_status", "needed", "unneeded"),
     [

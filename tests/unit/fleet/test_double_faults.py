@@ -13,6 +13,8 @@ from tests.support.fleet.fakes import (
     wait_until,
 )
 
+pytestmark = pytest.mark.slow
+
 
 async def deploy_with_failure(fault: str, hostname: str, *, engine_outage: bool) -> tuple[str, object]:
     """Break a replica while the first new one bakes, and return the deployment's outcome and its cause."""
@@ -39,14 +41,12 @@ async def deploy_with_failure(fault: str, hostname: str, *, engine_outage: bool)
         return outcome.state, outcome.cause
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["exit", "hang", "stuck request"])
 @pytest.mark.parametrize("hostname", ["Server-1", "Server-3"], ids=["new", "old"])
 def test_failure_during_an_engine_outage_does_not_roll_back(fault: str, hostname: str) -> None:
     assert run(deploy_with_failure(fault, hostname, engine_outage=True)) == ("done", None)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["exit", "hang", "stuck request"])
 def test_without_an_outage_only_the_new_version_causes_a_rollback(fault: str) -> None:
     assert run(deploy_with_failure(fault, "Server-1", engine_outage=False))[1] == RollbackCause.REPLICA_DOWN

@@ -38,6 +38,7 @@ async def test_waiting_for_a_turn_uses_none_of_the_start_timeout():
         assert len(await fleet.add(50)) == 51
 
 
+@pytest.mark.slow
 @scenario
 async def test_a_large_first_start_needs_no_second_attempt():
     backend = FakeBackend()

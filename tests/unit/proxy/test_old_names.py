@@ -5,8 +5,9 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 def test_old_name_resolves_in_a_module_that_another_has_loaded():
     program = (
         "import loadbalancer.proxy.core.handler\nfrom loadbalancer.proxy.core.attempt import try_upstream\n"

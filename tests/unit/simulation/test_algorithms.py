@@ -10,8 +10,9 @@ from analysis.simulation.search import search_seeds
 from analysis.simulation.settings import Settings
 from tests.support.fuzzing import EXAMPLES, FUZZ_FACTOR
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.parametrize(
     ("algorithm", "nodes"),
     [
@@ -55,7 +56,6 @@ def test_search_catches_broken_algorithm(file: Path) -> None:
     assert result.violation is not None, result.describe()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "draws"),
     [

@@ -21,6 +21,8 @@ from loadbalancer.util.clock_and_random import wall_time
 from tests.support.assertions import assert_mentions
 from tests.support.harness import free_port
 
+pytestmark = pytest.mark.slow
+
 RATE_LIMITED = b'{"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many certificates"}'
 
 

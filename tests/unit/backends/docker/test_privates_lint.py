@@ -5,8 +5,9 @@ import pytest
 from tests.support.folders import write_files
 from tools.lint.aiodocker_privates import find_violations
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.parametrize(
     ("module", "source", "violations"),
     [

@@ -45,6 +45,7 @@ def test_backup_takes_over_and_hands_back(primaries, symptom):
     run(body())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("primaries", [1, 2])
 def test_backup_takes_over_and_stays_if_all_requests_have_one_key(primaries):
     async def body():
@@ -93,6 +94,7 @@ def test_reason_claims_no_comparison_with_the_idle_backup(behave, reason):
     run(body())
 
 
+@pytest.mark.slow
 @scenario
 async def test_only_primary_is_tested_with_its_backup_and_restarted():
     async with site_with_backup() as site:
@@ -122,6 +124,7 @@ async def test_retry_on_uses_the_backup_if_no_primary_is_left():
         assert await site.visit(20) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("symptom", [FAILING, NEVER], ids=["failing", "hanging"])
 def test_outage_that_the_backup_shares_ends_the_ejections(symptom):
     async def body():
@@ -154,6 +157,7 @@ async def test_popular_page_that_is_broken_on_all_primaries_leaves_the_backup_id
         assert site.events("ejected") == []
 
 
+@pytest.mark.slow
 @scenario
 async def test_polls_that_clients_leave_keep_the_backup_idle():
     async with site_with_backup() as site:
@@ -167,6 +171,7 @@ async def test_polls_that_clients_leave_keep_the_backup_idle():
         assert site.events("ejected") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("symptom", [FAILING, NEVER], ids=["failing", "hanging"])
 def test_broken_page_among_long_polls_keeps_the_backup_idle(symptom):
     async def body():

@@ -7,10 +7,11 @@ import pytest
 
 from tools.lint.ownership import OWNERS, find_violations
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[4]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("statement", "count"),
     [

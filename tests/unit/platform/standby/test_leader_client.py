@@ -13,8 +13,9 @@ from loadbalancer.platform.standby.election import LeaderElection
 from loadbalancer.platform.standby.leader_client import LeaderClient
 from tests.support.standby import make_holder
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.parametrize("is_stalled", [False, True])
 async def test_own_stall_is_not_silence_of_leader(monkeypatch: pytest.MonkeyPatch, is_stalled: bool) -> None:
     monkeypatch.setattr(leader_client, "CONNECT_TIMEOUT_SECONDS", 0.3)

@@ -27,6 +27,8 @@ from tests.support.proxy.echo_peers import (
 from tests.support.proxy.messages import CHROME, CURL
 from tests.support.proxy.rig import FakeTransport, proxy_rig
 
+pytestmark = pytest.mark.slow
+
 BODIES = [
     b"",
     b"hello",
@@ -140,7 +142,6 @@ def simulate(
     return run(main()), seen
 
 
-@pytest.mark.slow
 @given(
     st.integers(1, 4).flatmap(lambda count: st.tuples(*map(scripts, range(count)))),
     st.integers(0, 1 << 30),
@@ -191,7 +192,6 @@ def consume_own_response(expected: ExpectedExchange, data: bytes) -> bytes | Non
     return rest
 
 
-@pytest.mark.slow
 @given(
     st.integers(1, 4).flatmap(lambda count: st.tuples(*map(scripts, range(count)))),
     st.integers(0, 1 << 30),

@@ -17,6 +17,8 @@ from tests.support.proxy import http2_frames as frames
 from tests.support.proxy.rig import FakeTransport, ProxyRig, proxy_rig
 from tests.support.raw import GET
 
+pytestmark = pytest.mark.slow
+
 TIMEOUT = 0.5
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 UPLOAD = b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\nab"
@@ -137,7 +139,6 @@ async def assert_no_leak(phase: str, faults: tuple[str, ...]) -> None:
         assert count_resources(lane) == baseline, (phase, faults)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("count", [0, 1, 2], ids=["timeout", "one fault", "two faults"])
 def test_resources_return_to_their_baseline(phase: str, count: int) -> None:

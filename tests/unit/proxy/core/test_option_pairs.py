@@ -10,6 +10,8 @@ from loadbalancer.proxy.services.route_table import ServiceRoute
 from tests.support.proxy.exchange import exchange
 from tests.support.proxy.rig import CLIENT, proxy_rig
 
+pytestmark = pytest.mark.slow
+
 SOURCE, ORIGINAL_CLIENT = "198.51.100.7", b"203.0.113.9"
 OPTIONS: dict[str, dict[str, Any]] = {
     "host": {"host": "x"},
@@ -50,7 +52,6 @@ def private_targets(options: dict[str, Any]) -> list[bytes]:
     return targets
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("http2", [False, True], ids=["http1", "http2"])
 @pytest.mark.parametrize("pair", [*combinations(OPTIONS, 2)], ids="+".join)
 async def test_options_work_in_pairs(pair: tuple[str, str], http2: bool) -> None:

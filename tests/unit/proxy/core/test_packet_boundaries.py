@@ -20,6 +20,8 @@ from tests.support.proxy.messages import (
 )
 from tests.support.proxy.rig import CLIENT, IDS, FakeTransport, ProxyRig, proxy_rig
 
+pytestmark = pytest.mark.slow
+
 GET = b"GET /x HTTP/1.1\r\nHost: x\r\n\r\n"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -66,7 +68,6 @@ async def exchange(
     ], got
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["fast", "asgi"])
 @pytest.mark.parametrize("number", range(len(REQUESTS) + len(RESPONSES)))
 def test_result_is_independent_of_split_point(kind: str, number: int) -> None:
@@ -86,7 +87,6 @@ def test_result_is_independent_of_split_point(kind: str, number: int) -> None:
     run(main())
 
 
-@pytest.mark.slow
 @given(st.one_of(request_heads(), mutated_messages(ALL_REQUESTS, most=1)), split_points, st.booleans())
 def test_replica_gets_same_request_for_any_split(data: bytes, cuts: list[int], trusted: bool) -> None:
     async def main() -> None:
@@ -98,7 +98,6 @@ def test_replica_gets_same_request_for_any_split(data: bytes, cuts: list[int], t
     run(main())
 
 
-@pytest.mark.slow
 @given(st.one_of(responses(), mutated_messages(ALL_RESPONSES, most=1)), split_points)
 def test_client_gets_same_response_for_any_split(data: bytes, cuts: list[int]) -> None:
     async def main() -> None:
