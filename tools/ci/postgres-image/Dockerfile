@@ -1,6 +1,8 @@
 # A substitute for postgres:17, with the variables, paths and user ID of that image.
 FROM debian:trixie-slim
-RUN groupadd -r -g 999 postgres \
+# No test needs the JIT compiler, which would be nearly half of the image. The engine compresses and unpacks each layer.
+RUN printf 'path-exclude=%s\n' '*/libLLVM*' '*/libz3.so*' '*/llvmjit*' '*/lib/bitcode/*' >/etc/dpkg/dpkg.cfg.d/no-jit \
+    && groupadd -r -g 999 postgres \
     && useradd -r -u 999 -g 999 -d /var/lib/postgresql -s /bin/bash postgres \
     && mkdir -p /etc/postgresql-common/createcluster.d /docker-entrypoint-initdb.d \
     && echo 'create_main_cluster = false' >/etc/postgresql-common/createcluster.d/none.conf \
