@@ -162,7 +162,13 @@ def deploy_with_release_1_1(project: UserProject, folder: Path, *arguments: str)
     """Run `up` of that release, and return the image of its load balancer."""
     earlier = Installation(WITH_PROJECTS, folder)
     image = f"{project.name}-earlier"
-    dockerfile = f"FROM {ensure_image(None)}\nCOPY . /earlier\nENV PYTHONPATH=/earlier\n"
+
+    # The container cannot write bytecode, so each of its starts would compile the release again.
+    (folder / ".dockerignore").write_text("**/__pycache__")
+    dockerfile = (
+        f"FROM {ensure_image(None)}\nCOPY . /earlier\nENV PYTHONPATH=/earlier\n"
+        "RUN python -m compileall -q /earlier/loadbalancer\n"
+    )
     docker("build", "--tag", image, "--file=-", str(folder), stdin=dockerfile)
 
     with project.setting(**earlier.env):
