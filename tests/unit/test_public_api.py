@@ -39,6 +39,9 @@ from tests.support.releases import (
 
 IMPORT = re.compile(r"from ((?:analysis|server)[\w.]*) import ([\w, ]+)")
 
+USES = (ast.Attribute, ast.Call)
+"""The syntax nodes that can use a member of a class."""
+
 INTERFACES = {
     "loadbalancer.fleet.model.backend:Backend": WITH_PROCESS_TYPES,
     "loadbalancer.fleet.model.storage:StateStorage": WITH_BACKUPS,
@@ -142,7 +145,7 @@ def find_supporting_types(release: Path) -> Iterator[tuple[str, list[ast.AST]]]:
     """Yield each supporting type that a release has, with the syntax nodes of its bundled implementations."""
     for package, types in SUPPORTING_TYPES.items():
         trees = [ast.parse(path.read_text()) for path in (release / package).rglob("*.py")]
-        nodes = [node for tree in trees for node in ast.walk(tree)]
+        nodes = [node for tree in trees for node in ast.walk(tree) if isinstance(node, USES)]
         for qualified_name in types:
             module, _, name = qualified_name.partition(":")
             if name in list_definitions(release / f"{module.replace('.', '/')}.py"):
@@ -156,7 +159,11 @@ def select_used(class_name: str, members: Description, nodes: list[ast.AST]) -> 
     attributes = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
     used = {name: member for name, member in members.items() if name in attributes - {CONSTRUCTOR}}
 
-    calls = [node for node in nodes if isinstance(node, ast.Call) and ast.unparse(node.func) == class_name]
+    calls = [
+        node
+        for node in nodes
+        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == class_name
+    ]
     signature = members[CONSTRUCTOR].signature
     if calls and signature is not None:
         positional = signature.positional[: max(len(call.args) for call in calls)]
