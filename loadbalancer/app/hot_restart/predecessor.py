@@ -101,7 +101,7 @@ class Predecessor:
             with suppress(ConnectionError):
                 await self._reader.read()
         finally:
-            # The peer server waits for the old process, so that must first learn that its drain is over.
+            # The peer server waits for the old process, which must first learn that its drain is over.
             with suppress(OSError):
                 self._inheritance.channel.shutdown(socket.SHUT_WR)
 

@@ -29,7 +29,7 @@ from tests.support.adoption_scenario import (
 )
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.harness import HEARTBEAT_TIMEOUT, LoadBalancer, eventually, replica_command
-from tests.support.hot_restart import PATIENT_WITH_CLIENTS, hot_restart_and_drain, run_command
+from tests.support.hot_restart import LONG_HEAD_TIMEOUT, hot_restart_and_drain, run_command
 from tests.support.releases import (
     BEFORE_GLOBAL_STATE,
     WITH_HOT_RESTART,
@@ -240,7 +240,7 @@ def test_an_upgrade_keeps_a_project_and_its_history(tmp_path: Path, commit: str)
 @pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART[::-1]))
 def test_a_hot_restart_from_a_release_disturbs_nothing(tmp_path: Path, commit: str) -> None:
     installation = Installation(commit, tmp_path / "release")
-    with run_application(tmp_path, *PATIENT_WITH_CLIENTS, **installation.env) as lb:
+    with run_application(tmp_path, *LONG_HEAD_TIMEOUT, **installation.env) as lb:
         ids = list_ids(lb)
         job = start_backup(lb)
         installation.upgrade()

@@ -8,7 +8,7 @@ from analysis.chaos.strict_load import StrictLoad
 from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.harness import HEARTBEAT_TIMEOUT, LoadBalancer, replica_command
-from tests.support.hot_restart import PATIENT_WITH_CLIENTS, hot_restart_and_drain, run_command
+from tests.support.hot_restart import LONG_HEAD_TIMEOUT, hot_restart_and_drain, run_command
 from tests.support.releases import WITH_POLICY_FILES, Installation
 
 CONFIG = f"""
@@ -38,7 +38,7 @@ def assert_last_primary_serves(lb):
 def test_policy_file_and_weight_0_still_apply(tmp_path, is_hot):
     release = Installation(WITH_POLICY_FILES, tmp_path / "release")
     state, backup = tmp_path / "state", str(tmp_path / "backup")
-    options = ("--config", str(tmp_path / "lb.toml"), *PATIENT_WITH_CLIENTS)
+    options = ("--config", str(tmp_path / "lb.toml"), *LONG_HEAD_TIMEOUT)
     (tmp_path / "lb.toml").write_text(f"{CONFIG}policy = '{tmp_path / 'last.py'}'")
     (tmp_path / "last.py").write_text("def pick(key, replicas): return replicas[-1]")
 

@@ -1,6 +1,6 @@
 # A substitute for postgres:17, with the variables, paths and user ID of that image.
 FROM debian:trixie-slim
-# No test needs the JIT compiler, which would be nearly half of the image. The engine compresses and unpacks each layer.
+# No test needs the JIT compiler, which would be nearly half of the image, and take long to compress and unpack.
 RUN printf 'path-exclude=%s\n' '*/libLLVM*' '*/libz3.so*' '*/llvmjit*' '*/lib/bitcode/*' >/etc/dpkg/dpkg.cfg.d/no-jit \
     && groupadd -r -g 999 postgres \
     && useradd -r -u 999 -g 999 -d /var/lib/postgresql -s /bin/bash postgres \
