@@ -487,8 +487,13 @@ def test_pid_1_reaps_orphans() -> None:
 
 def test_exits_if_no_replica_can_start() -> None:
     lb = LoadBalancer("--command", f"{PYTHON} -S -c 'import nowhere'", replicas=3)
-    with pytest.raises(AssertionError, match=LogCode.REPLICA_UP):
+
+    # The replicas may fail before or after the load balancer has begun to serve.
+    with pytest.raises(AssertionError):
         lb.start()
+
+    assert len(lb.logged(LogCode.REPLICA_STARTING)) >= 3
+    lb.assert_not_logged(LogCode.REPLICA_UP)
     assert lb.process.poll() == 1
     assert lb.records[-1]["event"].startswith("loadbalancer serve: ")
     assert "No module named 'nowhere'" in lb.records[-1]["event"]
