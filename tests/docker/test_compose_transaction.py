@@ -222,8 +222,8 @@ def test_a_project_of_release_1_1_keeps_its_history_data_and_options(
     check_serving(project, "one")
     assert request(project.port, "GET", "/").json["secret"] == "production"
 
-    unused = docker("volume", "ls", "--quiet", "--filter=dangling=true", f"--filter=name={project.name}")
-    docker("volume", "rm", *unused.split())
+    pruned = project.prune_volumes()
+    assert any(name.startswith("loadbalancer-choices-") for name in pruned)
     assert "--env-file=production.env" in project.loadbalancer("up", "--dry-run")
 
 

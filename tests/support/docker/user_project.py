@@ -136,6 +136,19 @@ class UserProject:
                 is_done.set()
             sender.result()
 
+    def _owns_volume(self, name: str) -> bool:
+        return self.name in name
+
+    def prune_volumes(self) -> list[str]:
+        """Do what `docker volume prune --all` would do, but only to this project. Return the volumes."""
+        unused = docker("volume", "ls", "--quiet", "--filter=dangling=true").split()
+        volumes = [name for name in unused if self._owns_volume(name)]
+
+        # A running load balancer acquires its lost leader lock again, and may remove a listed volume first.
+        if volumes:
+            docker("volume", "rm", "--force", *volumes)
+        return volumes
+
     def remove(self) -> None:
         """Remove everything that has the project's name, whatever state a failed test has left."""
         listing = docker("ps", "--all", "--format", '{{.ID}} {{.Names}} {{.Label "loadbalancer.fleet"}}')
