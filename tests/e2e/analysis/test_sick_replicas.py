@@ -14,6 +14,12 @@ from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer
 
 
+@pytest.fixture(autouse=True)
+def tolerate_missed_heartbeats(monkeypatch):
+    """Keep a stalled replica in rotation. The benchmark uses the default heartbeat timeout of 1 s."""
+    monkeypatch.setenv("LB_MAX_FAIL_COUNT", "1000")
+
+
 @pytest.mark.parametrize("peer", [NGINX_NAME, pytest.param(HAPROXY_NAME, marks=pytest.mark.long)])
 def test_tuned_peer_retries_the_500s_that_our_defaults_pass_on(peer):
     if shutil.which(peer.lower()) is None:

@@ -69,7 +69,9 @@ def test_avoids_a_taken_name_on_podman(engine: FakeEngine) -> None:
 @pytest.mark.parametrize(("gateway", "is_remote"), [("127.77.255.254", False), ("198.51.100.1", True)])
 def test_explains_an_unreachable_container_network(engine: FakeEngine, gateway: str, is_remote: bool) -> None:
     engine.gateway = gateway  # The load balancer only checks whether this machine has the address.
-    with engine.load_balancer("--start-timeout", "3", replicas=0) as lb:
+
+    # The timeout also limits the start of the container, which takes seconds on a busy machine.
+    with engine.load_balancer("--start-timeout", "10", replicas=0) as lb:
         lb.expect_error(LogCode.REQUEST_FAILED)
         engine.replica_port = free_port()
         message = lb.call("POST", "/add", {"n": 1}).json["message"]

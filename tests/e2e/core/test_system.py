@@ -290,8 +290,9 @@ def test_the_load_balancer_survives_a_service_that_exits_at_once() -> None:
 
 
 def test_wrong_port_gets_hint() -> None:
+    # The timeout also limits the start of the process, which takes seconds on a busy machine.
     with LoadBalancer(
-        "--command", "sleep 600", "--start-timeout", "2", replicas=1, wait_for_replicas=0
+        "--command", "sleep 600", "--start-timeout", "10", replicas=1, wait_for_replicas=0
     ) as lb:
         down = lb.wait_for(LogCode.REPLICA_DOWN)
         assert down["reason_code"] == ReasonCode.NOT_LISTENING

@@ -149,7 +149,8 @@ def test_polls_slow_operation_without_repeating_it(site: Path, monkeypatch: pyte
     with make_load_balancer(site) as lb:
         write_files(site, {f"{number}/file": str(number) for number in range(600)})
         assert "still processing" in assert_succeeds(deploy(url_of(lb), site))
-        assert sum(record.get("code") == LogCode.FOLDER_CREATED for record in lb.records) == 2
+        lb.wait_for(LogCode.FOLDER_CREATED, 2)
+        assert len(lb.logged(LogCode.FOLDER_CREATED)) == 2
 
 
 @pytest.mark.parametrize("options", ["--lane asgi", "--workers 2", "--max-body 20000"])

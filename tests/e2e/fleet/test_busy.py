@@ -93,8 +93,11 @@ def test_event_stream_of_a_proxy_process_keeps_its_replica(tmp_path: Path) -> No
 
 def test_hung_instance_is_replaced_and_shown_until_its_successor_fails() -> None:
     options = ("--workers", "2", "--response-timeout", "4", "--stop-timeout", "300")
-    with LoadBalancer(*BLOCKING, *options, replicas=1) as lb:
+    lb = LoadBalancer(*BLOCKING, *options, replicas=1)
+    gate = TimeoutGate(lb)
+    with lb:
         hung = lb.pid("Server-1")
+        gate.open("Server-1")
 
         def is_shown() -> bool:
             problems = lb.call("GET", "/lb/status").json["message"]["problems"]

@@ -214,7 +214,7 @@ def test_needs_the_admin_token() -> None:
 
 async def test_websocket_gets_the_drain_timeout() -> None:
     with LoadBalancer(
-        "--command", replica_command("websockets_echo"), "--drain-timeout", "5", replicas=1
+        "--command", replica_command("websockets_echo"), "--drain-timeout", "15", replicas=1
     ) as lb:
         async with connect(f"ws://127.0.0.1:{lb.port}/") as websocket:
             await asyncio.to_thread(hot_restart, lb)

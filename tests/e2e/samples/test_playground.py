@@ -10,6 +10,7 @@ from analysis.harness.chromium import TOLERANT_HEARTBEATS
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually, loadbalancer, replica_command, request
+from tests.support.health_checks import TimeoutGate
 
 PATH = "/lb/playground"
 EXPERIMENT = f"{PATH}/experiment"
@@ -136,14 +137,18 @@ def test_story_suggests_options_only_for_a_real_fault():
             step["text"] for step in steps if (step["kind"], step["hostname"]) == ("down", hostname)
         )
 
-    with make_sample("--heartbeat-timeout", "2", "--max-fail-count", "2", "--stop-timeout", "1") as lb:
+    lb = make_sample("--heartbeat-timeout", "2", "--max-fail-count", "2", "--stop-timeout", "1")
+    gate = TimeoutGate(lb)
+    with lb:
         inject(lb, "Server-1", "freeze")
+        gate.open("Server-1")
         eventually(lambda: find_down_step("Server-1"), "the frozen replica is down")
         assert "--" not in find_down_step("Server-1")
         assert call(lb, "GET", f"{PATH}/status")["problems"] == []
 
         eventually(lambda: lb.state()["Server-1"]["state"] == "up", "it is replaced")
         os.kill(lb.pid("Server-2"), signal.SIGSTOP)
+        gate.open("Server-2")
         eventually(lambda: find_down_step("Server-2"), "the stopped replica is down")
         assert "--heartbeat-timeout" in find_down_step("Server-2")
 
