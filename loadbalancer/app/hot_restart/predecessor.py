@@ -81,6 +81,11 @@ class Predecessor:
             if await receive_message(self._reader, Committed) is None:
                 raise _make_abandoned_error()
             self._tasks.start(self._serve_until_exit(stack.pop_all()), "previous process")
+
+        # The old process has kept sending requests since the adoption, perhaps after a passed heartbeat.
+        for upstream in self._leased:
+            upstream.work.assume_orphan()
+
         asyncio.get_running_loop().add_reader(self._inheritance.relay, self._read_signals)
 
     def stop_reading_signals(self) -> None:
@@ -101,7 +106,7 @@ class Predecessor:
             with suppress(ConnectionError):
                 await self._reader.read()
         finally:
-            # The peer server waits for the old process, which must first learn that its drain is over.
+            # End the old process's drain first, because closing the peer server waits for it to disconnect.
             with suppress(OSError):
                 self._inheritance.channel.shutdown(socket.SHUT_WR)
 

@@ -1,0 +1,50 @@
+"""An adopted replica may be busy with a request of the previous load balancer."""
+
+from contextlib import asynccontextmanager
+
+from tests.support.fleet.fakes import FakeBackend, advance_time, make_service, scenario, wait_until
+
+
+@asynccontextmanager
+async def adopted_replica():
+    first_backend = FakeBackend()
+    previous, _ = make_service(first_backend, replicas=1)
+    await previous.open()
+    await wait_until(lambda: previous.fleet.snapshot.upstreams, within=5)
+    (upstream,) = previous.fleet.snapshot.upstreams
+    await previous.close(keep=True)
+
+    backend = FakeBackend(engine=first_backend.engine)
+    service, _ = make_service(backend, replicas=1)
+    await service.open([upstream.address])
+    try:
+        yield backend, service.fleet
+    finally:
+        await service.close()
+
+
+@scenario
+async def test_replica_leaves_the_rotation_and_returns_without_a_restart():
+    async with adopted_replica() as (backend, fleet):
+        backend.hang("Server-1")
+        await advance_time(25)
+        assert not fleet.snapshot.upstreams
+
+        backend.engine.hung.clear()
+        await wait_until(lambda: fleet.snapshot.upstreams, within=3)
+        assert backend.started == backend.stops == []
+
+
+@scenario
+async def test_replica_that_never_responds_is_replaced_after_the_response_timeout():
+    async with adopted_replica() as (backend, _):
+        backend.hang("Server-1")
+        assert await wait_until(lambda: backend.started, within=65) >= 60
+
+
+@scenario
+async def test_replica_that_hangs_after_a_passed_heartbeat_is_replaced_at_once():
+    async with adopted_replica() as (backend, _):
+        await advance_time(2)
+        backend.hang("Server-1")
+        assert await wait_until(lambda: backend.started, within=65) < 5
