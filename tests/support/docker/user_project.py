@@ -140,7 +140,7 @@ class UserProject:
         return self.name in name
 
     def prune_volumes(self) -> list[str]:
-        """Do what `docker volume prune --all` would do, but only to this project. Return the volumes."""
+        """Remove the project's unused volumes, as `docker volume prune --all` would. Return their names."""
         unused = docker("volume", "ls", "--quiet", "--filter=dangling=true").split()
         volumes = [name for name in unused if self._owns_volume(name)]
 
