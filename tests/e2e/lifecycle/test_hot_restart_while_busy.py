@@ -15,7 +15,7 @@ BLOCKING = ("--command", replica_command("blocking"), *TIMEOUTS)
 
 @contextmanager
 def slow_request(lb, folder):
-    """Block a replica for the duration of the block, and yield its name. The request must then succeed."""
+    """Keep a replica busy with a request, and yield its name. The request must succeed in the end."""
     lb.wait_for(LogCode.READY)
     file = folder / "working"
 
@@ -61,6 +61,6 @@ def test_hot_restart_waits_for_a_busy_instance_that_has_a_temporary_replacement(
         with slow_request(lb, tmp_path) as name:
             lb.wait_for(LogCode.REPLICA_UP, 2, replica=name)
             assert run_command(lb, "hot-restart", "--wait", "0").returncode == 1
-            lb.wait_for(LogCode.HOT_RESTART_FAILED)
+            assert name in lb.wait_for(LogCode.HOT_RESTART_FAILED)["reason"]
 
         hot_restart(lb)
