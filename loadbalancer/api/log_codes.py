@@ -178,6 +178,7 @@ class LogCode(StrEnum):
     REPLICA_MOVED = "replica_moved"
     REPLICA_MOVE_DEFERRED = "replica_move_deferred"
     REPLICA_MOVE_FAILED = "replica_move_failed"
+    REPLICA_MOVE_REFUSED = "replica_move_refused"
     REPLICA_NETWORK_NOT_JOINED = "replica_network_not_joined"
     REPLICA_NOT_READY = "replica_not_ready"
     REPLICA_OUTPUT = "replica_output"

@@ -2,7 +2,8 @@
 
 Swarm never rebalances tasks, so a node that returns to service would otherwise stay empty. A replica is moved
 by restarting it: the new instance starts serving before the old one stops. A replica with data on its node
-moves only after the operator has given that data up for a copy on another node.
+moves only after the operator has given that data up for a copy on another node. One that has written data
+into its container stays too, with a warning.
 
 A restart loses the replica's state in memory, so replicas are spread only when the nodes or the leader
 change. `/rm` and scaling move none, even if they leave the nodes unevenly loaded.
@@ -14,6 +15,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 import structlog
 
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.api.problems import Remedies
 from loadbalancer.backends.swarm.placement import SwarmNode, exclude_nodes, plan_next_move
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.service_spec import SwarmService
@@ -23,9 +25,9 @@ from loadbalancer.backends.swarm.volume_records import (
     format_user,
     select_needed,
 )
-from loadbalancer.config.service_spec import ServiceVersion
+from loadbalancer.config.service_spec import WEB, ServiceVersion
 from loadbalancer.errors import BackendError, LoadBalancerError
-from loadbalancer.fleet.model.backend import RestartReplica
+from loadbalancer.fleet.model.backend import BackendWarning, FindDataLoss, RestartReplica
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.util.backoff import backoff_delay
@@ -37,6 +39,9 @@ INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 30.0, 86_400.0
 """The first and the maximum delay before a failed replica move is retried. The maximum is long because the
 target node may never get the image.
 """
+
+DATA_CHECK_INTERVAL_SECONDS = 30.0
+"""How often a replica is inspected again while its data keeps it from moving."""
 
 log = structlog.get_logger(__name__)
 
@@ -51,6 +56,7 @@ class SwarmRebalancer:
         get_suspect_nodes: Returns the IDs of nodes on which a replica recently stopped responding.
         is_starting: Returns whether a replica is being started, and is therefore not yet in `services`.
         find_excluded: Returns the IDs of the nodes that do not have a version's image and cannot pull it.
+        find_data_loss: Is asked before a move. Without it, no container is inspected.
     """
 
     def __init__(
@@ -62,7 +68,10 @@ class SwarmRebalancer:
         is_starting: Callable[[], bool],
         find_excluded: Callable[[ServiceVersion], Collection[str]] = lambda version: (),
         fleet: str = "",
+        find_data_loss: FindDataLoss | None = None,
     ) -> None:
+        self._find_data_loss = find_data_loss
+        self._warnings: dict[Instance, BackendWarning] = {}
         self._fleet = fleet
         self._restart = restart
         self._services = services
@@ -80,6 +89,12 @@ class SwarmRebalancer:
         """
         self._failures = 0
         self._retry_at = 0.0
+
+    def list_warnings(self) -> list[BackendWarning]:
+        """Return a warning for each replica whose data keeps it from moving."""
+        return [
+            found for instance, found in self._warnings.items() if instance.phase is InstancePhase.SERVING
+        ]
 
     async def run(self) -> None:
         """After each poll of the Swarm, move replicas if needed. Runs until cancelled."""
@@ -127,42 +142,89 @@ class SwarmRebalancer:
         ):
             return  # Wait for other changes to finish.
 
-        # Each step moves at most one replica, so that the next one sees the result.
         is_due = (
             self._rebalance_at is not None and now >= self._rebalance_at and not self._get_suspect_nodes()
         )
+        moves: list[tuple[Instance, Reason]] = []
         for process in sorted({instance.identity.process for instance in node_by_instance}):
             of_type = {
                 instance: node
                 for instance, node in node_by_instance.items()
                 if instance.identity.process == process
             }
-            if move := self._plan_move(of_type, should_spread=is_due):
-                await self._move(*move)
+
+            # A worker may be in the middle of a job, which an even distribution is not worth.
+            moves += self._plan_moves(of_type, should_spread=is_due and process == WEB)
+
+        # Each step moves at most one replica, so that the next one sees the result.
+        for instance, reason in moves:
+            if await self._may_move(instance, reason):
+                await self._move(instance, reason)
                 return
 
-        if is_due:
+        # The moves that remain are tried again, because the user may follow the remedy.
+        planned = dict(moves)
+        self._warnings = {
+            instance: found for instance, found in self._warnings.items() if instance in planned
+        }
+        if moves:
+            self._retry_at = self._clock() + DATA_CHECK_INTERVAL_SECONDS
+        if is_due and not any(reason.code is ReasonCode.REBALANCED for reason in planned.values()):
             self._rebalance_at = None
 
-    def _plan_move(
+    def _plan_moves(
         self, node_by_instance: Mapping[Instance, SwarmNode], *, should_spread: bool
-    ) -> tuple[Instance, Reason] | None:
-        """Return the instance to move among those of one process type, and why."""
+    ) -> list[tuple[Instance, Reason]]:
+        """Return the instances of one process type that could move next, and why. The best comes first."""
         if any(self._services[instance].local_mounts for instance in node_by_instance):
-            return self._find_misplaced(node_by_instance)
+            misplaced = self._find_misplaced(node_by_instance)
+            return [misplaced] if misplaced else []
 
         placement = [*next(iter(node_by_instance)).version.spec.placement, *exclude_nodes(self._excluded)]
         used = [node.id for node in node_by_instance.values()]
-        move = plan_next_move(self._nodes, placement, used, should_spread=should_spread)
-        if move is None:
-            return None
-        source, target = move
-        reason = (
-            Reason(f"its node {source.name} is being emptied", ReasonCode.NODE_EVACUATED)
-            if source.has_drain_label
-            else Reason(f"the node {target.name} has fewer replicas", ReasonCode.REBALANCED)
+
+        moves: list[tuple[Instance, Reason]] = []
+        sources: set[str] = set()
+        while move := plan_next_move(
+            self._nodes, placement, used, should_spread=should_spread, skipped=sources
+        ):
+            source, target = move
+            reason = (
+                Reason(f"its node {source.name} is being emptied", ReasonCode.NODE_EVACUATED)
+                if source.has_drain_label
+                else Reason(f"the node {target.name} has fewer replicas", ReasonCode.REBALANCED)
+            )
+            moves += [(instance, reason) for instance, node in node_by_instance.items() if node is source]
+            sources.add(source.id)
+        return moves
+
+    async def _may_move(self, instance: Instance, reason: Reason) -> bool:
+        """Return whether a move would discard no data. Otherwise, keep a warning about the instance."""
+        # The operator has ordered the move of a volume, and the replica must not keep using the old copy.
+        if self._find_data_loss is None or reason.code is ReasonCode.VOLUME_MOVED:
+            return True
+
+        loss = await self._find_data_loss(instance)
+        if loss is None:
+            self._warnings.pop(instance, None)
+            return instance.phase is InstancePhase.SERVING  # It may have been replaced during the check.
+
+        hostname = instance.identity.hostname
+        warning = BackendWarning(
+            f"a move of {hostname} could discard data",
+            f"{hostname} is not moved, although {reason}: {loss.summary}",
+            Remedies(*loss.remedies),
         )
-        return next(instance for instance, node in node_by_instance.items() if node is source), reason
+        if instance not in self._warnings:
+            log.warning(
+                warning.title,
+                code=LogCode.REPLICA_MOVE_REFUSED,
+                replica=hostname,
+                reason=warning.problem,
+                remedy=warning.remedy,
+            )
+        self._warnings[instance] = warning
+        return False
 
     def _find_misplaced(
         self, node_by_instance: Mapping[Instance, SwarmNode]

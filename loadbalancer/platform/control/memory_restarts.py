@@ -12,15 +12,14 @@ from typing import NamedTuple
 import structlog
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.api.problems import Problem, Remedies
+from loadbalancer.api.problems import Remedies
 from loadbalancer.config.values.validators import format_memory, parse_size
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.rules.memory_limit import MemoryHistory, ReplicaMemory, choose_restart
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
-from loadbalancer.platform.control.container_checks import check_replicas
+from loadbalancer.platform.control.container_checks import find_data_loss
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.service_config import StoredConfig
 from loadbalancer.util.backoff import backoff_delays
@@ -228,7 +227,7 @@ class MemoryRestarter:
         replica = self._replica_set.get_member(hostname, or_worker=True)
         excess = _describe_excess(memory.history.size, memory.limit)
 
-        if loss := await self._find_data_loss(replica, instance):
+        if loss := await find_data_loss(self._service, instance):
             warning = _Warning(
                 LogCode.MEMORY_RESTART_REFUSED,
                 f"a restart of {hostname} could discard data",
@@ -263,17 +262,6 @@ class MemoryRestarter:
     def _retry_later(self, record: _InstanceRecord, warning: _Warning) -> None:
         record.warning = warning
         record.retry_at = self._clock() + next(record.delays)
-
-    async def _find_data_loss(self, replica: Replica, instance: Instance) -> Problem | None:
-        """Return which data a restart would discard and how to keep it, or None."""
-        if self._replica_set.options.copies_state and not replica.is_worker and self._replica_set.size < 2:
-            return Problem("no other replica has a copy of its state", "run a second replica")
-        if instance.is_resumable:
-            return None  # The same container starts again, with its files.
-
-        # Nobody watches this restart, so files of unknown kind prevent it too, as does a failed check.
-        notes = await check_replicas(self._service, [replica], self._service.fleet.running_spec)
-        return Problem(notes[-1]["message"]) if notes else None
 
     # Warnings
 

@@ -1,13 +1,16 @@
 """When the replicas of a Swarm are moved, and when they are not, in virtual time."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from analysis.simulation.loop import VirtualTimeLoop
+from loadbalancer.api.problems import Problem
+from loadbalancer.backends.swarm.placement import LABEL_DRAIN
 from loadbalancer.backends.swarm.poller import ClusterSnapshot
 from loadbalancer.backends.swarm.rebalancer import SwarmRebalancer
 from loadbalancer.backends.swarm.service_spec import SwarmService
@@ -69,3 +72,103 @@ def test_moves_only_when_useful_and_backs_off_failed_moves(
 ) -> None:
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
         assert runner.run(record_move_times(situation, outcome)) == times
+
+
+class Swarm:
+    """The nodes a, b and c, with a replica on each letter of `places`. A move always ends on c."""
+
+    def __init__(self, places, *, process="web", labeled="", with_data=()):
+        self.nodes = {name: make_node(name) for name in "abc"}
+        for name in labeled:
+            self.nodes[name] = replace(self.nodes[name], attributes={LABEL_DRAIN: ""})
+
+        self.services = {}
+        for number, node in enumerate(places, 1):
+            identity = ReplicaIdentity(f"S{number}", number, process)
+            self.services[Instance(identity, phase=InstancePhase.SERVING)] = SwarmService("", identity, node)
+
+        self.with_data = set(with_data)
+        self.checks = 0
+        self.moved = []
+
+    async def wait_for_snapshot(self):
+        await asyncio.sleep(1)
+        return ClusterSnapshot(asyncio.get_running_loop().time(), {}, dict(self.nodes), [])
+
+    async def restart(self, hostname):
+        self.moved.append(hostname)
+        for service in self.services.values():
+            if service.identity.hostname == hostname:
+                service.node_id = "c"
+
+    async def find_data_loss(self, instance):
+        self.checks += 1
+        return (
+            Problem("it has db.sqlite3", "add a volume")
+            if instance.identity.hostname in self.with_data
+            else None
+        )
+
+    @asynccontextmanager
+    async def rebalance(self):
+        rebalancer = SwarmRebalancer(
+            self.restart, self.services, self, set, bool, find_data_loss=self.find_data_loss
+        )
+        task = asyncio.create_task(rebalancer.run())
+        await asyncio.sleep(100)
+        yield rebalancer
+
+        assert not task.done()
+        task.cancel()
+
+
+def run_in_virtual_time(coroutine):
+    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        runner.run(coroutine)
+
+
+@pytest.mark.parametrize(
+    ("places", "options", "moved", "warnings"),
+    [
+        ("aab", {"with_data": ["S1"]}, ["S2"], 0),
+        ("aab", {"with_data": ["S1", "S2"]}, [], 2),
+        ("ab", {"labeled": "ab", "with_data": ["S1"]}, ["S2"], 1),
+        ("ab", {"labeled": "ab", "with_data": ["S2"]}, ["S1"], 1),
+        ("aa", {"process": "worker"}, [], 0),
+        ("aa", {"process": "worker", "labeled": "a", "with_data": ["S1"]}, ["S2"], 1),
+    ],
+)
+def test_data_stays_and_workers_are_not_spread(places, options, moved, warnings):
+    async def main():
+        swarm = Swarm(places, **options)
+        async with swarm.rebalance() as rebalancer:
+            assert swarm.moved == moved
+            assert [warning.remedy for warning in rebalancer.list_warnings()] == ["add a volume"] * warnings
+            assert swarm.checks <= 8
+
+    run_in_virtual_time(main())
+
+
+@pytest.mark.parametrize("labeled", ["", "a"])
+def test_replica_moves_once_its_data_is_disposable(labeled):
+    async def main():
+        swarm = Swarm("aab", labeled=labeled, with_data=["S1", "S2"])
+        async with swarm.rebalance() as rebalancer:
+            swarm.with_data.clear()
+            await asyncio.sleep(35)
+            assert swarm.moved == (["S1", "S2"] if labeled else ["S1"])
+            assert not rebalancer.list_warnings()
+
+    run_in_virtual_time(main())
+
+
+def test_warning_ends_with_the_drain_label():
+    async def main():
+        swarm = Swarm("a", labeled="a", with_data=["S1"])
+        async with swarm.rebalance() as rebalancer:
+            assert rebalancer.list_warnings()
+            swarm.nodes["a"] = make_node("a")
+            await asyncio.sleep(2)
+            assert not rebalancer.list_warnings()
+
+    run_in_virtual_time(main())
