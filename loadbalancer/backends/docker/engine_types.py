@@ -69,10 +69,11 @@ class HostConfig(TypedDict, total=False):
 
 
 class HealthcheckConfig(TypedDict, total=False):
-    """The engine's own health check of a container. `Timeout` is in nanoseconds."""
+    """The engine's own health check of a container. The times are in nanoseconds."""
 
     Test: list[str]
     Timeout: int
+    StartPeriod: int
     Retries: int
 
 

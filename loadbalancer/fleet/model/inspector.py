@@ -50,6 +50,7 @@ class InstanceInspector:
             empty string if it passed.
         exposed_ports: The TCP ports that the container's image declares with `EXPOSE`.
         healthcheck_command: The command that `run_healthcheck` runs.
+        healthcheck_start_period: The seconds after the start in which the engine ignores failures of it.
     """
 
     output: OutputSource
@@ -67,3 +68,4 @@ class InstanceInspector:
     run_healthcheck: Callable[[], Awaitable[str]] | None = None
     exposed_ports: Sequence[int] = ()
     healthcheck_command: tuple[str, ...] = ()
+    healthcheck_start_period: float = 0.0

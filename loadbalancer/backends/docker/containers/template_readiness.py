@@ -60,6 +60,11 @@ class TemplateReadinessCheck:
         )
 
 
+def get_start_period(config: ContainerConfig) -> float:
+    """Return the `--start-period` of a container's health check in seconds, or 0 if it has none."""
+    return ((config.get("Healthcheck") or {}).get("StartPeriod") or 0) / 1e9
+
+
 async def run_healthcheck(container: DockerContainer, config: ContainerConfig) -> str:
     """Implements `InstanceInspector.run_healthcheck`.
 

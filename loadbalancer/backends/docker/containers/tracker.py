@@ -13,7 +13,11 @@ from loadbalancer.backends.docker import engine_api, network
 from loadbalancer.backends.docker.client import engine_call
 from loadbalancer.backends.docker.containers.config import build_health_command
 from loadbalancer.backends.docker.containers.health_command import run_health_command
-from loadbalancer.backends.docker.containers.template_readiness import TemplateReadinessCheck, run_healthcheck
+from loadbalancer.backends.docker.containers.template_readiness import (
+    TemplateReadinessCheck,
+    get_start_period,
+    run_healthcheck,
+)
 from loadbalancer.backends.docker.containers.watcher import ContainerWatcher, is_running
 from loadbalancer.backends.docker.engine_types import ContainerDetails
 from loadbalancer.backends.docker.streams.log_feed import EngineLogFeed
@@ -72,6 +76,7 @@ class InstanceTracker:
                 check_ready=TemplateReadinessCheck(instance) if has_template else None,
                 run_healthcheck=partial(run_healthcheck, container, config) if healthcheck else None,
                 healthcheck_command=healthcheck,
+                healthcheck_start_period=get_start_period(config),
                 has_remote_address=not self._in_container and network.is_remote_address(details, address),
                 exposed_ports=_list_exposed_ports(config.get("ExposedPorts") or ()),
             )

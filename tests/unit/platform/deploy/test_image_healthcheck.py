@@ -6,7 +6,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.health.probe.prober import HeartbeatConfig, classify_response
 from loadbalancer.fleet.model.instance import InstanceInspector
 from loadbalancer.platform.deploy.request import DeploymentRequest
-from tests.support.fleet.fakes import FakeBackend, advance_time, run, running_service, wait_until
+from tests.support.fleet.fakes import FakeBackend, advance_time, now, run, running_service, wait_until
 
 
 class CheckedBackend(FakeBackend):
@@ -47,6 +47,44 @@ def test_only_a_check_that_has_passed_can_stop_a_deployment(old, new, stage, ord
             await service.deployer.deploy(DeploymentRequest(bake=1))
             limit = 10 if stage == "done" else 30
             await wait_until(lambda: service.deployer.describe().state == stage, within=limit)
+
+    run(deploy())
+
+
+class WarmingBackend(FakeBackend):
+    """The check of the second version passes only after a minute."""
+
+    def __init__(self, start_period):
+        super().__init__()
+        self._start_period = start_period
+
+    def _watch(self, instance, container):
+        super()._watch(instance, container)
+        warm_at = now() + (60 if instance.version.number == 2 else 0)
+
+        async def check():
+            return "" if now() >= warm_at else "it fails"
+
+        instance.attach(
+            InstanceInspector(
+                instance.output, run_healthcheck=check, healthcheck_start_period=self._start_period
+            )
+        )
+
+
+@pytest.mark.parametrize("order", ["start-first", "stop-first"])
+@pytest.mark.parametrize(
+    ("start_timeout", "start_period", "stage"),
+    [(30, 120, "done"), (120, 30, "done"), (40, 40, "rolled-back")],
+)
+def test_a_check_has_the_longer_of_its_start_period_and_the_start_timeout(
+    start_timeout, start_period, stage, order
+):
+    async def deploy():
+        backend, spec = WarmingBackend(start_period), ServiceSpec(update_order=order)
+        async with running_service(backend, replicas=1, spec=spec, start=start_timeout) as (service, _):
+            await service.deployer.deploy(DeploymentRequest(bake=1))
+            await wait_until(lambda: service.deployer.describe().state == stage, within=70)
 
     run(deploy())
 
