@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 from aiohttp import web
+from structlog.testing import capture_logs
 
-from loadbalancer.platform.state.deployment import DeploymentStage
-from loadbalancer.telemetry.chat import EventSummarizer, detect_chat
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.telemetry.webhook import WebhookSender
 from loadbalancer.util.clock_and_random import wall_time
 from loadbalancer.util.tasks import run_supervised
@@ -35,6 +35,7 @@ class MockChat:
         self._responses = list(responses)
         self.url = f"http://127.0.0.1:{self._port}{path}"
         self.bodies, self.lines, self.times = [], [], []
+        self.posted = asyncio.Event()
 
     @asynccontextmanager
     async def running(self):
@@ -60,6 +61,7 @@ class MockChat:
 
         self.bodies.append(body)
         self.lines += body[field].splitlines()
+        self.posted.set()
         return web.Response(status=status)
 
     async def receive_failures(self, count, reason="killed"):
@@ -80,7 +82,7 @@ async def test_output_stays_one_line_of_text(path):
     (body,) = chat.bodies
     assert ["KeyError" in line for line in chat.lines] == [True] * 4
     if path == SLACK:
-        assert body["mrkdwn"] is False
+        assert (body["mrkdwn"], body["parse"]) == (False, "none")
         assert not re.search(r"[<>]|&(?!amp;|lt;|gt;)", body["text"])
     else:
         assert body["allowed_mentions"] == {"parse": []}
@@ -119,31 +121,30 @@ async def test_deployment_is_one_line():
     assert [re.findall(r"\d+", line) for line in chat.lines] == [["2"]]
 
 
-@pytest.mark.parametrize("path", ["/hook", "/api/webhooks/7/alerts", "/services/a/b/c", "/triggers/T0/1/a"])
-def test_other_receivers_are_no_chats(path):
-    assert detect_chat(path) is None
+async def test_state_is_posted_when_the_flood_limit_ends(monkeypatch):
+    monkeypatch.setattr("loadbalancer.telemetry.flood_limit.LIMIT_SECONDS", 2)
+    chat = MockChat(SLACK)
+    webhook = WebhookSender(chat.url, "run", wall_time)
+
+    async with chat.running(), run_supervised(webhook.run, "webhook"), asyncio.timeout(WAIT_TIMEOUT):
+        for event in [DOWN, UP] * 3 + [{**DOWN, "reason": "the disk is full"}]:
+            webhook.publish(event)
+        while not any("the disk is full" in line for line in chat.lines):
+            await chat.posted.wait()
+            chat.posted.clear()
 
 
-def test_crash_loop_is_posted_three_times_in_ten_minutes():
-    summarizer = EventSummarizer()
-    posted = [at for at in range(0, 610, 10) for event in (DOWN, UP) if summarizer.summarize(event, at)]
-    assert posted == [0, 0, 10, 10, 20, 20, 600, 600]
-    assert summarizer.summarize({**DOWN, "service": "blog"}, 600)
+@pytest.mark.parametrize(("path", "requests", "errors"), [(DISCORD, 1, 1), (SLACK, 3, 0)])
+async def test_deleted_webhook_of_discord_is_left_alone(path, requests, errors):
+    chat = MockChat(path, web.Response(status=404))
+    webhook = WebhookSender(chat.url, "run", wall_time)
 
+    with capture_logs() as records:
+        async with chat.running(), run_supervised(webhook.run, "webhook"):
+            for count in (5, 1):
+                for number in range(count):
+                    webhook.publish({**DOWN, "service": f"shop{number}"})
+                await webhook.flush(WAIT_TIMEOUT)
 
-def test_only_the_outcome_of_a_deployment_is_posted():
-    event = {"event": "deployment", "to": {"version": 2}}
-    posted = {stage for stage in DeploymentStage if EventSummarizer().summarize({**event, "state": stage}, 0)}
-    assert posted == {DeploymentStage.DONE, DeploymentStage.ROLLED_BACK, DeploymentStage.FAILED}
-
-
-@pytest.mark.parametrize(
-    "event",
-    [
-        {"event": "cron", "name": "nightly", "status": "failed", "reason": "the cause"},
-        {"event": "certificate", "name": "shop.test", "state": "failing", "trouble": "the cause"},
-        {**DOWN, "event": "replaced", "reason_code": "max_memory_restart", "reason": "the cause"},
-    ],
-)
-def test_line_gives_the_reason(event):
-    assert EventSummarizer().summarize(event, 0).endswith("the cause")
+    assert len(chat.times) == requests
+    assert [record["code"] for record in records].count(LogCode.WEBHOOK_DELIVERY_FAILED) == errors
