@@ -83,14 +83,16 @@ def test_compose_file_passes_every_option() -> None:
     assert passed == {name for field in FLAG_OPTIONS for name in list_env_names(field)} - fixed
 
 
-def test_manual_lists_dependencies_and_packages() -> None:
+def test_manual_lists_dependencies() -> None:
     text = (ROOT / "docs/design/packages.md").read_text()
     project = (ROOT / "pyproject.toml").read_text()
     for dependency in re.findall(r'^    "([a-z-]+)>=', project, re.MULTILINE):
         assert re.search(rf"\b{dependency}\b", text), dependency
-    for package in PACKAGES:
-        if package.count("/") <= 1:  # A subpackage has only its docstring.
-            assert f"| `{package}/` |" in text
+
+
+def test_architecture_maps_every_package() -> None:
+    mapped = re.findall(r"^[├└]── (\w+)/ ", (ROOT / "docs/architecture.md").read_text(), re.MULTILINE)
+    assert set(mapped) == {file.parent.name for file in ROOT.glob("loadbalancer/*/__init__.py")}
 
 
 @pytest.mark.parametrize("package", PACKAGES)
