@@ -288,6 +288,7 @@ def _relay_or_hold(
             session.skew_retry = SkewRetry(upstream)
             return None
 
+        retry_state.record_accepted(upstream)
         retry_state.tried = {*retry_state.tried, upstream}
         return _continue_after_error(
             attempt, held, None if awaits_hedge else session.dispatcher.pick(retry_state)
@@ -323,6 +324,8 @@ def _finish_skew_retry(
     session, upstream, stats = attempt.session, attempt.upstream, attempt.stats
     status = head.info.status
     skew.record_response(upstream)
+    if status >= 500:
+        attempt.retry_state.record_accepted(upstream)
     if status == 404 or status == 101 or status >= 500:
         if stats.timeline is not None:
             stats.timeline.record_response(status)
@@ -356,6 +359,7 @@ def _handle_failure(attempt: Attempt, error: Exception) -> bool:
         # A refusal says nothing about the version, so another of its replicas may still be asked.
         if not isinstance(error, UpstreamRefusedError):
             session.skew_retry.record_response(upstream)
+            attempt.retry_state.record_accepted(upstream)
         return not session.is_responding
 
     if isinstance(error, UpstreamOvertakenError):
@@ -387,7 +391,7 @@ def _prepare_retry(attempt: Attempt, picked: Upstream | None) -> Upstream | None
     """Rewind the request, and return the upstream for its next attempt, unless one has been `picked`."""
     session = attempt.session
     if session.skew_retry is not None:
-        return pick_other_version(session)
+        return pick_other_version(session) if attempt.retry_state.may_try_another_replica else None
 
     if session.body is not None:
         session.body.rewind()

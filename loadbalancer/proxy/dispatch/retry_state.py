@@ -5,6 +5,7 @@ upstream.
 import asyncio
 import zlib
 from collections.abc import Collection, Sequence
+from typing import Final
 
 from loadbalancer.errors import UpstreamError
 from loadbalancer.proxy.message.raw_head import get_header_values
@@ -13,6 +14,11 @@ from loadbalancer.routing.keys import ClientKey, RandomKey
 from loadbalancer.routing.routing_file import RoutingFileError
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.request_record import RequestTimeline
+
+MAX_ACCEPTING_REPLICAS: Final = 2
+"""How many replicas may accept one request. A request that crashes or blocks its replica would otherwise do
+the same to each of the others in turn.
+"""
 
 
 class HeldResponse:
@@ -37,16 +43,16 @@ class RetryState:
     # Rarely used fields have class-level defaults, so that most requests do not pay to initialize them.
     tried: Collection[Upstream] = ()
     """The upstreams on which the request has failed."""
+    accepted_by: Collection[Upstream] = ()
+    """The upstreams that may have read the request, but have not served it. Each has closed the connection,
+    has responded with a 5xx, was too slow, or has got the hedge.
+    """
     last_error: UpstreamError | None = None
     """The error of the most recent failed attempt."""
     routing_error: RoutingFileError | None = None
     """The mistake of a ring file or a policy file that has ended the request's wait in the queue."""
     held_response: HeldResponse | None = None
     """The response after which a skew retry, a hedge or `--retry-on` may still find a better one."""
-    has_moved = False
-    """Whether the request has already been moved or hedged to a second replica. That happens only once,
-    because a slow request would otherwise block every replica in turn.
-    """
     saw_close = False
     """Whether the request has already been retried because a replica closed the connection after accepting
     it.
@@ -106,6 +112,18 @@ class RetryState:
     def has_failed_on_replica(self) -> bool:
         """Whether a replica has accepted the request and failed, so that the request may be at fault."""
         return self.held_response is not None or self.saw_close
+
+    @property
+    def may_try_another_replica(self) -> bool:
+        """Whether the request may go to a replica that has not accepted it yet."""
+        return len(self.accepted_by) < MAX_ACCEPTING_REPLICAS
+
+    def may_leave(self, upstream: Upstream) -> bool:
+        """Return whether the request may go to another replica while `upstream` is still working on it."""
+        return len({*self.accepted_by, upstream}) < MAX_ACCEPTING_REPLICAS
+
+    def record_accepted(self, upstream: Upstream) -> None:
+        self.accepted_by = {*self.accepted_by, upstream}
 
     def compute_stall_key(self, head: bytes, session_id: bytes = b"") -> int:
         """Return the request's key for `Stall` and `FailedKeys`. It is the same in every proxy process."""

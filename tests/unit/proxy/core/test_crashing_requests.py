@@ -1,0 +1,165 @@
+"""A request that ends its replica reaches at most two, in whichever way it is sent again."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from itertools import product
+
+import pytest
+
+from tests.support.fleet.fakes import advance_time, make_snapshot, run
+from tests.support.proxy.rig import proxy_rig
+from tests.support.proxy.skew import response
+from tests.support.raw import parse_statuses
+
+REPLICAS = 4
+PAGE = b"GET /report/17?token=secret HTTP/1.1\r\nHost: shop\r\n\r\n"
+
+
+class Site:
+    """Replicas that treat the page as `behaviors` says, in the order in which it first reaches them.
+
+    Args:
+        leaves_at_once: Whether a replica leaves the rotation before the proxy sees its connections close.
+    """
+
+    def __init__(self, rig, behaviors, leaves_at_once):
+        self.rig = rig
+        self.readers = []
+        """The replicas that have read the page."""
+        self._waiting_behaviors = list(behaviors)
+        self._behaviors = {}
+        self._leaves_at_once = leaves_at_once
+
+        for upstream in rig.upstreams:
+            self._get_pool(upstream).open = lambda upstream=upstream: self._accept(upstream)
+
+    def add_idle_connections(self):
+        for upstream in self.rig.upstreams:
+            connection = self._connect(upstream)
+            connection.is_reused = True
+            self._get_pool(upstream).release(connection)
+
+    async def fetch(self, request=PAGE):
+        client = self.rig.connect_client()
+        client.send(request)
+        for _ in range(12):
+            await advance_time(0.5)
+            for upstream in self.rig.upstreams:
+                if self._behaviors.get(upstream) == "blocks":
+                    upstream.work.shed(has_oldest=False)
+
+        client.disconnect()
+        return parse_statuses(client.written)
+
+    def _get_pool(self, upstream):
+        return self.rig.server.get_http1_pool(self.rig.service, upstream)
+
+    def _get_behavior(self, upstream):
+        if upstream not in self._behaviors:
+            self._behaviors[upstream] = self._waiting_behaviors.pop(0)
+        return self._behaviors[upstream]
+
+    async def _accept(self, upstream):
+        await asyncio.sleep(0)
+        if self._get_behavior(upstream) == "is dead":
+            raise ConnectionRefusedError
+        return self._connect(upstream)
+
+    def _connect(self, upstream):
+        connection = self.rig.connection(self._get_pool(upstream))
+        wire = self.rig.upstream_transports[-1]
+        wire.on_write = lambda _: asyncio.get_running_loop().call_soon(self._read, upstream, wire, connection)
+        return connection
+
+    def _read(self, upstream, wire, connection):
+        behavior = self._get_behavior(upstream)
+        if behavior == "closes idle connections" and connection.is_reused:
+            wire.disconnect()
+            return
+
+        self.readers.append(upstream)
+        if behavior in ("serves", "closes idle connections"):
+            wire.send(response(200, b"ok"))
+        elif behavior == "lacks the page":
+            wire.send(response(404, b"no"))
+        elif behavior == "fails":
+            wire.send(response(500, b"error"))
+        elif behavior == "exits":
+            self._exit(upstream, wire)
+        elif behavior == "exits late":
+            asyncio.get_running_loop().call_later(1.3, self._exit, upstream, wire)
+
+    def _exit(self, upstream, wire):
+        self._behaviors[upstream] = "is dead"
+        if self._leaves_at_once:
+            others = [other for other in self.rig.source.snapshot.upstreams if other is not upstream]
+            self.rig.source.publish(make_snapshot(others))
+        wire.disconnect()
+
+
+@asynccontextmanager
+async def serve(behaviors, *, is_warm=False, leaves_at_once=False, **options):
+    async with proxy_rig(REPLICAS, queue_timeout=2, **options) as rig:
+        site = Site(rig, behaviors, leaves_at_once)
+        if is_warm:
+            site.add_idle_connections()
+        yield site
+
+
+@pytest.mark.parametrize("options", [{}, {"retry_on": [500], "hedge_after": 1}], ids=["defaults", "hedges"])
+@pytest.mark.parametrize("leaves_at_once", [False, True])
+@pytest.mark.parametrize("is_warm", [False, True], ids=["new connections", "reused connections"])
+def test_at_most_two_replicas_read_the_request(is_warm, leaves_at_once, options):
+    async def main():
+        for first_two in product(["exits", "exits late", "fails", "blocks"], repeat=2):
+            behaviors = [*first_two, "exits", "exits"]
+            async with serve(behaviors, is_warm=is_warm, leaves_at_once=leaves_at_once, **options) as site:
+                assert 200 not in await site.fetch()
+                assert 1 <= len(set(site.readers)) <= 2, behaviors
+
+    run(main())
+
+
+@pytest.mark.parametrize(
+    ("behaviors", "is_warm", "options"),
+    [
+        (["exits", "serves"], True, {}),
+        (["exits", "closes idle connections"], True, {"max_concurrency": 1}),
+        (["closes idle connections"], True, {}),
+        (["is dead", "is dead", "exits", "serves"], False, {}),
+        (["exits", "is dead", "is dead", "serves"], False, {}),
+        (["exits late", "is dead", "serves"], False, {"hedge_after": 1}),
+        (["is dead", "fails", "serves"], False, {"retry_on": [500]}),
+        (["is dead", "blocks", "serves"], False, {}),
+    ],
+    ids=str,
+)
+def test_refusals_and_idle_connections_do_not_count(behaviors, is_warm, options):
+    async def main():
+        async with serve(behaviors, is_warm=is_warm, **options) as site:
+            assert await site.fetch() == [200]
+
+    run(main())
+
+
+@pytest.mark.parametrize(
+    ("others", "status"),
+    [
+        (["exits", "exits", "serves"], 404),
+        (["fails", "exits", "serves"], 404),
+        (["exits", "lacks the page", "serves"], 200),
+    ],
+    ids=str,
+)
+def test_skew_protection_asks_no_version_after_two_failures(others, status):
+    async def main():
+        async with serve(["lacks the page", *others]) as site:
+            upstreams = site.rig.upstreams
+            for upstream in upstreams:
+                upstream.version = upstream.number
+            site.rig.source.publish(replace(make_snapshot(upstreams[:1]), fallbacks=tuple(upstreams)))
+
+            assert await site.fetch() == [status]
+
+    run(main())
