@@ -179,7 +179,7 @@ async def test_name_of_a_wsgi_server_outweighs_its_keep_alive() -> None:
         (b"application/json", True),
     ],
 )
-def test_connection_is_not_reused_after_an_event_stream(media_type: bytes, is_reused: bool) -> None:
+def test_connection_is_not_reused_right_after_an_event_stream(media_type: bytes, is_reused: bool) -> None:
     async def main() -> None:
         async with proxy_rig(server_kind=ServerKind.KEEP_ALIVE) as proxy:
             response = CHUNKED.replace(b"OK", b"OK\r\nContent-Type: " + media_type)
@@ -187,5 +187,39 @@ def test_connection_is_not_reused_after_an_event_stream(media_type: bytes, is_re
                 first = await exchange(proxy, POST, response)
                 assert (await exchange(proxy, POST) is first) is is_reused
             assert proxy.upstreams[0].server_kind is ServerKind.KEEP_ALIVE
+
+    run(main())
+
+
+@pytest.mark.parametrize("closes_after_stream", [False, True])
+def test_event_streams_share_the_connections_that_stay_open(closes_after_stream: bool) -> None:
+    async def main() -> None:
+        async with proxy_rig(server_kind=ServerKind.KEEP_ALIVE) as proxy:
+            stream = CHUNKED.replace(b"OK", b"OK\r\nContent-Type: text/event-stream")
+            for _ in range(40):
+                connection = await exchange(proxy, POST, stream)
+                await advance_time(0.05)
+                if closes_after_stream:
+                    connection.disconnect()
+
+            assert proxy.upstreams[0].server_kind is ServerKind.KEEP_ALIVE
+            opened = len(proxy.upstream_transports)
+            assert opened == 40 if closes_after_stream else opened < 10
+
+    run(main())
+
+
+def test_close_after_an_event_stream_does_not_end_the_reuse_of_other_connections() -> None:
+    async def main() -> None:
+        async with proxy_rig(server_kind=ServerKind.KEEP_ALIVE) as proxy:
+            await exchange(proxy, POST)
+            stream = await exchange(proxy, POST, CHUNKED.replace(b"OK", b"OK\r\nContent-Type: text/event-stream"))
+            stream.disconnect()
+
+            plain = await exchange(proxy, POST)
+            await advance_time(1.0)
+            assert await exchange(proxy, GET) is plain
+            await advance_time(0.4)
+            assert await exchange(proxy, POST) is plain
 
     run(main())
