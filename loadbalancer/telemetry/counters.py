@@ -39,6 +39,9 @@ MAX_RECENT_REQUESTS = 50
 service.
 """
 
+MAX_DROPPED_REQUESTS = 1000
+"""Maximum length of the list of dropped requests. One crash of a busy replica can add hundreds."""
+
 MAX_PATH_LENGTH = 200
 """Maximum length of the path in a `FailedRequest` or `UnmatchedRequest`. Longer paths are truncated."""
 
@@ -59,6 +62,21 @@ class FailedRequest(NamedTuple):
     status: int
     replica: str
     seconds: float
+
+
+class DroppedRequest(NamedTuple):
+    """A request whose connection a replica closed before the response had ended, even if a retry followed.
+
+    Args:
+        at: The Unix time of the close.
+        path: The path without the query string.
+        replica: The replica's hostname.
+    """
+
+    at: float
+    method: str
+    path: str
+    replica: str
 
 
 class UnmatchedRequest(NamedTuple):
@@ -108,6 +126,7 @@ class CounterDelta:
         versions: The number of completed requests, by HTTP version.
         refusals: The number of rejected requests, by the name of the middleware that rejected them.
         routing_failures: The latest occurrence of each mistake in a ring file or a policy file.
+        dropped: Recent requests whose connection a replica has closed.
     """
 
     received: int
@@ -123,6 +142,7 @@ class CounterDelta:
     versions: Mapping[str, int] = field(default_factory=dict)
     refusals: Mapping[str, int] = field(default_factory=dict)
     routing_failures: list[RoutingFailure] = field(default_factory=list)
+    dropped: list[DroppedRequest] = field(default_factory=list)
 
 
 @dataclass(slots=True)
@@ -168,6 +188,8 @@ class Counters(ByteCounters):
         """Recent failed requests, oldest first."""
         self.failure_count = 0
         """Total number of failed requests."""
+        self.dropped_requests: deque[DroppedRequest] = deque(maxlen=MAX_DROPPED_REQUESTS)
+        """Recent requests whose connection a replica has closed, oldest first."""
         self.unmatched_requests: deque[UnmatchedRequest] = deque(maxlen=MAX_RECENT_REQUESTS)
         """Recent requests that matched no service, oldest first."""
         self.routing_failures: dict[str, RoutingFailure] = {}
@@ -196,9 +218,12 @@ class Counters(ByteCounters):
         """Count a request that ended with a status of 500 or above, and add it to `recent_failures` without
         its query string.
         """
-        path = target.partition(b"?")[0][:MAX_PATH_LENGTH].decode("latin-1")
+        path = _extract_path(target)
         self.recent_failures.append(FailedRequest(wall_time(), method, path, status, replica, seconds))
         self.failure_count += 1
+
+    def record_dropped(self, method: str, target: bytes, replica: str) -> None:
+        self.dropped_requests.append(DroppedRequest(wall_time(), method, _extract_path(target), replica))
 
     def record_routing_failure(self, error: RoutingFileError) -> None:
         failure = RoutingFailure(wall_time(), error.file.checksum, error.summary, str(error))
@@ -239,8 +264,10 @@ class Counters(ByteCounters):
             dict(self.http_versions),
             dict(self.rejections),
             list(self.routing_failures.values()),
+            dropped=list(self.dropped_requests),
         )
 
+        self.dropped_requests.clear()
         self.routing_failures.clear()
         self.http_versions.clear()
         self.unmatched_requests.clear()
@@ -268,6 +295,7 @@ class Counters(ByteCounters):
         self._lags[WORKER_PROCESS].add(delta.lags, delta.lagged)
         self.recent_failures.extend(delta.failures)
         self.failure_count += len(delta.failures)
+        self.dropped_requests.extend(delta.dropped)
         self.unmatched_requests.extend(delta.strays)
         self.routing_failures.update({failure.summary: failure for failure in delta.routing_failures})
 
@@ -332,3 +360,8 @@ class Counters(ByteCounters):
         for process, lag in self._lags.items():
             lags.add_metric([process], list(zip(bounds, accumulate(lag.counts), strict=True)), lag.seconds)
         yield lags
+
+
+def _extract_path(target: bytes) -> str:
+    """Return a request's path without its query string, which may contain secrets."""
+    return target.partition(b"?")[0][:MAX_PATH_LENGTH].decode("latin-1")

@@ -7,6 +7,7 @@ from itertools import product
 
 import pytest
 
+from loadbalancer.telemetry.counters import Counters
 from tests.support.fleet.fakes import advance_time, make_snapshot, run
 from tests.support.proxy.rig import proxy_rig
 from tests.support.proxy.skew import response
@@ -161,5 +162,31 @@ def test_skew_protection_asks_no_version_after_two_failures(others, status):
             site.rig.source.publish(replace(make_snapshot(upstreams[:1]), fallbacks=tuple(upstreams)))
 
             assert await site.fetch() == [status]
+
+    run(main())
+
+
+@pytest.mark.parametrize(
+    ("behaviors", "method", "options", "count"),
+    [
+        (["exits", "exits"], "GET", {}, 2),
+        (["exits"], "POST", {}, 1),
+        (["blocks", "exits"], "GET", {"hedge_after": 0.1}, 1),
+        (["is dead", "blocks", "fails"], "GET", {}, 0),
+    ],
+    ids=str,
+)
+def test_dropped_request_is_reported_without_its_query(behaviors, method, options, count):
+    async def main():
+        async with serve(behaviors, **options) as site:
+            await site.fetch(PAGE.replace(b"GET", method.encode()))
+
+            in_proxy, in_control_plane = site.rig.server.accounting.metrics.counters, Counters()
+            in_control_plane.add_delta(in_proxy.take_delta())
+            in_control_plane.add_delta(in_proxy.take_delta())
+
+            dropped = [request[1:] for request in in_control_plane.dropped_requests]
+            last_readers = site.readers[len(site.readers) - count :]
+            assert dropped == [(method, "/report/17", upstream.hostname) for upstream in last_readers]
 
     run(main())

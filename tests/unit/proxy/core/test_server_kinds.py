@@ -213,7 +213,9 @@ def test_close_after_an_event_stream_does_not_end_the_reuse_of_other_connections
     async def main() -> None:
         async with proxy_rig(server_kind=ServerKind.KEEP_ALIVE) as proxy:
             await exchange(proxy, POST)
-            stream = await exchange(proxy, POST, CHUNKED.replace(b"OK", b"OK\r\nContent-Type: text/event-stream"))
+            stream = await exchange(
+                proxy, POST, CHUNKED.replace(b"OK", b"OK\r\nContent-Type: text/event-stream")
+            )
             stream.disconnect()
 
             plain = await exchange(proxy, POST)
