@@ -19,6 +19,7 @@ PAGES = [
     ROOT / "tests/README.md",
     *ROOT.glob("docs/**/*.md"),
     ROOT / "analysis/results/report/README.md",
+    *ROOT.glob("analysis/results/bench/*.md"),
 ]
 CODE = [
     *(

@@ -82,9 +82,9 @@ def test_the_page_keeps_only_rows_of_the_same_commit_and_number_of_runs(tmp_path
     assert "ran 3 times" in " ".join(page.read_text().split())
 
 
-def test_new_results_leave_the_prose_of_the_manual_alone(tmp_path: Path) -> None:
+def test_new_results_leave_the_prose_of_the_page_alone(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
-    text = (CHECKOUT / "docs/reference/fault-tolerance.md").read_text()
+    text = (CHECKOUT / "analysis/results/bench/faults.md").read_text()
     page.write_text(text)
 
     row = format_row("none", {})
