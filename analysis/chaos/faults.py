@@ -141,6 +141,23 @@ async def hang_replica(system: ChaosSystem) -> FaultResult:
     return FaultResult(load.count_outcomes() + lost, count_failures(load.count_outcomes()), up - started_at)
 
 
+async def request_crashing_page(system: ChaosSystem, times: int = 5, pause: float = 4.0) -> FaultResult:
+    """Repeatedly ask for a page that ends its replica's process, as a crawler would."""
+    pages: Counter[str] = Counter()
+    async with system.make_load() as load:
+        await run_steady_load()
+        mark = system.lb.mark()
+        for _ in range(times):
+            reply = await asyncio.to_thread(request, system.lb.port, "GET", "/crash")
+            pages[str(reply.status)] += 1
+            await asyncio.sleep(pause)
+    await system.wait_for(LogCode.CRASHING_REQUEST_SUSPECTED, mark)
+
+    # Another request is lost if it accompanies the page to both of its replicas.
+    unavoidable = Counter({"502": times})
+    return FaultResult(load.count_outcomes() + pages, count_failures(load.count_outcomes()) - unavoidable)
+
+
 async def remove_busy(system: ChaosSystem) -> FaultResult:
     """Remove a replica that has slow requests in flight."""
     await system.change_replicas("POST", "/add", n=1, hostnames=["busy"])
@@ -264,6 +281,7 @@ FAULTS: dict[str, Fault] = {
     "SIGKILL of a replica": kill_replica,
     "SIGSTOP of a replica": freeze_replica,
     "a replica hangs by itself": hang_replica,
+    "a page crashes its replica, 5 times": request_crashing_page,
     "/rm of a replica with slow requests in flight": remove_busy,
     "/add and /rm in turn, 20 times": add_and_remove,
     "SIGKILL of all replicas at once": kill_all,

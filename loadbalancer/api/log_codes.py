@@ -62,6 +62,7 @@ class LogCode(StrEnum):
     CONTAINER_NAME_IN_USE = "container_name_in_use"
     CONTROL_PLANE_LOST = "control_plane_lost"
     CONTROL_PLANE_NOT_REPLACED = "control_plane_not_replaced"
+    CRASHING_REQUEST_SUSPECTED = "crashing_request_suspected"
     CRON_FAILED = "cron_failed"
     CRON_SUCCEEDED = "cron_succeeded"
     DEPLOYED_FILES_RETAINED = "deployed_files_retained"

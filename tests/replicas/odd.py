@@ -190,6 +190,8 @@ async def keep_alive_response(request: Request, length: int, digest: str) -> byt
         while os.path.exists(request.query["while"]):  # noqa: ASYNC110, ASYNC240
             await asyncio.sleep(0.01)
         return build_response(b"at last")
+    if path == "/crash":
+        os._exit(1)
     if path == "/block":
         time.sleep(600)  # noqa: ASYNC251
     if path == "/slow":

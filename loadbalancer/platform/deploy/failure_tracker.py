@@ -5,7 +5,6 @@ failures, which the dashboard shows too, so a deployment adds no work to a reque
 """
 
 import math
-import re
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from itertools import takewhile
@@ -16,15 +15,13 @@ from loadbalancer.platform.deploy.verdict.evidence import FailedEndpoint, Failur
 from loadbalancer.platform.deploy.version_stats import VersionStats
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.counters import MAX_RECENT_REQUESTS, FailedRequest
+from loadbalancer.telemetry.paths import mask_identifiers
 
 _BURST_SECONDS = 2.0
 """A burst consists of a failure and all that follow within this time."""
 
 _WARM_UP_REQUESTS = 20
 """An instance's first page is assumed to be among this many requests, because assets may precede it."""
-
-_IDENTIFIER = re.compile(r"(?<=/)(?:\d+|(?=[^/]*\d)[^/]{20,})(?=/|$)")
-"""A path segment that looks like an ID, which would split one endpoint into many, or like a secret token."""
 
 
 class FailureTracker:
@@ -73,7 +70,7 @@ class FailureTracker:
 
             version = replica.version.number
             if version in self._endpoints:
-                path = _IDENTIFIER.sub("*", failure.path)
+                path = mask_identifiers(failure.path)
                 self._endpoints[version].append(FailedEndpoint(failure.method, path, failure.status))
             if version == self._old and self._started_at is None:
                 self._earlier_ages.append(wall_time - failure.at)

@@ -163,6 +163,8 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
     warnings += _find_server_warnings(control)
     for controller, row in zip(controllers, rows, strict=True):
         warnings += _find_service_warnings(controller.service, row, excused)
+        if crashes := controller.sampler.monitor.crash_suspects.find_warning(row.service):
+            warnings.append(crashes)
         warnings += (
             StatusProblem(Severity.WARN, found.title, found.problem, found.remedy, services=(row.service,))
             for found in controller.memory_restarts.find_warnings().values()

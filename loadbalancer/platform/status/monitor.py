@@ -23,6 +23,7 @@ from loadbalancer.fleet.rules.health.unanswered_requests import UnansweredHistor
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.rollback import find_default_target
+from loadbalancer.platform.status.crash_suspects import CrashSuspects
 from loadbalancer.platform.status.diagnosis import (
     CRASH_WINDOW_SECONDS,
     Diagnosis,
@@ -77,6 +78,7 @@ class StatusMonitor:
         self._rates = rates
         self._counters = counters
         self.retries = RetryWindow(counters.retries)
+        self.crash_suspects = CrashSuspects(service, counters)
         self._routing_failures = RoutingFailureReporter(service.fleet.name, counters)
         self._clock = asyncio.get_running_loop().time
 
@@ -107,6 +109,7 @@ class StatusMonitor:
         """
         if event == "hung" or (event == "down" and replica.down_count == 1):
             self._crashes[replica.hostname] = [*self._list_recent_crashes(replica), self._clock()]
+            self.crash_suspects.record_crash(replica)
         elif event in ("replaced", "gone") or (event == "up" and replica.version != replica.failed_version):
             self._crashes.pop(replica.hostname, None)
         if event in ("up", "replaced") and self._counters.recent_failures:
@@ -149,6 +152,7 @@ class StatusMonitor:
         checks.
         """
         self._routing_failures.log_new()
+        self.crash_suspects.log_new()
 
         fingerprint = self._fleet.replica_set.changed, self._counters.failure_count
         # This is the common case, and skipping it matters with hundreds of services.

@@ -1,0 +1,124 @@
+"""Names the requests that were in flight at several crashes of a service's replicas.
+
+Innocent requests are in flight at crashes too, so this only states the fact. It changes no routing.
+"""
+
+from collections import Counter, deque
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+import structlog
+
+from loadbalancer.api.commands import Command
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.api.problems import Remedies, Remedy
+from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.platform.service.core import Service
+from loadbalancer.platform.status.summary import Severity, StatusProblem
+from loadbalancer.telemetry.counters import Counters, DroppedRequest
+from loadbalancer.telemetry.paths import mask_identifiers
+from loadbalancer.util.clock_and_random import wall_time
+
+_MIN_CRASHES = 3
+"""A request is named once it was in flight at this many recent crashes."""
+
+_MAX_RECENT_CRASHES, _RECENT_SECONDS = 10, 3600.0
+"""The recent crashes are the last ones, up to this number and age."""
+
+_MAX_DETECTION_SECONDS = 5.0
+"""How far apart the close of a connection and the report of the crash can be. A Swarm has to be polled."""
+
+_MAX_NAMED_REQUESTS = 3
+
+log = structlog.get_logger(__name__)
+
+
+class _Crash(NamedTuple):
+    at: float
+    replica: str
+    version: int
+
+
+class CrashSuspects:
+    """Compares the crashes of one service with the requests that its replicas have dropped."""
+
+    def __init__(self, service: Service, counters: Counters) -> None:
+        self._fleet = service.fleet
+        self._dropped = counters.dropped_requests
+        self._crashes: deque[_Crash] = deque(maxlen=_MAX_RECENT_CRASHES)
+        self._logged: set[str] = set()
+
+    def record_crash(self, replica: Replica) -> None:
+        # An external server that goes down may have been stopped on purpose.
+        if not replica.is_worker and not replica.failed_version.spec.upstream:
+            self._crashes.append(_Crash(wall_time(), replica.hostname, replica.failed_version.number))
+
+    def log_new(self) -> None:
+        """Log the request that was in flight at most crashes, unless the log has named it already."""
+        crashes = self._list_recent_crashes()
+        if len(crashes) < _MIN_CRASHES:
+            self._logged.clear()
+            return
+
+        # This runs every second, and only the time around a crash can bring news.
+        if wall_time() - crashes[-1].at > _MAX_DETECTION_SECONDS:
+            return
+
+        suspects = _find_suspects(crashes, self._dropped)
+        if suspects and (request := suspects[0][0]) not in self._logged:
+            self._logged.add(request)
+            log.warning(
+                "a request may be crashing replicas",
+                code=LogCode.CRASHING_REQUEST_SUSPECTED,
+                reason=_describe(suspects, len(crashes)),
+                remedy=self._suggest_remedy(),
+                **({"service": self._fleet.name} if self._fleet.name else {}),
+            )
+
+    def find_warning(self, service: str) -> StatusProblem | None:
+        """Return the warning for the status of `service`, or None if no request stands out."""
+        crashes = self._list_recent_crashes()
+        suspects = _find_suspects(crashes, self._dropped)
+        if not suspects:
+            return None
+
+        title = f"a request may be crashing the replicas of {self._fleet.name or 'the service'}"
+        trouble = _describe(suspects, len(crashes))
+        return StatusProblem(Severity.WARN, title, trouble, self._suggest_remedy(), services=(service,))
+
+    def _list_recent_crashes(self) -> list[_Crash]:
+        """Leave out the crashes of other versions, because the current one may have fixed or blocked them."""
+        version, oldest = self._fleet.version, wall_time() - _RECENT_SECONDS
+        if version is None:
+            return []
+        return [crash for crash in self._crashes if crash.version == version.number and crash.at > oldest]
+
+    def _suggest_remedy(self) -> str:
+        return Remedies(
+            Remedy("to see why the replicas crash, run", Command("logs", service=self._fleet.name)),
+            "if that page is the cause, add its path to `private` until it is fixed",
+        )
+
+
+def _find_suspects(crashes: Sequence[_Crash], dropped: Iterable[DroppedRequest]) -> list[tuple[str, int]]:
+    """Return the requests that were in flight at most crashes, such as "GET /orders/*", with their counts."""
+    # A replica can crash again within seconds, so a request belongs only to the nearest crash.
+    pairs: set[tuple[str, _Crash]] = set()
+    for request in dropped:
+        distances = [
+            (abs(crash.at - request.at), crash) for crash in crashes if crash.replica == request.replica
+        ]
+        if distances:
+            seconds, crash = min(distances)
+            if seconds <= _MAX_DETECTION_SECONDS:
+                pairs.add((f"{request.method} {mask_identifiers(request.path)}", crash))
+
+    counts = Counter(sorted(name for name, _ in pairs))
+    return [(name, count) for name, count in counts.most_common(_MAX_NAMED_REQUESTS) if count >= _MIN_CRASHES]
+
+
+def _describe(suspects: Sequence[tuple[str, int]], crashes: int) -> str:
+    (first, count), *others = suspects
+    parts = [f"{first} was in flight at {count} of the last {crashes} crashes"]
+    parts += [f"{name} at {count}" for name, count in others]
+    return ", and ".join(parts)

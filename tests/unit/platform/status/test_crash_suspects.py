@@ -1,0 +1,143 @@
+"""The log and the status name a request that was in flight at several crashes."""
+
+from contextlib import asynccontextmanager
+
+import pytest
+from structlog.testing import capture_logs
+
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.platform.deploy.request import DeploymentRequest
+from loadbalancer.platform.status.traffic_sampler import TrafficSampler
+from loadbalancer.telemetry.metrics import ServiceMetrics
+from tests.support.fleet.fakes import (
+    FakeBackend,
+    advance_time,
+    now,
+    run,
+    running_service,
+    scenario,
+    wait_until,
+)
+
+
+@pytest.fixture(autouse=True)
+def virtual_wall_time(monkeypatch):
+    monkeypatch.setattr("loadbalancer.telemetry.counters.wall_time", now)
+    monkeypatch.setattr("loadbalancer.platform.status.crash_suspects.wall_time", now)
+
+
+class Shop:
+    def __init__(self, backend, service):
+        self.backend = backend
+        self.service = service
+        self._metrics = ServiceMetrics()
+        self._sampler = TrafficSampler(service, self._metrics)
+        self._sampler.start()
+
+    def drop(self, request, hostname="Server-1"):
+        method, target = request.split()
+        self._metrics.counters.record_dropped(method, target.encode(), hostname)
+
+    async def crash(self, *requests, hostname="Server-1"):
+        """Crash a replica with these requests in flight, and wait for its successor."""
+        for request in requests:
+            self.drop(request, hostname)
+
+        self.backend.crash(hostname)
+        await advance_time(0.1)
+        await wait_until(lambda: len(self.service.fleet.snapshot.upstreams) == 3, within=40)
+        self._sampler.sample()
+
+    @property
+    def warning(self):
+        problem = self._sampler.monitor.crash_suspects.find_warning("shop")
+        return "" if problem is None else problem.trouble
+
+
+@asynccontextmanager
+async def running_shop():
+    backend = FakeBackend()
+    async with running_service(backend) as (service, _):
+        yield Shop(backend, service)
+
+
+@scenario
+async def test_request_is_named_at_the_third_crash_and_logged_once():
+    async with running_shop() as shop:
+        with capture_logs() as records:
+            await shop.crash("POST /orders/1?token=secret", "GET /", "GET /")
+            await shop.crash("POST /orders/2", "GET /", hostname="Server-2")
+            await shop.crash("GET /orders/2")
+            assert not shop.warning
+
+            await shop.crash("POST /orders/3")
+            await shop.crash("POST /orders/4")
+
+        (record,) = (record for record in records if record.get("code") is LogCode.CRASHING_REQUEST_SUSPECTED)
+        for text in (shop.warning, record["reason"]):
+            assert "POST /orders/*" in text
+            assert "GET" not in text
+            assert "secret" not in text
+
+
+@scenario
+async def test_request_that_is_always_in_flight_does_not_hide_the_cause():
+    async with running_shop() as shop:
+        await shop.crash("GET /events")
+        for _ in range(3):
+            await shop.crash("GET /events", "GET /report")
+
+        assert "GET /events" in shop.warning
+        assert "GET /report" in shop.warning
+
+
+@pytest.mark.parametrize(
+    ("hostname", "seconds_before", "is_named"),
+    [("Server-1", 2, True), ("Server-1", 8, False), ("Server-2", 0, False)],
+)
+def test_request_counts_only_for_a_crash_of_its_replica_at_that_time(hostname, seconds_before, is_named):
+    async def main():
+        async with running_shop() as shop:
+            for _ in range(3):
+                await advance_time(20)
+                shop.drop("GET /report", hostname)
+                await advance_time(seconds_before)
+                await shop.crash()
+
+            assert bool(shop.warning) is is_named
+
+    run(main())
+
+
+@scenario
+async def test_request_counts_for_only_one_of_several_quick_crashes():
+    async with running_shop() as shop:
+        await shop.crash()
+        await shop.crash("GET /report")
+        await shop.crash()
+
+        assert not shop.warning
+
+
+@pytest.mark.parametrize("end", ["an hour", "a deployment"])
+def test_warning_ends_and_a_relapse_is_logged_again(end):
+    async def main():
+        async with running_shop() as shop:
+            with capture_logs() as records:
+                for _ in range(3):
+                    await shop.crash("GET /report")
+                assert shop.warning
+
+                if end == "an hour":
+                    await advance_time(3601)
+                else:
+                    await shop.service.deployer.deploy(DeploymentRequest(bake=0.5, env={"A": "1"}))
+                    await advance_time(60)
+                assert not shop.warning
+
+                for _ in range(3):
+                    await shop.crash("GET /report")
+
+            assert [record.get("code") for record in records].count(LogCode.CRASHING_REQUEST_SUSPECTED) == 2
+
+    run(main())
