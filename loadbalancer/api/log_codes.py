@@ -148,6 +148,8 @@ class LogCode(StrEnum):
     NETWORK_CLEANUP_FAILED = "network_cleanup_failed"
     NODE_CONNECTED = "node_connected"
     NODE_DISCONNECTED = "node_disconnected"
+    NODE_REACHABLE = "node_reachable"
+    NODE_UNREACHABLE = "node_unreachable"
     PASSWORD_REJECTED = "password_rejected"  # noqa: S105
     PAUSE_DELAYED = "pause_delayed"
     PRE_DEPLOY_OUTPUT_UNAVAILABLE = "pre_deploy_output_unavailable"

@@ -221,7 +221,7 @@ class _FailoverMember:
         self._identity = identity
         self._predecessor_demand = predecessor_demand
         self._engines = PeerEngines()
-        self._election = LeaderElection(identity)
+        self._election = LeaderElection(identity, needs_evidence=lock.spans_nodes)
         self._control_plane: ControlPlane | None = None
 
         registry = context.registry

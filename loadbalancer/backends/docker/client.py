@@ -47,6 +47,8 @@ Engine. The oldest supported version depends on the release, and on `DOCKER_MIN_
 of Engine 29 default to 1.40 (daemon/config/config.go).
 """
 
+NO_QUORUM = "the Swarm's managers have lost their quorum, or are electing a leader"
+
 Fence = Callable[[], Awaitable[None]]
 """Raises `NotLeaderError` unless this load balancer is currently allowed to change the fleet's replicas."""
 
@@ -62,35 +64,33 @@ class EngineConnectivity:
 
     def __init__(self, on_failure: Callable[[float], None] = lambda seconds: None) -> None:
         self._lost_at: float | None = None
+        self.problem = ""
+        """A message if the engine is unreachable, otherwise an empty string."""
         self.outage_count = 0
         """How often the Docker Engine has become unreachable. Each outage may have been a restart with
         different settings.
         """
         self._on_failure = on_failure
 
-    @property
-    def problem(self) -> str:
-        """A message if the engine is unreachable, otherwise an empty string."""
-        return (
-            ""
-            if self._lost_at is None
-            else Reason("the Docker Engine is not responding", ErrorCode.ENGINE_UNAVAILABLE)
-        )
-
     def record_failure(self, error: BackendError) -> None:
         now = asyncio.get_running_loop().time()
         if self._lost_at is None:
             self._lost_at = now
             self.outage_count += 1
-            log.warning(
-                "the Docker Engine is not responding", code=LogCode.ENGINE_UNAVAILABLE, reason=str(error)
-            )
+
+        problem = Reason("the Docker Engine is not responding", ErrorCode.ENGINE_UNAVAILABLE)
+        if error.code is ErrorCode.SWARM_HAS_NO_LEADER:
+            problem = Reason(NO_QUORUM, error.code)
+        if problem.code is not Reason.from_source(self.problem).code:
+            self.problem = problem
+            log.warning(problem.summary, code=LogCode.ENGINE_UNAVAILABLE, reason=str(error))
+
         self._on_failure(now - self._lost_at)
 
     def record_success(self) -> None:
         if self._lost_at is not None:
             log.info("the Docker Engine is responding again", code=LogCode.ENGINE_RECOVERED)
-        self._lost_at = None
+        self._lost_at, self.problem = None, ""
 
 
 def parse_api_version(text: str) -> tuple[int, ...]:

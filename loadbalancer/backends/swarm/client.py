@@ -13,7 +13,7 @@ from aiodocker.exceptions import DockerError
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker import engine_api
-from loadbalancer.backends.docker.client import CALL_TIMEOUT_SECONDS, engine_call
+from loadbalancer.backends.docker.client import CALL_TIMEOUT_SECONDS, NO_QUORUM, engine_call
 from loadbalancer.backends.docker.images.registry_auth import build_auth_headers
 from loadbalancer.errors import BackendError, EngineUnavailableError
 
@@ -25,6 +25,8 @@ OUT_OF_SEQUENCE = "out of sequence"
 
 MAX_UPDATE_ATTEMPTS = 10
 """Maximum attempts to update a service, a node or a config when concurrent updates conflict."""
+
+ENGINE_PING_TIMEOUT_SECONDS = 2.0
 
 _NO_LEADER_PATTERN = re.compile(
     r"does not have a leader|deadline ?exceeded|context canceled|raft:", re.IGNORECASE
@@ -63,10 +65,36 @@ async def swarm_call(
                 ) from error
             if _NO_LEADER_PATTERN.search(str(cause.message)):
                 raise EngineUnavailableError(
-                    f"cannot {action}: the Swarm has no leader: {cause.message}",
+                    f"cannot {action}: {NO_QUORUM}: {cause.message}",
                     code=ErrorCode.SWARM_HAS_NO_LEADER,
                 ) from error
         raise
+
+
+async def explain_outage(docker: Docker, error: BackendError) -> BackendError:
+    """Return the error of a Swarm call, or a lost quorum if that explains it.
+
+    Without a quorum, a manager lets calls hang for longer than their timeout. Its engine still responds to
+    those that need no other manager.
+    """
+    if error.code is not ErrorCode.ENGINE_UNAVAILABLE:
+        return error
+
+    try:
+        async with engine_call("reach the Docker Engine", ENGINE_PING_TIMEOUT_SECONDS):
+            await docker.version()
+    except BackendError:
+        return error
+
+    # The engine may just have come back, so the Swarm gets another try.
+    try:
+        async with swarm_call("list the nodes", ENGINE_PING_TIMEOUT_SECONDS):
+            await docker.nodes.list()
+    except EngineUnavailableError:
+        return EngineUnavailableError(NO_QUORUM, code=ErrorCode.SWARM_HAS_NO_LEADER)
+    except BackendError:
+        pass
+    return error
 
 
 async def create_service(docker: Docker, name: str, configuration: dict[str, Any]) -> str:

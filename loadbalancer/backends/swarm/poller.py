@@ -8,17 +8,18 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any, NoReturn, TypeVar
 
 from aiodocker import Docker
 
 from loadbalancer.backends.docker.client import EngineConnectivity, connect
 from loadbalancer.backends.docker.containers.config import LABEL_FLEET
-from loadbalancer.backends.swarm.client import swarm_call
+from loadbalancer.backends.swarm.client import explain_outage, swarm_call
+from loadbalancer.backends.swarm.overlay import OverlayMonitor
 from loadbalancer.backends.swarm.placement import SwarmNode
 from loadbalancer.backends.swarm.volume_records import LABEL_SOURCE, VolumeRecord
 from loadbalancer.errors import BackendError
-from loadbalancer.util.tasks import SupervisedTask
+from loadbalancer.util.tasks import SupervisedTask, run_with_helpers
 from loadbalancer.util.waiting import wait_for_first
 
 POLL_INTERVAL_SECONDS = 0.5
@@ -73,6 +74,7 @@ class SwarmPoller:
     def __init__(self) -> None:
         self.connectivity = EngineConnectivity()
         self.latest = ClusterSnapshot(-math.inf, {}, {})
+        self.overlay = OverlayMonitor(lambda: self.latest.nodes)
         self._listeners: list[SnapshotListener] = []
         self._waiter_count = 0
         self._poll_requested = asyncio.Event()
@@ -134,17 +136,21 @@ class SwarmPoller:
         return self.latest
 
     async def _run(self) -> None:
-        clock = asyncio.get_running_loop().time
         async with connect() as docker:
-            while True:
-                started_at = clock()
-                self._poll_requested.clear()
-                try:
-                    self._publish(await self.fetch_snapshot(docker))
-                except BackendError as error:
-                    self.connectivity.record_failure(error)
-                delay = compute_poll_delay(clock() - started_at, has_waiters=self._waiter_count > 0)
-                await wait_for_first(work=self._poll_requested.wait(), timeout=delay)
+            await run_with_helpers(self._poll(docker), self.overlay.run(docker))
+
+    async def _poll(self, docker: Docker) -> NoReturn:
+        clock = asyncio.get_running_loop().time
+        while True:
+            started_at = clock()
+            self._poll_requested.clear()
+            try:
+                self._publish(await self.fetch_snapshot(docker))
+            except BackendError as error:
+                self.connectivity.record_failure(await explain_outage(docker, error))
+
+            delay = compute_poll_delay(clock() - started_at, has_waiters=self._waiter_count > 0)
+            await wait_for_first(work=self._poll_requested.wait(), timeout=delay)
 
     def _publish(self, snapshot: ClusterSnapshot) -> None:
         self.connectivity.record_success()

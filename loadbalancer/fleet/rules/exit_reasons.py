@@ -40,6 +40,10 @@ EXPOSURE_RISK = "other machines can connect there directly, which bypasses all a
 EXPOSURE_HINT = "make the program listen at the address 127.0.0.1, in its command or its code"
 """The warning for a process replica that listens on a non-loopback address."""
 
+OVERLAY_REMEDY = (
+    "open 4789/udp, 7946/tcp and 7946/udp between all nodes, and IP protocol 50 for an encrypted network"
+)
+
 NOT_STARTED_REASON = Reason("the service has not started", ReasonCode.NOT_STARTED)
 """The reason that is reported while a service has not started and no error has occurred yet."""
 

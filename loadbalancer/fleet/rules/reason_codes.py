@@ -34,6 +34,8 @@ class ReasonCode(StrEnum):
     SERVICE_CHANGED = "service_changed"
     """Someone else removed or updated the replica's Swarm service."""
     NODE_DOWN = "node_down"
+    NODE_UNREACHABLE = "node_unreachable"
+    """Swarm calls the node ready, but the overlay network does not reach it."""
     NODE_DRAINED = "node_drained"
     """The Swarm node has the availability `drain`."""
     NODE_EVACUATED = "node_evacuated"

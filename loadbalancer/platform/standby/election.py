@@ -11,13 +11,17 @@ replicas only for `LEASE_SECONDS` after the start of a read that confirmed that 
 balancer that takes the lock from a leader that may still be running waits until this time has passed. Clocks
 need not be synchronized; they only have to run at about the same rate. This is the lease of Gray and Cheriton
 (1989), renewed by reading.
+
+In a Swarm, silence may also mean that the standby's own network has failed, and it would then make a bad
+leader. It therefore needs evidence that the fault is the leader's: that address still answers, so the program
+hangs; or a third node answers while the leader's does not. A leader never steps down because it hears nobody.
 """
 
 import math
 from dataclasses import dataclass
 from enum import StrEnum
 
-from loadbalancer.backends.docker.state.leader_lock import LockHolder
+from loadbalancer.backends.docker.state.leader_lock import LeaderProbe, LockHolder
 
 LEASE_SECONDS = 1.0
 """How long the leader may change replicas after it has confirmed that it holds the leader lock. The time is
@@ -32,6 +36,19 @@ still in flight.
 
 LEADER_TIMEOUT_SECONDS = 2.0
 """How long the leader may go without sending a message before a standby considers it frozen and takes over.
+"""
+
+PROBE_AFTER_SECONDS = 1.0
+"""After this much silence, a standby in a Swarm starts to probe the network."""
+
+CUT_OFF_PROBES = 2
+"""How many probes in a row must show that the leader is cut off. After a failure of the whole network, the
+nodes do not all return at the same moment.
+"""
+
+STABLE_LEADER_SECONDS = 30.0
+"""How long a load balancer that has replaced a cut-off leader must hear another one before it does so again.
+If only the link between two nodes is broken, each of them finds the other one cut off.
 """
 
 
@@ -65,10 +82,12 @@ class LeaderElection:
 
     Args:
         identity: Identifies this load balancer in the leader lock.
+        needs_evidence: Whether a takeover from a silent leader depends on `record_probe`, as in a Swarm.
     """
 
-    def __init__(self, identity: LockHolder) -> None:
+    def __init__(self, identity: LockHolder, *, needs_evidence: bool = False) -> None:
         self._identity = identity
+        self._needs_evidence = needs_evidence
         self.role = ElectionRole.STANDBY
         self.holder: LockHolder | None = None
         """The load balancer that held the leader lock when it was last read, or None if the lock was free."""
@@ -92,6 +111,16 @@ class LeaderElection:
         self._is_holder_resigning = False
         """Whether the current leader has asked a standby to take over."""
 
+        self.network_problem = ""
+        """Why the current leader's address did not answer the last probe, unless it has been heard since."""
+        self._answers_despite_silence = False
+        """Whether that address has answered a probe after `LEADER_TIMEOUT_SECONDS` of silence."""
+        self._cut_off_probes = 0
+        self._may_replace_cut_off = True
+        """See `STABLE_LEADER_SECONDS`."""
+        self._heard_since = math.inf
+        """The time since which the current leader has been heard without a long silence."""
+
         self._is_holder_gone = True
         """Whether the load balancer that last held the leader lock is known to have stopped changing
         replicas.
@@ -108,21 +137,36 @@ class LeaderElection:
         """Return whether this load balancer may change replicas now."""
         return self.role is ElectionRole.ACTIVE and now < self._confirmed_at + LEASE_SECONDS
 
+    @property
+    def wants_probe(self) -> bool:
+        """Whether the caller should probe the network to the leader, and call `record_probe`."""
+        is_silent = not self._was_reached or self._silent_seconds >= PROBE_AFTER_SECONDS
+        return self._needs_evidence and is_silent
+
     def step(self, now: float) -> AcquireLock | None:
         """Advance the election. Return `AcquireLock` if the caller should now try to acquire the leader lock,
         otherwise None.
 
-        The lock is acquired if it is free, or if its holder has exited, has asked for a takeover or has
-        stopped sending messages. A load balancer that already holds the lock becomes active here, once the
-        previous leader's lease has expired.
+        The lock is acquired if it is free, or if its holder has exited, has asked for a takeover, has
+        stopped sending messages or is cut off. A load balancer that already holds the lock becomes active
+        here, once the previous leader's lease has expired.
         """
         if self.role is ElectionRole.CHOSEN and now >= self._active_at:
             self.role = ElectionRole.ACTIVE
         if not self._is_holder_known or self.holder == self._identity:
             return None
-        is_stuck = self._was_reached and self._silent_seconds >= LEADER_TIMEOUT_SECONDS
+
+        if self.wants_probe:
+            self._heard_since = math.inf
+        else:
+            self._heard_since = min(self._heard_since, now)
+            self._may_replace_cut_off |= now - self._heard_since >= STABLE_LEADER_SECONDS
+
+        is_silent = self._was_reached and self._silent_seconds >= LEADER_TIMEOUT_SECONDS
+        is_stuck = is_silent and (self._answers_despite_silence or not self._needs_evidence)
+        is_cut_off = self._cut_off_probes >= CUT_OFF_PROBES and self._may_replace_cut_off
         is_free = self.holder is None and (now >= self._free_at or self.role is ElectionRole.ACTIVE)
-        if is_free or self._is_holder_gone or self._is_holder_resigning or is_stuck:
+        if is_free or self._is_holder_gone or self._is_holder_resigning or is_stuck or is_cut_off:
             return AcquireLock(self.holder) if self.is_candidate or self.role is ElectionRole.ACTIVE else None
         return None
 
@@ -145,7 +189,8 @@ class LeaderElection:
         elif holder is not None:
             self.role = ElectionRole.STANDBY
             if holder != self.holder:
-                self._silent_seconds = 0.0
+                self._end_silence()
+                self._heard_since = math.inf
                 self._was_reached = False
                 self._is_holder_resigning = False
                 self._is_holder_gone = False
@@ -174,7 +219,7 @@ class LeaderElection:
 
     def record_heartbeat(self) -> None:
         """Record that the leader has sent a message, which shows that it is not frozen."""
-        self._silent_seconds = 0.0
+        self._end_silence()
         self._was_reached = True
 
     def record_connection(self) -> None:
@@ -190,6 +235,19 @@ class LeaderElection:
         """
         self._silent_seconds += seconds
 
+    def record_probe(self, holder: LockHolder, probe: LeaderProbe) -> None:
+        """Record whether the network reaches the leader. A probe that a message has overtaken is ignored."""
+        if holder != self.holder or not self.wants_probe:
+            return
+
+        self.network_problem = probe.problem
+        self._cut_off_probes = self._cut_off_probes + 1 if probe.is_cut_off else 0
+        self._answers_despite_silence = not probe.problem and self._silent_seconds >= LEADER_TIMEOUT_SECONDS
+
+        # When the network returns, the leader must accept a new connection before its silence counts again.
+        if probe.problem:
+            self._was_reached = False
+
     def record_resignation(self, holder: LockHolder) -> None:
         """Record that the leader is shutting down and wants a standby to take over. Until then, it may still
         change replicas.
@@ -204,6 +262,16 @@ class LeaderElection:
         if holder == self.holder:
             self._is_holder_gone = True
 
+    def _end_silence(self) -> None:
+        self._silent_seconds = 0.0
+        self.network_problem = ""
+        self._answers_despite_silence = False
+        self._cut_off_probes = 0
+
     def _become_chosen(self, now: float, *, skip_grace: bool) -> None:
+        if self._cut_off_probes >= CUT_OFF_PROBES:
+            self._may_replace_cut_off = False
+        self._end_silence()
+
         self.role = ElectionRole.CHOSEN
         self._active_at = now if skip_grace else now + TAKEOVER_GRACE_SECONDS

@@ -2,14 +2,14 @@
 
 There are three background tasks. The election polls the leader lock, acquires it when `LeaderElection` says
 so, and starts or ends this load balancer's term as leader. The leader connection receives updates while this
-load balancer is a standby. Fallback discovery finds the replicas through the Docker Engine while the leader
-is unreachable.
+load balancer is a standby, and probes the network if they stop. Fallback discovery finds the replicas through
+the Docker Engine while the leader is unreachable.
 """
 
 import asyncio
 import math
 from collections.abc import Callable, Collection, Mapping
-from typing import Protocol
+from typing import NoReturn, Protocol
 
 import structlog
 from hypercorn.typing import ASGIFramework, ASGIReceiveCallable, ASGISendCallable, Scope
@@ -26,7 +26,7 @@ from loadbalancer.platform.standby.leader_client import LeaderClient
 from loadbalancer.platform.standby.leader_server import LeaderServer
 from loadbalancer.proxy.services.registry import RegisteredService, ServiceRegistry
 from loadbalancer.snapshot_publisher import SnapshotPublisher
-from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask
+from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask, run_with_helpers
 from loadbalancer.util.waiting import WakeupEvent, wait_for_first, wait_shielded
 
 ELECTION_STEP_SECONDS = 0.25
@@ -135,7 +135,7 @@ class FailoverManager:
         """Ends the wait in `_close_after_handoff`, so that the components from this load balancer's earlier
         terms as leader close immediately.
         """
-        self._admin_proxy = AdminProxy(self)
+        self._admin_proxy = AdminProxy(self, lambda: self._lock_problem or election.network_problem)
 
         self._poll_mutex = asyncio.Lock()
         self._polled_at = -LOCK_POLL_SECONDS
@@ -143,6 +143,8 @@ class FailoverManager:
         """The event loop time at which reading the leader lock last failed because the Docker Engine was
         unavailable.
         """
+        self._lock_problem = ""
+        """Why the election cannot use the leader lock, or an empty string if it can."""
         self._standbys_expected_until = -math.inf
 
         self._changed = asyncio.Event()
@@ -315,7 +317,10 @@ class FailoverManager:
                 await self._step_election()
                 await self._apply_role()
             except BackendError as error:
-                log.warning("leader lock unavailable", code=LogCode.LEASE_UNAVAILABLE, reason=str(error))
+                self._lock_problem = str(await self._lock.explain_error(error))
+                log.warning(
+                    "leader lock unavailable", code=LogCode.LEASE_UNAVAILABLE, reason=self._lock_problem
+                )
                 await asyncio.sleep(LOCK_POLL_SECONDS)
             await wait_for_first(work=self._changed.wait(), timeout=ELECTION_STEP_SECONDS)
 
@@ -342,6 +347,7 @@ class FailoverManager:
                 self._poll_failed_at = self._clock()
                 raise
 
+            self._lock_problem = ""
             self._election.record_holder(sent_at, self._clock(), holder)
             self._notify_if_changed(before)
 
@@ -448,6 +454,8 @@ class FailoverManager:
         # This error is shown as the reason why a replica is down, where the lock would only confuse. The
         # election logs the details.
         unavailable = EngineUnavailableError("the Docker Engine is unreachable, or responds too slowly")
+        if self._lock.spans_nodes and self._lock_problem:
+            unavailable = EngineUnavailableError(self._lock_problem)
 
         for _ in range(3):
             if term is not self._term or self._election.role is not ElectionRole.ACTIVE:
@@ -463,28 +471,30 @@ class FailoverManager:
     # Standby role
 
     async def _follow_leader(self) -> None:
-        logged_holder: LockHolder | None = None
         while True:
             takeover, holder = self.takeover, self.remote_leader
             if holder is None:
                 await wait_for_first(takeover)
-                continue
-            reason = ""
+            else:
+                await wait_for_first(takeover, work=self._follow(holder))
 
-            async def follow(holder: LockHolder = holder) -> None:
-                nonlocal reason
-                reason = await self._leader_client.follow(holder)
+    async def _follow(self, holder: LockHolder) -> None:
+        await run_with_helpers(self._stay_connected(holder), self._probe_while_silent(holder))
 
-            if not await wait_for_first(takeover, work=follow()):
-                continue
-            if holder != logged_holder:
+    async def _stay_connected(self, holder: LockHolder) -> NoReturn:
+        """Connect to the leader again whenever the connection ends, and check whether it has exited."""
+        has_logged = False
+        while True:
+            reason = await self._leader_client.follow(holder)
+            if not has_logged:
+                has_logged = True
                 log.warning(
                     "cannot sync with the active load balancer",
                     code=LogCode.LEADER_SYNC_FAILED,
                     active=str(holder),
                     reason=reason,
                 )
-                logged_holder = holder
+
             try:
                 if not await self._lock.is_alive(holder):
                     self._election.record_exit(holder)
@@ -494,8 +504,29 @@ class FailoverManager:
                     code=LogCode.LEADER_STATUS_UNKNOWN,
                     reason=str(error),
                 )
+
             self._changed.set()
-            await wait_for_first(takeover, timeout=ELECTION_STEP_SECONDS)
+            await asyncio.sleep(ELECTION_STEP_SECONDS)
+
+    async def _probe_while_silent(self, holder: LockHolder) -> NoReturn:
+        """Collect the evidence that the election asks for, and log each failure of the network."""
+        while True:
+            await asyncio.sleep(ELECTION_STEP_SECONDS)
+            if not self._election.wants_probe:
+                continue
+
+            probe = await self._lock.probe_leader(holder)
+            previous = self._election.network_problem
+            self._election.record_probe(holder, probe)
+            self._changed.set()
+
+            if self._election.network_problem not in ("", previous):
+                log.warning(
+                    "cannot reach the active load balancer",
+                    code=LogCode.NODE_UNREACHABLE,
+                    active=str(holder),
+                    reason=probe.problem,
+                )
 
     @property
     def _is_disconnected(self) -> bool:

@@ -110,6 +110,10 @@ class LeaderClient(RotationClient):
             try:
                 update = await receive_update(socket, KEEP_ALIVE_SECONDS)
             except TimeoutError:
+                # After a network failure, TCP could take minutes to resume or to end the connection.
+                if problem := self._election.network_problem:
+                    raise ConnectionError(problem) from None
+
                 # Count only one step: if this process was frozen, the leader's messages are already waiting.
                 self._election.record_silence(KEEP_ALIVE_SECONDS)
                 continue

@@ -42,6 +42,9 @@ from loadbalancer.workers.rotation_follower import FollowerGroup
 CONNECT_TIMEOUT_SECONDS = 1.0
 """Timeout for connecting to the leader."""
 
+CLOSE_TIMEOUT_SECONDS = 0.25
+"""How long to wait for the leader to confirm the end of a connection, which an unreachable one never does."""
+
 LeaderSocket = aiohttp.ClientWebSocketResponse[bool]
 """The WebSocket connection to the leader."""
 
@@ -221,7 +224,12 @@ async def connect_to_leader(leader: Peer, connect_timeout: float) -> AsyncIterat
         # This is longer than the connect timeout, to distinguish an unreachable leader from a frozen one.
         async with asyncio.timeout(2 * connect_timeout):
             socket = await stack.enter_async_context(
-                session.ws_connect(url, headers={KEY_HEADER: leader.key}, max_msg_size=MAX_MESSAGE_BYTES)
+                session.ws_connect(
+                    url,
+                    headers={KEY_HEADER: leader.key},
+                    max_msg_size=MAX_MESSAGE_BYTES,
+                    timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_TIMEOUT_SECONDS),
+                )
             )
         yield socket
 

@@ -477,6 +477,8 @@ def _choose_hint(inputs: DiagnosisInputs, message: str, hostname: str = "", outp
         return "take one of the steps above; the replica then starts by itself"
 
     hint = find_remedy(reason, output)
+    if reason.code is ReasonCode.NODE_UNREACHABLE:  # No rollback would help.
+        return find_remedy(reason, "")
     if reason.code is ReasonCode.AWAITING_DEPLOYMENT:
         return Remedies(hint, Remedy("deploy again after a fix; in a project, run", Command("up")))
     if not hostname:

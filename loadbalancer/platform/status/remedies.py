@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.problems import Problem, split_output
-from loadbalancer.fleet.rules.exit_reasons import starts_with_error
+from loadbalancer.fleet.rules.exit_reasons import OVERLAY_REMEDY, starts_with_error
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 
 
@@ -58,6 +58,12 @@ _HINTS = (
         "check the Docker Engine: `systemctl status docker`",
         (ErrorCode.ENGINE_UNAVAILABLE, ErrorCode.NOT_SWARM_MANAGER, ErrorCode.IMAGE_LOAD_FAILED),
     ),
+    _Hint(
+        "bring back more than half of the managers, which reach each other on 2377/tcp; replicas keep "
+        "serving meanwhile",
+        (ErrorCode.SWARM_HAS_NO_LEADER,),
+    ),
+    _Hint(OVERLAY_REMEDY, (ReasonCode.NODE_UNREACHABLE,)),
     _Hint(
         "check the image name, and build the image or log in to its registry",
         (ErrorCode.IMAGE_NOT_FOUND, ErrorCode.IMAGE_PULL_FAILED),

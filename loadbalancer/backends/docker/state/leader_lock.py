@@ -19,6 +19,7 @@ from loadbalancer.backends.docker import engine_api
 from loadbalancer.backends.docker.client import ignore_not_found
 from loadbalancer.backends.docker.engine_types import ContainerDetails
 from loadbalancer.backends.procfs import EXITED_STATES, read_stat_fields
+from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance
 
 HOLDER_CONTAINER, HOLDER_PROCESS = "container", "process"
@@ -69,6 +70,19 @@ class LockHolder:
         return f"{self.kind} {self.who[:12]} on {self.where}"
 
 
+@dataclass(frozen=True, slots=True)
+class LeaderProbe:
+    """What a standby has found out about the network between itself and a silent leader.
+
+    Args:
+        problem: Why the leader's address cannot be reached, or an empty string if it answers.
+        is_cut_off: Whether a third node answers, while the leader's node does not.
+    """
+
+    problem: str = ""
+    is_cut_off: bool = False
+
+
 class LeaderLock(ABC):
     """The leader lock of one fleet. All methods raise `BackendError` if an engine call fails.
 
@@ -76,6 +90,9 @@ class LeaderLock(ABC):
         docker: The engine client, which the lock owns and closes.
         own_holder: The identity of this load balancer.
     """
+
+    spans_nodes = False
+    """Whether the load balancers may run on several machines, so that the network between them can fail."""
 
     def __init__(self, docker: Docker, fleet: str, own_holder: LockHolder) -> None:
         self._docker = docker
@@ -121,6 +138,14 @@ class LeaderLock(ABC):
         Args:
             fleet: The fleet name of one of the leader's services.
         """
+
+    async def probe_leader(self, holder: LockHolder) -> LeaderProbe:
+        """Find out whether the network reaches the holder. On one machine, it does. This never raises."""
+        return LeaderProbe()
+
+    async def explain_error(self, error: BackendError) -> BackendError:
+        """Return the error of a call to this lock, or one that names its cause more precisely."""
+        return error
 
     async def close(self) -> None:
         """Disconnect from the engine without releasing the lock."""

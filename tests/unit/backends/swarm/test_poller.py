@@ -36,6 +36,7 @@ def record_poll_times(monkeypatch: pytest.MonkeyPatch, services: int, first_dura
 
     empty = SimpleNamespace(list=list_nothing)
     docker = SimpleNamespace(tasks=SimpleNamespace(list=list_tasks), nodes=empty, configs=empty)
+    docker.version = list_nothing
     monkeypatch.setattr(poller, "connect", lambda: nullcontext(docker))
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
         runner.run(run())

@@ -1,0 +1,166 @@
+"""Finds the nodes that Swarm calls ready, but that the overlay network does not reach.
+
+Swarm's own heartbeats do not use the overlay, so it never notices a blocked one. A node has no address there
+either. The load balancer therefore probes the tasks on it, which may be those of any service. About a node
+without tasks, it knows nothing.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from datetime import datetime
+from ipaddress import ip_interface
+from typing import Any, NoReturn
+
+import structlog
+from aiodocker import Docker
+
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.backends.swarm.client import swarm_call
+from loadbalancer.backends.swarm.placement import SwarmNode
+from loadbalancer.errors import BackendError
+from loadbalancer.fleet.rules.exit_reasons import OVERLAY_REMEDY
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from loadbalancer.net.reachability import is_unreachable, shares_network_with
+from loadbalancer.util.clock_and_random import wall_time
+
+TASKS_PER_NODE = 3
+"""How many tasks of a node are probed. A single one may just have exited."""
+
+MIN_TASK_AGE_SECONDS = 5.0
+"""A younger task is not probed, because the other nodes may not have learned its address yet."""
+
+CHECK_INTERVAL_SECONDS = 5.0
+
+MAX_RESULT_AGE_SECONDS = 1.0
+"""How long the result of a check is reused, so that the starts of one `/add` share it."""
+
+AVOID_EMPTY_NODE_SECONDS = 300.0
+"""How long an unreachable node is avoided after its last task has gone, when nothing can show its return."""
+
+log = structlog.get_logger(__name__)
+
+
+def describe_unreachable(node: SwarmNode) -> Reason:
+    return Reason(
+        f"the node {node.name} cannot be reached over the overlay network, although Swarm calls it ready",
+        ReasonCode.NODE_UNREACHABLE,
+    )
+
+
+def select_addresses(tasks: Iterable[Mapping[str, Any]], now: float) -> dict[str, list[str]]:
+    """Return the addresses to probe, by node ID. They are on the networks of this load balancer.
+
+    Args:
+        now: The Unix time.
+    """
+    addresses: dict[str, list[str]] = {}
+    for task in tasks:
+        status = task["Status"]
+        if status["State"] != "running":
+            continue
+        if now - datetime.fromisoformat(status["Timestamp"]).timestamp() < MIN_TASK_AGE_SECONDS:
+            continue
+
+        for attachment in task.get("NetworksAttachments") or ():
+            # The ingress network drops the packets for all ports that are not published.
+            if attachment["Network"]["Spec"].get("Ingress"):
+                continue
+            for address in map(ip_interface, attachment.get("Addresses") or ()):
+                of_node = addresses.setdefault(task["NodeID"], [])
+                if len(of_node) < TASKS_PER_NODE and shares_network_with(address):
+                    of_node.append(str(address.ip))
+
+    return {node_id: of_node for node_id, of_node in addresses.items() if of_node}
+
+
+async def probe_nodes(docker: Docker, timeout: float) -> dict[str, bool]:
+    """Return whether each node answers, by ID. A node without a task to probe is left out.
+
+    Raises:
+        BackendError: The tasks could not be listed within `timeout` seconds.
+    """
+    async with swarm_call("list the tasks", timeout):
+        tasks = await docker.tasks.list(filters={"desired-state": "running"})
+    addresses = select_addresses(tasks, wall_time())
+
+    async def answers(hosts: list[str]) -> bool:
+        return not all(await asyncio.gather(*map(is_unreachable, hosts)))
+
+    return dict(zip(addresses, await asyncio.gather(*map(answers, addresses.values())), strict=True))
+
+
+class OverlayMonitor:
+    """Knows which nodes the leader cannot reach. All services share one.
+
+    Args:
+        get_nodes: Returns all nodes by ID.
+    """
+
+    def __init__(self, get_nodes: Callable[[], Mapping[str, SwarmNode]]) -> None:
+        self._get_nodes = get_nodes
+        self._lock = asyncio.Lock()
+        self._checked_at = -math.inf
+
+        self._silent: set[str] = set()
+        """The nodes that have not answered in the last check."""
+        self._confirmed_at: dict[str, float] = {}
+        """When each node was last silent for the second time in a row, unless it has answered since."""
+
+    def find_obstacles(self) -> dict[str, str]:
+        """Return why a node must get no new task, by node ID. One check without an answer is enough."""
+        return {node.id: describe_unreachable(node) for node in self._select_ready(self._silent)}
+
+    def list_unreachable(self) -> list[SwarmNode]:
+        """Return the nodes to report, which have been silent in the last two checks."""
+        return self._select_ready(self._silent.intersection(self._confirmed_at))
+
+    def list_avoided(self) -> set[str]:
+        """Return the IDs of the nodes that are silent, or that were when they had their last task."""
+        return {node.id for node in self._select_ready(self._silent.union(self._confirmed_at))}
+
+    async def run(self, docker: Docker) -> NoReturn:
+        while True:
+            await asyncio.sleep(CHECK_INTERVAL_SECONDS)
+            with suppress(BackendError):  # The poller reports an outage.
+                await self.check(docker)
+
+    async def check(self, docker: Docker) -> None:
+        """Probe the nodes, unless that has just been done. May raise `BackendError`."""
+        clock = asyncio.get_running_loop().time
+        async with self._lock:
+            if len(self._get_nodes()) > 1 and clock() - self._checked_at >= MAX_RESULT_AGE_SECONDS:
+                answers = await probe_nodes(docker, CHECK_INTERVAL_SECONDS * 2)
+                self._record(answers, clock())
+
+    def _record(self, answers: Mapping[str, bool], now: float) -> None:
+        silent = self._select_ready(node_id for node_id, has_answered in answers.items() if not has_answered)
+        for node in silent:
+            if node.id not in self._silent:
+                continue
+            if node.id not in self._confirmed_at:
+                log.warning(
+                    "node unreachable",
+                    code=LogCode.NODE_UNREACHABLE,
+                    node=node.name,
+                    reason=describe_unreachable(node),
+                    remedy=OVERLAY_REMEDY,
+                )
+            self._confirmed_at[node.id] = now
+
+        for node in self._select_ready(filter(answers.get, self._confirmed_at)):
+            log.info("node reachable again", code=LogCode.NODE_REACHABLE, node=node.name)
+
+        self._confirmed_at = {
+            node_id: confirmed_at
+            for node_id, confirmed_at in self._confirmed_at.items()
+            if not answers.get(node_id) and now - confirmed_at < AVOID_EMPTY_NODE_SECONDS
+        }
+        self._silent = {node.id for node in silent}
+        self._checked_at = now
+
+    def _select_ready(self, node_ids: Iterable[str]) -> list[SwarmNode]:
+        """Return the nodes that are not down. While the managers elect a leader, all are `unknown`."""
+        nodes = self._get_nodes()
+        return [nodes[id] for id in sorted(node_ids) if id in nodes and nodes[id].state != "down"]
