@@ -13,6 +13,7 @@ import structlog
 from structlog.typing import EventDict
 
 from loadbalancer.telemetry.log_stream import get_stderr_stream
+from loadbalancer.telemetry.repeated_warnings import RepeatedWarningFilter
 from loadbalancer.telemetry.text_log import TextStyle, format_record
 from loadbalancer.util.printable import make_printable
 
@@ -100,12 +101,12 @@ def configure(log_format: Literal["auto", "text", "json"], level: str, *, runs_s
     file = cast(TextIO, stream)  # Only `write` and `flush` are used.
     level_number = logging.getLevelNamesMapping()[level.upper()]
     shared: list[structlog.typing.Processor] = [
-        structlog.contextvars.merge_contextvars,
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
     ]
+    merge_context = structlog.contextvars.merge_contextvars
     structlog.configure(
-        processors=[*shared, _renderer],
+        processors=[merge_context, RepeatedWarningFilter(), *shared, _renderer],
         wrapper_class=structlog.make_filtering_bound_logger(level_number),
         logger_factory=structlog.WriteLoggerFactory(file=file),
         cache_logger_on_first_use=True,
@@ -115,7 +116,7 @@ def configure(log_format: Literal["auto", "text", "json"], level: str, *, runs_s
     handler = logging.StreamHandler(file)
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
-            foreign_pre_chain=shared,
+            foreign_pre_chain=[merge_context, *shared],
             processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, _renderer],
         )
     )

@@ -93,10 +93,12 @@ def _describe(record: Record, style: TextStyle) -> list[str]:
     """Return the headline of a record, followed by its details."""
     make_sentence = _SENTENCES.get(record.get("code", ""))
     # `ThrottledLog` reports the records that it has left out under their code, but without their fields.
-    if "more" in record:
+    if "more" in record and "replica" not in record:
         make_sentence = None
 
     headline = make_sentence(record) if make_sentence else _capitalize(str(record["event"]))
+    if "more" in record:
+        headline += f" ({record['more']} more in {record['seconds']:.0f} s)"
     reason, _, output = str(record.get("reason") or "").partition(OUTPUT_SEPARATOR)
     if reason:
         headline += f": {reason}"
@@ -115,6 +117,8 @@ def _describe(record: Record, style: TextStyle) -> list[str]:
 
 def _format_fields(record: Record) -> str:
     hidden = set(_PLACED_FIELDS)
+    if "more" in record:
+        hidden |= {"more", "seconds"}
     if record["level"] == "info":  # The code is for looking a problem up.
         hidden |= {"code", "reason_code"}
 
@@ -224,13 +228,17 @@ def _describe_starting(record: Record) -> str:
 
 def _describe_up(record: Record) -> str:
     again = " again" if record.get("restarts") else ""
+    if "stable_seconds" in record:
+        uptime, failures = record["stable_seconds"], record["failures"]
+        return f"{record['replica']} has stayed up for {uptime:.0f} s, after {failures} failures"
     return f"{record['replica']} is up{again}{_describe_duration(record)}"
 
 
 def _describe_down(record: Record) -> str:
     repeats = f" ({record['in_a_row']} times in a row)" if "in_a_row" in record else ""
     version = f" in version {record['version']}" if record["version"] > 1 else ""
-    return f"{record['replica']} is down{version}{repeats}"
+    state = "keeps crashing" if record.get("crash_loop") else "is down"
+    return f"{record['replica']} {state}{version}{repeats}"
 
 
 def _describe_removed(record: Record) -> str:

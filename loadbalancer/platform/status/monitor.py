@@ -102,6 +102,11 @@ class StatusMonitor:
         """The event loop time at which the current problem began, or None if there is none."""
         self._logged_states: set[ServiceStatus] = set()
         """The statuses that were logged since the service was last healthy."""
+        self._is_stopping = False
+
+    def prepare_stop(self) -> None:
+        """End the status checks, which would take the replicas that a shutdown stops for a problem."""
+        self._is_stopping = True
 
     def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
         """Update a replica's crash history when the replica set reports an event for it. Consecutive failed
@@ -151,6 +156,9 @@ class StatusMonitor:
         """Diagnose the service, and log a problem or a recovery once it has lasted for `STABLE_CHECK_COUNT`
         checks.
         """
+        if self._is_stopping:
+            return
+
         self._routing_failures.log_new()
         self.crash_suspects.log_new()
 
