@@ -79,6 +79,7 @@ class ChangeMachine:
         self.project = model.start(file)
         self.observer = Observer(world, writer)
         stages.on_work = self.observer.record_work
+        stages.on_start = self.observer.record_start
         self._builds = count(2)
         self._fault: tuple[str, Stage | None] = "", None
         """The service and the stage at which the last change has failed."""
@@ -166,6 +167,9 @@ class ChangeMachine:
         history = await self._read_histories()
         created = self._count_containers()
         self.observer.permit(before.tables, succeeded.tables)
+        self.observer.limit_counts(
+            {one: model.find_lowered_counts(before.tables[one], succeeded.tables[one]) for one in self.file}
+        )
         self.stages.follow(name or next(iter(self.file)), stage if fails else None)
 
         stopped = list(self.file) if command == "stop" else []
@@ -185,6 +189,7 @@ class ChangeMachine:
         await self._settle()
         self.observer.stopped_versions = {}
         self.observer.interrupted_versions = {}
+        self.observer.limit_counts({})
 
         if not self.stages.has_struck:
             await self._expect(succeeded)

@@ -152,6 +152,14 @@ def succeed(project: Project, file: File, *, force: bool) -> Project:
     return replace(project, services=services)
 
 
+def find_lowered_counts(old: Table, new: Table) -> dict[str, int]:
+    """Return how many replicas may get the version of a change, for each type whose count it lowers."""
+    keys = {"web": "replicas", "worker": WORKER_COUNT}
+    if "target_concurrency" in {*old, *new}:
+        del keys["web"]
+    return {process: new[key] for process, key in keys.items() if key in new and new[key] < old.get(key, 0)}
+
+
 def fail(project: Project, file: File, *, force: bool, staying: Collection[str] = ()) -> Project:
     """Return the project after a change that fails.
 

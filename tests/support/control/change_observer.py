@@ -10,6 +10,7 @@ from loadbalancer.config.key_kinds import REQUEST_OPTIONS, UNVERSIONED_OPTIONS
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.config.services import RouteKey, ServiceSettings
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.platform.control.service_settings import build_fleet_options
 from loadbalancer.routing.upstream import Upstream
 from tests.support.control.change_keys import TableWriter
@@ -70,6 +71,8 @@ class Observer:
         """The same for each service that was stopped during the pre-deploy commands of a change."""
         self.served_edits: set[str] = set()
         """The stopped services that have had a replica of a later version in rotation."""
+        self._limits: dict[str, dict[str, int]] = {}
+        self._last_old_versions: dict[str, int] = {}
         world.on_launch.append(self._watch)
 
     # During a change
@@ -77,6 +80,34 @@ class Observer:
     def permit(self, *files: File) -> None:
         """Name the states between which the services move from now on."""
         self._permitted = list(files)
+
+    def limit_counts(self, limits: dict[str, dict[str, int]]) -> None:
+        """Name the count of each service's process types that the next versions must not exceed."""
+        self._limits = limits
+        self._last_old_versions = {
+            name: self._world.controllers[name].service.desired.last_version for name in limits
+        }
+
+    def record_start(self, name: str, instance: Instance) -> None:
+        """A lower count applies to the new version at once. One `stop-first` replica then runs alone."""
+        process = instance.identity.process
+        limit = self._limits.get(name, {}).get(process)
+        if limit is None or instance.identity.is_job:
+            return
+
+        containers = self._world.engines[name].running.values()
+        running = [one for one in containers if one.identity.process == process and not one.identity.is_job]
+        last_old = self._last_old_versions[name]
+        new = [one for one in running if (one.version.replicas_of or one.version.number) > last_old]
+
+        if len({one.identity for one in new}) > limit:
+            self._violations.append(f"more than {limit} {process} replicas of {name} have the new version")
+        if (
+            limit == 1
+            and len(running) > 1
+            and any(one.version.spec.update_order == "stop-first" for one in new)
+        ):
+            self._violations.append(f"the only {process} replica of {name} runs beside another")
 
     def record_work(self, name: str, hostname: str, version: int) -> None:
         """A stopped version must get no request, and start no worker or job, until the edit has failed."""

@@ -20,7 +20,7 @@ from tests.support.control.change_machine import (
     make_table,
     run_machine,
 )
-from tests.support.control.change_model import Result, list_edits
+from tests.support.control.change_model import WORKER_COUNT, Result, list_edits
 from tests.support.control.change_stages import Stage
 from tests.support.control.rig import ControlPlaneRig, run_scenario
 from tests.support.fuzzing import FUZZ_FACTOR
@@ -132,6 +132,29 @@ def test_interrupted_change_ends_whole(how: str, seed: int) -> None:
             await machine.change(command, "web", stage, fails=fails, by=how)
 
     run(body, source, command, ["api", "web"], (how, seed))
+
+
+@pytest.mark.slow
+@seeds(3)
+@pytest.mark.parametrize("how", ["", *RESTARTS])
+def test_lower_count_applies_to_the_new_version(how: str, seed: int) -> None:
+    command = ["up", "apply"][(len(how) + seed) % 2]
+
+    async def body(machine: ChangeMachine) -> None:
+        machine.build("web", Stage.WORKER)
+        machine.set_table("web", {**machine.file["web"], "replicas": 3, WORKER_COUNT: 3})
+        await machine.change()
+
+        stages = [Stage.START, Stage.PAGE_CHECK, Stage.WORKER, Stage.BAKE]
+        for index, stage in enumerate([*stages, machine.rng.choice(stages)]):
+            machine.revert_file()
+            machine.edit_random_keys("web", 4 * seed)
+            machine.build("web", stage)
+            lowered = {"replicas": 1, WORKER_COUNT: 1, "update_order": "stop-first"}
+            machine.set_table("web", {**machine.file["web"], **lowered})
+            await machine.change(command, "web", stage, fails=index < len(stages), by=how)
+
+    run(body, "image", command, ["web"], (how, seed))
 
 
 @pytest.mark.slow

@@ -1,0 +1,63 @@
+"""Keeps a change that lowers `replicas` from giving its version to more replicas than that. No I/O.
+
+The new version may be one that must not run twice, so a lower count cannot wait for the deployment to
+succeed, as a higher one does. The surplus replicas leave first, and return if the deployment fails.
+"""
+
+from collections import Counter
+from collections.abc import Mapping
+
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.model.update_order import UpdateOrders
+from loadbalancer.platform.state.desired import DesiredFleet
+
+
+def find_web_limit(
+    desired: DesiredFleet, old: ServiceSpec, new: ServiceSpec, options: FleetOptions
+) -> int | None:
+    """Return the web replica count of a deployment with `options`, or None unless it lowers that count."""
+    if old.upstream or new.upstream or not new.has_web:
+        return None
+
+    # As after the deployment, a count from `scale`, `/add` or autoscaling stays unless `replicas` is edited.
+    if options.scaling is not None or options.size == desired.applied_replicas:
+        return None
+    if options.size >= max(desired.applied_replicas, len(desired.members) + len(desired.surplus_members)):
+        return None
+
+    # Static files take over only at the end, and the site must be served until then.
+    return max(options.size, 1) if new.static else options.size
+
+
+def find_worker_limits(desired: DesiredFleet, old: ServiceSpec, new: ServiceSpec) -> dict[str, int]:
+    """Return the count of each process type that the configured spec `new` lowers."""
+    before = {process.name: process.replicas for process in old.processes} | desired.worker_counts
+    after = desired.apply_worker_counts(new).worker_counts
+    return {name: count for name, count in after.items() if count < before.get(name, 0)}
+
+
+def spare_running_workers(limits: Mapping[str, int], replica_set: ReplicaSet) -> dict[str, int]:
+    """Return the limits raised to the number of workers that run, so that none is stopped or added."""
+    running = Counter(
+        worker.identity.process
+        for worker in replica_set.workers
+        if worker.is_member and worker.live_instances
+    )
+    return {name: max(limit, running[name]) for name, limit in limits.items()}
+
+
+def must_wait_for_surplus(replica: Replica, replica_set: ReplicaSet, limit: int | None) -> bool:
+    """Return whether a replica must not start the new version yet, because of the others of its type."""
+    process = replica.identity.process
+    replicas = [other for other in replica_set.all_replicas if other.identity.process == process]
+    if limit is not None and sum(other.should_run for other in replicas) > limit:
+        return True
+
+    # This needs no limit, because a `scale` just before the deployment leaves draining replicas too.
+    if not any(other.instances and not other.should_run for other in replicas):
+        return False
+    orders = UpdateOrders(replicas, replica_set.options.start_first)
+    return orders.is_single(replica) and orders.stops_first(replica)

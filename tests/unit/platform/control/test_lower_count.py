@@ -1,0 +1,268 @@
+"""A change that lowers `replicas` gives its version to no more replicas than that, in virtual time."""
+
+import pytest
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.errors import ConflictError
+from tests.support.control.process_types import process_table, running, start
+from tests.support.control.rig import ServiceBackend, scenario, service_table
+from tests.support.fleet.fakes import advance_time, wait_until
+
+
+def shop(replicas, image="shop:1", **options):
+    return service_table("shop", replicas=replicas, image=image, **options)
+
+
+def single(image="shop:2", **options):
+    return shop(1, image, update_order="stop-first", **options)
+
+
+@pytest.fixture(autouse=True)
+def slow_stops(monkeypatch):
+    """Let every replica but the first take a few seconds to stop, so that the surplus outlives it."""
+    stop = ServiceBackend.stop
+
+    async def stop_slowly(backend, instance, grace):
+        if instance.identity.number > 1 and not instance.exited.done():
+            await advance_time(4)
+        await stop(backend, instance, grace)
+
+    monkeypatch.setattr(ServiceBackend, "stop", stop_slowly)
+
+
+def watch(world, process="web"):
+    """Return a list that gets the version of each running container whenever one is created."""
+    engine, moments = world.engines["shop"], []
+    create = engine.create
+
+    def record(*args):
+        container = create(*args)
+        containers = engine.running.values()
+        moments.append(sorted(one.version.number for one in containers if one.identity.process == process))
+        return container
+
+    engine.create = record
+    return moments
+
+
+def assert_alone(moments):
+    """Every version after the first has run, and never beside another container."""
+    later = [moment for moment in moments if max(moment, default=0) > 1]
+    assert later
+    assert all(len(moment) == 1 for moment in later), moments
+
+
+def list_members(world):
+    return [(one.hostname, one.number) for one in world.controllers["shop"].fleet.replica_set.members()]
+
+
+async def wait_for_bake(world):
+    service = world.controllers["shop"].service
+    await wait_until(lambda: service.desired.running and service.desired.running.stage == "baking", within=60)
+
+
+@pytest.mark.smoke
+@scenario
+async def test_single_writer_starts_after_all_old_replicas_have_stopped(world):
+    await start(world, shop(3))
+    moments = watch(world)
+    await world.apply(single())
+    await advance_time(1)
+    assert await world.request("shop") == "shop"
+
+    await world.settle()
+    assert moments == [[2]]
+    assert not world.controllers["shop"].service.desired.surplus_members
+
+
+@pytest.mark.parametrize("options", [{}, {"canary": 100}, {"rate_limit": "100/s"}])
+@scenario
+async def test_start_first_gives_the_version_to_the_lower_count(world, options):
+    await start(world, shop(4))
+    moments = watch(world)
+    await world.apply(shop(2, "shop:2", **options))
+    await world.settle()
+    assert len(moments) == 2
+    assert running(world) == {("web", 2): 2}
+
+
+@pytest.mark.parametrize("order", ["stop-first", "start-first"])
+@scenario
+async def test_failed_change_restores_the_replicas_that_were_running(world, order):
+    await start(world, shop(3))
+    await world.admin_request("POST", "/add", {"n": 1, "hostnames": ["extra"]})
+    members = list_members(world)
+    assert len(members) == 4
+
+    await world.apply(shop(1, "bad", update_order=order))
+    await world.settle()
+    await advance_time(5)
+    assert running(world) == {("web", 1): 4}
+    assert list_members(world) == members
+
+
+@scenario
+async def test_aborted_change_restores_the_count_after_its_writer_has_stopped(world):
+    await start(world, shop(3))
+    moments = watch(world)
+    await world.apply(single())
+    await wait_for_bake(world)
+    await world.call("POST", "/shop/rollback", {})
+    await world.settle()
+
+    assert_alone(moments)
+    assert running(world) == {("web", 1): 3}
+
+
+@scenario
+async def test_scaled_count_stays_through_a_deployment_and_a_rollback(world):
+    await start(world, shop(3))
+    await world.controllers["shop"].fleet.scale("web", 5)
+    moments = watch(world)
+
+    await world.apply(shop(3, "shop:2"))
+    await world.settle()
+    assert running(world) == {("web", 2): 5}
+
+    await world.call("POST", "/shop/rollback", {})
+    await world.settle()
+    await advance_time(5)
+    assert running(world) == {("web", 1): 5}
+    assert min(map(len, moments)) > 5
+
+
+@scenario
+async def test_edit_that_falls_below_a_scaled_count_lowers_it(world):
+    await start(world, shop(1))
+    await world.controllers["shop"].fleet.scale("web", 5)
+    moments = watch(world)
+    await world.apply(shop(2, "shop:2"))
+    await world.settle()
+    assert len(moments) == 2
+
+
+@scenario
+async def test_deployment_right_after_scaling_waits_for_the_draining_replicas(world):
+    await start(world, shop(3))
+    moments = watch(world)
+    await world.apply(shop(1))
+    await world.apply(single())
+    await world.settle()
+    assert moments == [[2]]
+
+
+@pytest.mark.parametrize(
+    ("later", "expected"),
+    [
+        (single("shop:3"), {("web", 3): 1}),
+        (single("bad"), {("web", 1): 3}),
+        (shop(3, "shop:3"), {("web", 3): 3}),
+        (shop(2, "shop:3"), {("web", 3): 2}),
+    ],
+    ids=["single", "crashing", "three", "two"],
+)
+@pytest.mark.parametrize("delay", [1, 8])
+@scenario
+async def test_further_deployment_decides_the_count(world, delay, later, expected):
+    await start(world, shop(3))
+    moments = watch(world)
+    await world.apply(single())
+    await advance_time(delay)
+    await world.apply(later)
+    await world.settle()
+
+    assert running(world) == expected
+    assert all(moment == [2] for moment in moments if 2 in moment)
+    if "stop-first" in later:
+        assert_alone(moments)
+
+
+@pytest.mark.parametrize("how", ["kill", "takeover", "stop", "reboot"])
+@pytest.mark.parametrize("delay", [1, 8])
+@pytest.mark.parametrize("fails", [False, True])
+@scenario
+async def test_restart_in_the_middle_keeps_one_writer(world, how, delay, fails):
+    await start(world, shop(3))
+    moments = watch(world)
+    world.file.write_text(single())
+    await world.apply(single())
+    await advance_time(delay)
+    await world.restart(how)
+
+    if fails:
+        await wait_for_bake(world)
+        world.lb.backends["shop"].crash("shop-1")
+    await world.settle()
+
+    assert_alone(moments)
+    assert running(world) == ({("web", 1): 3} if fails else {("web", 2): 1})
+
+
+@scenario
+async def test_cold_start_gives_the_version_to_the_lower_count(world):
+    await start(world, shop(3) + process_table("worker", replicas=3))
+    web, workers = watch(world), watch(world, "worker")
+    await world.restart("stop", single() + process_table("worker", replicas=1))
+    await world.settle()
+
+    assert_alone(web)
+    assert_alone(workers)
+    assert running(world) == {("web", 2): 1, ("worker", 2): 1}
+
+
+@scenario
+async def test_workers_are_lowered_after_the_page_check_and_restored(world):
+    await start(world, shop(1) + process_table("worker", replicas=3))
+    workers = watch(world, "worker")
+    await world.apply(shop(1, "bad") + process_table("worker", replicas=1))
+    await world.settle()
+    assert workers == [[1, 1, 1]]
+
+    await world.apply(
+        shop(1) + process_table("worker", replicas=1, command="crash", update_order="stop-first")
+    )
+    await world.settle()
+    assert_alone(workers)
+    assert running(world) == {("web", 1): 1, ("worker", 1): 3}
+
+
+@pytest.mark.parametrize("process", ["web", "worker"])
+@scenario
+async def test_scaling_above_the_lower_count_is_refused_meanwhile(world, process):
+    await start(world, shop(3) + process_table("worker", replicas=3))
+    await world.apply(single() + process_table("worker", replicas=1))
+    await wait_for_bake(world)
+
+    with pytest.raises(ConflictError) as refusal:
+        await world.controllers["shop"].fleet.scale(process, 2)
+    assert refusal.value.code is ErrorCode.DEPLOYMENT_IN_PROGRESS
+
+
+@scenario
+async def test_count_that_a_user_sets_meanwhile_outlasts_a_failure(world):
+    await start(world, shop(4))
+    await world.apply(shop(2, "shop:2"))
+    await wait_for_bake(world)
+    await world.controllers["shop"].fleet.scale("web", 1)
+    await world.call("POST", "/shop/rollback", {})
+    await world.settle()
+    assert running(world) == {("web", 1): 1}
+
+
+@scenario
+async def test_autoscaler_of_the_old_configuration_adds_no_second_writer(world):
+    await start(world, shop(3, target_concurrency=5, min_replicas=3, max_replicas=5))
+    moments = watch(world)
+    await world.apply(single())
+    await world.settle()
+    assert moments == [[2]]
+
+
+@scenario
+async def test_count_of_zero_starts_nothing(world):
+    await start(world, shop(2))
+    moments = watch(world)
+    await world.apply(shop(0, "shop:2"))
+    await world.settle()
+    assert not moments
+    assert world.controllers["shop"].service.desired.current == 2
