@@ -17,6 +17,7 @@ The modules, in reading order:
 - `rebalancer`: moves replicas when nodes are drained or added.
 - `poller`: polls the tasks and nodes for all services.
 - `task_watcher`: detects task exits.
+- `healthcheck`: runs the `HEALTHCHECK` of a new version, and finds the exits that it has caused.
 - `task_streams`: relays the output of `loadbalancer run`.
 - `peer_engines`: reaches the Docker Engines of the nodes that have a standby.
 - `freezer`: pauses the containers on those nodes for a backup.

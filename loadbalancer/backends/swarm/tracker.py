@@ -10,6 +10,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.network import ReplicaNetwork
 from loadbalancer.backends.docker.streams.log_feed import EngineLogFeed
 from loadbalancer.backends.swarm import network
+from loadbalancer.backends.swarm.healthcheck import TaskHealthchecks
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.service_spec import (
     SwarmService,
@@ -41,7 +42,9 @@ class TaskTracker:
         task_watcher: TaskWatcher,
         instances: dict[Instance, SwarmService],
         closed: "asyncio.Future[None]",
+        healthchecks: TaskHealthchecks,
     ) -> None:
+        self._healthchecks = healthchecks
         self._docker = docker
         self._poller = poller
         self._task_watcher = task_watcher
@@ -84,6 +87,7 @@ class TaskTracker:
                 feed=EngineLogFeed(self._docker, f"tasks/{task['ID']}/logs", instance.exited, self._closed),
                 check_health=partial(self._task_watcher.check_health, task["ID"]),
                 anonymous_volumes=list_named_anonymous_volumes(task),
+                find_fatal_healthcheck=partial(self._healthchecks.find, instance, task["ID"], task["NodeID"]),
             )
         )
         self._task_watcher.watch(instance, task["ID"], instance.exited)

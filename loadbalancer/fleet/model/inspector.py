@@ -25,6 +25,14 @@ async def empty_output(_tail: int, _follow: bool) -> AsyncIterator[Lines]:
 
 
 @dataclass(frozen=True, slots=True)
+class Healthcheck:
+    """The health check of one container. See `run_healthcheck` and its start period below."""
+
+    run: Callable[[], Awaitable[str]]
+    start_period: float
+
+
+@dataclass(frozen=True, slots=True)
 class InstanceInspector:
     """Functions that a backend provides to inspect one running instance. A field is None if the backend does
     not support it.
@@ -51,6 +59,8 @@ class InstanceInspector:
         exposed_ports: The TCP ports that the container's image declares with `EXPOSE`.
         healthcheck_command: The command that `run_healthcheck` runs.
         healthcheck_start_period: The seconds after the start in which the engine ignores failures of it.
+        find_fatal_healthcheck: Replaces `run_healthcheck` where the engine stops a container that fails its
+            check. Returns None if there is no check, if it has passed, or if it cannot be run.
     """
 
     output: OutputSource
@@ -69,3 +79,4 @@ class InstanceInspector:
     exposed_ports: Sequence[int] = ()
     healthcheck_command: tuple[str, ...] = ()
     healthcheck_start_period: float = 0.0
+    find_fatal_healthcheck: Callable[[], Awaitable[Healthcheck | None]] | None = None

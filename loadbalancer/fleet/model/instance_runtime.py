@@ -19,7 +19,7 @@ import structlog
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import FIRST_VERSION, ProcessSpec, ServiceVersion
 from loadbalancer.fleet.model.identity import ReplicaIdentity
-from loadbalancer.fleet.model.inspector import InstanceInspector, OutputSource, empty_output
+from loadbalancer.fleet.model.inspector import Healthcheck, InstanceInspector, OutputSource, empty_output
 from loadbalancer.fleet.model.job_streams import Attachment
 from loadbalancer.fleet.rules.exit_reasons import append_log_tail
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
@@ -51,8 +51,8 @@ class InstanceRuntime:
         inherits_volumes: Whether the instance takes over the anonymous volumes of its predecessor.
         job_label: For a job that the next load balancer may adopt, what `JobRunner` then needs to know. The
             backend stores it with the instance.
-        must_pass_healthcheck: Whether the instance has yet to pass a `healthcheck` that its predecessor has
-            passed. See `fleet.health.container_healthcheck`.
+        must_pass_healthcheck: Whether the instance has yet to pass a `healthcheck` that its deployment
+            requires. See `fleet.health.container_healthcheck`.
     """
 
     identity: ReplicaIdentity
@@ -112,6 +112,8 @@ class InstanceRuntime:
     """Whether the `healthcheck` of the container template is known to pass."""
     healthcheck_failure: str = field(default="", kw_only=True)
     """Why the engine reports that this check fails, or an empty string if it does not."""
+    fatal_healthcheck: Healthcheck | None = field(default=None, kw_only=True, repr=False)
+    """What `InstanceInspector.find_fatal_healthcheck` has found, if the instance's version was new."""
 
     @property
     def address(self) -> str:
@@ -299,6 +301,10 @@ class InstanceRuntime:
     def forget_healthcheck(self) -> None:
         """Stop assuming that the template's `healthcheck` passes."""
         self.passes_healthcheck = False
+
+    def require_fatal_healthcheck(self, check: Healthcheck) -> None:
+        self.fatal_healthcheck = check
+        self.must_pass_healthcheck = True
 
     def waive_healthcheck(self) -> None:
         self.must_pass_healthcheck = False

@@ -1,11 +1,13 @@
-"""A new image has to pass the `HEALTHCHECK` that the old one passes."""
+"""A new image has to pass the `HEALTHCHECK` that the old one passes, and in a Swarm any that it has."""
 
 import pytest
 
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.health.probe.prober import HeartbeatConfig, classify_response
+from loadbalancer.fleet.model.inspector import Healthcheck
 from loadbalancer.fleet.model.instance import InstanceInspector
 from loadbalancer.platform.deploy.request import DeploymentRequest
+from loadbalancer.platform.state.rollback import RollbackRequest
 from tests.support.fleet.fakes import FakeBackend, advance_time, now, run, running_service, wait_until
 
 
@@ -85,6 +87,96 @@ def test_a_check_has_the_longer_of_its_start_period_and_the_start_timeout(
         async with running_service(backend, replicas=1, spec=spec, start=start_timeout) as (service, _):
             await service.deployer.deploy(DeploymentRequest(bake=1))
             await wait_until(lambda: service.deployer.describe().state == stage, within=70)
+
+    run(deploy())
+
+
+class SwarmLikeBackend(FakeBackend):
+    """A failing check is fatal. A test replaces `passes`, which receives the instance and its age."""
+
+    def __init__(self, passes):
+        super().__init__()
+        self.passes = passes
+        self.watched = []
+
+    def _watch(self, instance, container):
+        super()._watch(instance, container)
+        self.watched.append(instance)
+        started_at = now()
+
+        async def check():
+            return "" if self.passes(instance, now() - started_at) else "it fails"
+
+        async def find():
+            return Healthcheck(check, start_period=40)
+
+        instance.attach(InstanceInspector(instance.output, find_fatal_healthcheck=find))
+
+
+def is_new(instance):
+    return instance.version.number == 2
+
+
+async def deploy_until(service, stage, within):
+    await service.deployer.deploy(DeploymentRequest(bake=1))
+    await wait_until(lambda: service.deployer.describe().state == stage, within=within)
+
+
+@pytest.mark.parametrize("order", ["start-first", "stop-first"])
+@pytest.mark.parametrize(
+    ("passes", "stage"),
+    [
+        (lambda instance, age: not is_new(instance), "rolled-back"),
+        (lambda instance, age: False, "rolled-back"),
+        (lambda instance, age: not is_new(instance) or instance.identity.number == 1, "rolled-back"),
+        (lambda instance, age: is_new(instance), "done"),
+        (lambda instance, age: age > 25, "done"),
+    ],
+    ids=["new fails", "both fail", "only the canary passes", "old fails", "passes in its start period"],
+)
+def test_a_new_version_has_to_pass_a_fatal_check(passes, stage, order):
+    async def deploy():
+        backend, spec = SwarmLikeBackend(passes), ServiceSpec(update_order=order)
+        async with running_service(backend, replicas=2, spec=spec, start=20) as (service, _):
+            await deploy_until(service, stage, within=60)
+
+    run(deploy())
+
+
+@pytest.mark.parametrize(("order", "serves"), [("start-first", False), ("stop-first", True)])
+def test_an_instance_serves_before_its_fatal_check_only_if_no_other_can(order, serves):
+    async def deploy():
+        backend, spec = SwarmLikeBackend(lambda *_: False), ServiceSpec(update_order=order)
+        async with running_service(backend, replicas=1, spec=spec, start=20) as (service, _):
+            await deploy_until(service, "rolled-back", within=60)
+            assert [bool(each.serving_since) for each in backend.watched if is_new(each)] == [serves]
+
+    run(deploy())
+
+
+def test_an_exit_during_a_fatal_check_ends_the_deployment_with_its_reason():
+    def exit_soon(instance, age):
+        if age > 2:
+            instance.mark_exited("was stopped as unhealthy")
+        return False
+
+    async def deploy():
+        async with running_service(SwarmLikeBackend(exit_soon), replicas=1, start=20) as (service, _):
+            await deploy_until(service, "rolled-back", within=10)
+            assert "was stopped as unhealthy" in service.deployer.describe().reason
+
+    run(deploy())
+
+
+def test_a_rollback_does_not_wait_for_a_fatal_check():
+    async def deploy():
+        backend = SwarmLikeBackend(lambda instance, age: is_new(instance))
+        async with running_service(backend, replicas=1, start=20) as (service, _):
+            await deploy_until(service, "done", within=10)
+            await service.deployer.roll_back(RollbackRequest())
+            await wait_until(
+                lambda: [each.version for each in service.fleet.snapshot.upstreams] == [1], within=10
+            )
 
     run(deploy())
 
