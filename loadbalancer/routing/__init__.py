@@ -9,6 +9,7 @@ The modules, in reading order:
 - `server_kind`: recognizes the servers whose bodies are buffered.
 - `work`: tracks the requests that a replica may be processing.
 - `background`: finds the open requests that are no load, such as long polls.
+- `failed_attempts`: the last requests that a replica has failed.
 - `failed_keys`: tells the failures of a single key from those of its replica.
 - `penalty`: remembers the requests that have ended badly on a replica.
 - `steering`: the load of a replica, as the policies see it.

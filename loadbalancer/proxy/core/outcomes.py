@@ -30,10 +30,13 @@ from loadbalancer.errors import (
     UpstreamTimeoutError,
 )
 from loadbalancer.proxy.message.grpc import DEADLINE_EXPIRED
+from loadbalancer.proxy.message.request import ProxyRequest
+from loadbalancer.routing.failed_attempts import FailedAttempt
 from loadbalancer.routing.latency import Clock
 from loadbalancer.routing.penalty import PenaltyCause
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.routing.work import STALL_SECONDS
+from loadbalancer.telemetry.counters import MAX_PATH_LENGTH
 
 TOO_MANY_REQUESTS: Final = 429
 
@@ -184,6 +187,17 @@ def _classify_error(error: UpstreamError, has_failed_before: bool, is_responding
     if isinstance(error, UpstreamTimeoutError) and not is_responding:
         return TIMED_OUT
     return FAILED
+
+
+def record_endpoint(
+    upstream: Upstream, request: ProxyRequest, result: int | UpstreamError, now: float
+) -> None:
+    """Remember which request an upstream has failed. Call this before `record`, which may eject the replica,
+    and so ask for a verdict.
+    """
+    path = request.target.partition(b"?")[0][:MAX_PATH_LENGTH].decode("latin-1")
+    status = result if isinstance(result, int) else result.status
+    upstream.failed_attempts.append(FailedAttempt(now, request.method.decode(), path, status))
 
 
 def record(

@@ -6,8 +6,9 @@ If every loser were cancelled, a replica that is merely slow would never complet
 import asyncio
 
 from loadbalancer.errors import UpstreamError
-from loadbalancer.proxy.core.outcomes import classify, record
+from loadbalancer.proxy.core.outcomes import classify, record, record_endpoint
 from loadbalancer.proxy.core.session import DownstreamSession
+from loadbalancer.proxy.message.request import ProxyRequest
 from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.proxy.upstream.channel import HandlerRunner, UpstreamChannel
 from loadbalancer.routing.upstream import Upstream
@@ -22,15 +23,19 @@ def watch_overtaken(session: DownstreamSession, upstream: Upstream, key: int, is
         return
 
     session.channel = None
-    _OvertakenRequest(channel, upstream, key, is_owner).watch(session.limits.response_timeout)
+    overtaken = _OvertakenRequest(channel, session.request, upstream, key, is_owner)
+    overtaken.watch(session.limits.response_timeout)
 
 
 class _OvertakenRequest(HandlerRunner):
     """Takes the place of the client's session. It does not count as in flight, so no removal waits for it."""
 
-    def __init__(self, channel: UpstreamChannel, upstream: Upstream, key: int, is_owner: bool) -> None:
+    def __init__(
+        self, channel: UpstreamChannel, request: ProxyRequest, upstream: Upstream, key: int, is_owner: bool
+    ) -> None:
         super().__init__()
         self._channel = channel
+        self._request = request
         self._upstream = upstream
         self._key = key
         self._is_owner = is_owner
@@ -62,9 +67,11 @@ class _OvertakenRequest(HandlerRunner):
 
     def _record(self, result: int | UpstreamError) -> None:
         outcome = classify(result, has_lost=True)
-        record(
-            self._upstream, outcome, asyncio.get_running_loop().time, key=self._key, is_owner=self._is_owner
-        )
+        clock = asyncio.get_running_loop().time
+        if outcome.is_failure:
+            record_endpoint(self._upstream, self._request, result, clock())
+
+        record(self._upstream, outcome, clock, key=self._key, is_owner=self._is_owner)
         self._end(has_succeeded=outcome.is_success)
 
     def _end(self, *, has_succeeded: bool = False) -> None:

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from loadbalancer.config.settings import Settings
+from loadbalancer.routing.failed_attempts import FailedAttempt
 from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.metrics import ServiceMetrics
@@ -133,6 +134,23 @@ def test_reports_avoidance_and_isolated_failures() -> None:
         pair.follower.report(0)
         assert pair.fleet.snapshot.explain_avoidance(original) is None
         assert (original.failures, original.isolated_failures, pair.failed) == (2, 2, [])
+
+    run(main())
+
+
+def test_control_plane_learns_each_failed_attempt_once() -> None:
+    async def main() -> None:
+        pair = WorkerRig()
+        pair.rotate(1)
+        upstream = pair.first()
+
+        for path in ("/a", "/b"):
+            upstream.failed_attempts.append(FailedAttempt(-1, "GET", path, 500))
+            upstream.record_failure()
+            pair.follower.report(0)
+
+        reported = [attempt for original in pair.known for attempt in original.failed_attempts]
+        assert reported == [(now(), "GET", "/a", 500), (now(), "GET", "/b", 500)]
 
     run(main())
 

@@ -114,6 +114,18 @@ def test_second_loser_in_a_row_runs_on_for_a_limited_time(end):
     run(body())
 
 
+@scenario
+async def test_late_failure_of_a_loser_has_an_endpoint():
+    async with waiting_request() as (rig, _):
+        slow, wires = rig.upstreams[FIRST], rig.upstream_transports
+        slow.penalize(float, is_failure=False)
+        for wire, status in ((HEDGE, 200), (FIRST, 503)):
+            wires[wire].send(response(status, b"body"))
+            await rig.settle()
+
+        assert [(each.method, each.status) for each in slow.failed_attempts] == [("GET", 503)]
+
+
 def start_response(rig):
     rig.upstream_transports[FIRST].send(response(200, b"body")[:-1])
 
