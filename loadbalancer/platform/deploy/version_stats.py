@@ -24,13 +24,14 @@ class VersionStats:
     def __init__(self, old: int | None, new: int) -> None:
         self._old = old
         self._new = new
-        self._versions: dict[Upstream, int] = {}
+        self.versions: dict[Upstream, int] = {}
         """The version of each upstream that can still handle requests."""
         self._retired = {old: RequestOutcomes(), new: RequestOutcomes()}
         """The requests of the other upstreams, by version."""
         self._baseline: dict[int | None, RequestOutcomes] = {}
         """The requests from before both versions were serving, by version."""
-        self._are_both_serving = False
+        self.are_both_serving = False
+        """Whether the new version has begun to serve."""
         self._initial: dict[int | None, RequestOutcomes] = {}
         """The requests from before the rollout, by version."""
         self._handshakes: dict[Upstream, tuple[int, RequestOutcomes]] = {}
@@ -43,12 +44,12 @@ class VersionStats:
     @property
     def has_traffic(self) -> bool:
         """Whether a request is in flight, or has finished since the first call of `observe`."""
-        return self._count_requests() != self._initial or any(version.in_flight for version in self._versions)
+        return self._count_requests() != self._initial or any(version.in_flight for version in self.versions)
 
     @property
     def has_old_clients(self) -> bool:
         """Whether a request, a stream or a WebSocket is still open on the old version."""
-        return any(upstream.in_flight for upstream, version in self._versions.items() if version == self._old)
+        return any(upstream.in_flight for upstream, version in self.versions.items() if version == self._old)
 
     def observe(self, replicas: Iterable[Replica]) -> None:
         """Start tracking any new upstreams of `replicas`. When an upstream has been removed and has finished
@@ -61,22 +62,22 @@ class VersionStats:
                 current[upstream] = replica.version.number
 
         if not self._baseline:  # Requests made before the first call do not count.
-            self._versions = dict(current)
+            self.versions = dict(current)
             self._initial = self._count_requests()
-        if not self._are_both_serving:
+        if not self.are_both_serving:
             self._baseline = self._count_requests()
-            self._are_both_serving = self._new in current.values()
-        self._versions = current | self._versions
+            self.are_both_serving = self._new in current.values()
+        self.versions = current | self.versions
 
         self._observe_connections()
 
-        for upstream in [known for known in self._versions if known not in current and not known.is_in_use]:
-            if (version := self._versions.pop(upstream)) in self._retired:
+        for upstream in [known for known in self.versions if known not in current and not known.is_in_use]:
+            if (version := self.versions.pop(upstream)) in self._retired:
                 self._retired[version] += RequestOutcomes.from_upstream(upstream)
 
     def _observe_connections(self) -> None:
         open_websockets = 0
-        for upstream, version in self._versions.items():
+        for upstream, version in self.versions.items():
             if upstream.accepted_websockets or upstream.refused_websockets:
                 handshakes = RequestOutcomes(upstream.accepted_websockets, upstream.refused_websockets)
                 self._handshakes[upstream] = version, handshakes
@@ -113,15 +114,11 @@ class VersionStats:
         """Return the requests of the old version's instances, including those before the deployment."""
         return self._count_requests()[self._old]
 
-    def list_new_upstreams(self) -> list[Upstream]:
-        """Return the upstreams of the new version that can still handle requests."""
-        return [upstream for upstream, version in self._versions.items() if version == self._new]
-
     def _count_requests(self) -> dict[int | None, RequestOutcomes]:
         totals = {}
         for number, retired in self._retired.items():
             successes, failures = retired.successes, retired.failures
-            for upstream, version in self._versions.items():
+            for upstream, version in self.versions.items():
                 if version == number:
                     successes += upstream.successes
                     failures += upstream.failures

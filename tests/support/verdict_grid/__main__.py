@@ -17,7 +17,7 @@ from tests.support.verdict_grid.shop import measure
 def parse_arguments():
     parser = argparse.ArgumentParser(prog="make grid-verdicts ARGS=", description=__doc__)
     parser.add_argument("--seeds", type=int, nargs="+", default=[1])
-    parser.add_argument("--cells", type=int, default=100, help="cells for each seed, of 960 (default: 100)")
+    parser.add_argument("--cells", type=int, default=100, help="cells for each seed, of 1,728 (default: 100)")
     parser.add_argument("--only", nargs="+", default=[], metavar="VALUE", help="such as: clean one up")
     return parser.parse_args()
 
@@ -34,15 +34,17 @@ def summarize(name, results):
     parts = []
     if bad:
         warned = sum(bool(result.warning) for result in kept)
+        most = max((result.failures for result in kept), default=0)
         parts.append(
-            f"bad: kept {len(kept)} of {len(seen)} seen ({warned} warned), {len(bad) - len(seen)} unseen"
+            f"bad: kept {len(kept)} of {len(seen)} seen ({warned} warned, at most {most} failures), "
+            f"{len(bad) - len(seen)} unseen"
         )
     if good:
         parts.append(f"good: rolled back {sum(not result.is_kept for result in good)} of {len(good)}")
 
     seconds = [result.seconds for result in results]
     parts.append(f"median {statistics.median(seconds):.0f} s, longest {max(seconds):.0f} s")
-    print(f"{name:22}{'; '.join(parts)}")
+    print(f"{name:30}{'; '.join(parts)}")
 
 
 def main():

@@ -16,10 +16,7 @@ RECONNECT_SECONDS = 5.0
 """How long clients get to reconnect before a deployment ends, unless the bake time is shorter."""
 
 _QUIET_SECONDS = 30.0
-"""How long a version in doubt must serve without a failure, for each burst that it has had."""
-
-_FULL_TRAFFIC_SECONDS, _FEW_REQUESTS = 20.0, 500
-"""A version in doubt must serve on all replicas for this long, unless it has had this many requests."""
+"""How long a suspect endpoint must go without a failure, for each burst that it has had."""
 
 _MAX_EXTENSION_SECONDS = 60.0
 """How long doubt can hold a rollout at one checkpoint."""
@@ -37,7 +34,6 @@ class Wait:
     """Nothing is decided yet. `reason` is empty unless the wait is longer than the user would expect."""
 
     reason: str = ""
-    is_in_doubt: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,19 +51,18 @@ def judge_version(evidence: Evidence, checkpoint: Checkpoint | None = None, now:
     """Return the verdict on a new version. It is promoted only at a checkpoint.
 
     Args:
-        now: The time on the clock of `checkpoint`.
+        now: The time on the clock of `checkpoint` and of the failures.
     """
     if fault := _find_fault(evidence):
         return fault
     if checkpoint is None:
         return Wait()
 
-    waited = now - checkpoint.reached_at
     if checkpoint.is_final:
-        objection = _judge_reconnections(evidence, waited)
+        objection = _judge_reconnections(evidence, now - checkpoint.reached_at)
     else:
         objection = _judge_open_requests(evidence, checkpoint)
-    return objection or _judge_doubt(evidence, checkpoint, waited)
+    return objection or _judge_doubt(evidence, checkpoint, now)
 
 
 def _find_fault(evidence: Evidence) -> RollBack | None:
@@ -78,7 +73,7 @@ def _find_fault(evidence: Evidence) -> RollBack | None:
     if evidence.ejection and error_rates.is_to_blame_for_ejection(evidence):
         return RollBack(messages.explain_ejection(evidence), RollbackCause.REPLICA_EJECTED)
     if error_rates.is_proven_worse(evidence):
-        return RollBack(messages.compare_failures(evidence))
+        return RollBack(messages.explain_rollback(evidence))
     if evidence.canaries.stuck_reason:
         return RollBack(evidence.canaries.stuck_reason)
     return None
@@ -106,23 +101,24 @@ def _judge_reconnections(evidence: Evidence, waited: float) -> Verdict | None:
     return None
 
 
-def _judge_doubt(evidence: Evidence, checkpoint: Checkpoint, waited: float) -> Verdict:
+def _judge_doubt(evidence: Evidence, checkpoint: Checkpoint, now: float) -> Verdict:
     if not error_rates.is_in_doubt(evidence):
         return Promote()
     if not checkpoint.may_wait:
         return Promote(warning=messages.compare_failures(evidence))
 
-    if waited < _MAX_EXTENSION_SECONDS and not _has_recovered(evidence, checkpoint, waited):
-        return Wait(messages.explain_extension(evidence, _MAX_EXTENSION_SECONDS), is_in_doubt=True)
+    if now - checkpoint.reached_at < _MAX_EXTENSION_SECONDS and not _has_recovered(evidence, checkpoint, now):
+        return Wait(messages.explain_extension(evidence, _MAX_EXTENSION_SECONDS))
 
-    if evidence.history.quiet_seconds < _QUIET_SECONDS and error_rates.is_only_new_failing(evidence):
-        return RollBack(messages.explain_unproven_rollback(evidence))
+    if error_rates.is_only_new_failing(evidence, since=now - _QUIET_SECONDS):
+        return RollBack(messages.explain_rollback(evidence))
     return Promote(warning=messages.compare_failures(evidence))
 
 
-def _has_recovered(evidence: Evidence, checkpoint: Checkpoint, waited: float) -> bool:
+def _has_recovered(evidence: Evidence, checkpoint: Checkpoint, now: float) -> bool:
     # A canary gets only a part of the traffic, so on a small site its quiet time says little.
-    if checkpoint.is_final and evidence.new.total < _FEW_REQUESTS and waited < _FULL_TRAFFIC_SECONDS:
+    if checkpoint.is_final and now - checkpoint.reached_at < _QUIET_SECONDS:
         return False
 
-    return evidence.history.quiet_seconds >= _QUIET_SECONDS * max(1, evidence.history.bursts)
+    suspects = error_rates.list_suspects(evidence)
+    return all(now - each.last_at >= _QUIET_SECONDS * max(1, each.bursts) for each in suspects)

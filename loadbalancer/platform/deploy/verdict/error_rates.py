@@ -1,18 +1,15 @@
-"""Compares the failed requests of a new version with those of the old one.
+"""Compares the failed requests of a new version with those of the old one, endpoint by endpoint.
 
-A large difference between the error rates shows quickly on a busy site. A broken form makes only a small
-one, because most requests are for other pages and for assets. Those requests dilute both versions alike, so
-the ratio of the rates still shows it.
+A bot's errors then neither excuse a broken form nor add up to a fault. Only failures are recorded by
+endpoint, so an endpoint's error rate is a part of all requests. The others dilute both versions alike.
 
 The statistical test assumes that requests fail independently. Those of one burst do not, as when a database
 restarts or a scanner passes. A few failures therefore prove nothing until they have come in several bursts.
 """
 
-from typing import NamedTuple
-
 from loadbalancer.fleet.rules.health.failure_rates import has_higher_failure_rate, is_higher_rate
-from loadbalancer.fleet.rules.health.request_outcomes import Rate
-from loadbalancer.platform.deploy.verdict.evidence import Evidence, FailedEndpoint
+from loadbalancer.fleet.rules.health.request_outcomes import Rate, RequestOutcomes
+from loadbalancer.platform.deploy.verdict.evidence import BURST_SECONDS, EndpointFailures, Evidence
 
 ROLLBACK_LIKELIHOOD_RATIO = 100.0
 """Likelihood ratio required to conclude that the new version fails more often than the old one."""
@@ -25,77 +22,62 @@ is ejected. It is lower because the ejection already suggests that the version i
 _WORSE_FACTOR = 2
 """An error rate is worse than another if it is more than this many times as high."""
 
-_STILL_WORSE_FACTOR = 1.5
-"""A doubt ends only below this factor, because each success lowers the error rate a little."""
-
 _MIN_BURSTS = 3
-"""After this many bursts, failures no longer count as a brief disturbance."""
+"""After this many bursts at one endpoint, its failures no longer count as a brief disturbance."""
 
 _MAX_FEW_FAILURES = 15
-"""More failures than this can cause a rollback even if they come at once."""
+"""More failures than this can cause a rollback even if they come at once, or at different endpoints."""
 
 _TOLERATED_RATE = 0.01
 """The error rate that a new version may have if too little is known about the old one."""
 
+_OUTAGE_MARGIN_SECONDS = 30.0
+"""An outage explains the failures of this much extra time, because a few may come close together."""
 
-class _Comparison(NamedTuple):
-    """The failures of both versions, either at all endpoints or at one, as a part of all their requests."""
 
-    new: Rate
-    old: Rate
-    old_lifetime: Rate
-    old_recent_rate: float
+def list_suspects(evidence: Evidence) -> list[EndpointFailures]:
+    """Return the endpoints at which the new version has a worse error rate, even if only by chance."""
+    if not evidence.may_extend:
+        return []
 
-    def is_worse(self, factor: float = _WORSE_FACTOR) -> bool:
-        return self.new.fraction > factor * max(self.old.fraction, self.old_recent_rate)
-
-    @property
-    def is_significant(self) -> bool:
-        return self.new.part >= _MIN_BURSTS and any(
-            is_higher_rate(self.new, baseline, ROLLBACK_LIKELIHOOD_RATIO, min_requests=1, margin=0.0)
-            for baseline in (self.old, self.old_lifetime)
-            if baseline.total and self.new.fraction > _WORSE_FACTOR * baseline.fraction
-        )
+    baseline = _choose_baseline(evidence)
+    failing = (each for each in evidence.history.endpoints.values() if each.new)
+    return [each for each in failing if _is_worse(*_compute_rates(evidence, baseline, each))]
 
 
 def is_in_doubt(evidence: Evidence) -> bool:
-    """Return whether the new version has failed more than the old one, even if only by chance."""
-    factor = _STILL_WORSE_FACTOR if evidence.was_in_doubt else _WORSE_FACTOR
-    return any(comparison.is_worse(factor) for comparison in _list_comparisons(evidence))
+    """Return whether any endpoint is a suspect."""
+    return bool(list_suspects(evidence))
 
 
 def is_proven_worse(evidence: Evidence) -> bool:
     """Return whether the new version has failed more than chance or a brief disturbance can explain."""
-    history = evidence.history
-    is_far_worse = has_higher_failure_rate(
-        evidence.new, evidence.old, likelihood_ratio=ROLLBACK_LIKELIHOOD_RATIO
-    )
+    baseline = _choose_baseline(evidence) if evidence.may_extend else evidence.old
+    is_far_worse = has_higher_failure_rate(evidence.new, baseline, likelihood_ratio=ROLLBACK_LIKELIHOOD_RATIO)
     if not evidence.may_extend:
         return is_far_worse
 
-    if is_far_worse and evidence.new.failures - history.warm_up_failures > _MAX_FEW_FAILURES:
-        return True
-    if history.bursts < _MIN_BURSTS:
-        return False
-
-    # Recent failures of the old version suggest an outage only if the new one fails at the same endpoints.
-    if is_far_worse and history.new_endpoints and not history.new_endpoints & history.old_endpoints:
+    suspects = [each for each in list_suspects(evidence) if not _may_be_outage(evidence, each)]
+    if is_far_worse and _keeps_failing(suspects):
         return True
 
+    rates = (_compute_rates(evidence, baseline, each) for each in suspects if each.bursts >= _MIN_BURSTS)
     return any(
-        each.is_worse() and (is_far_worse or each.is_significant) for each in _list_comparisons(evidence)
+        old.total and is_higher_rate(new, old, ROLLBACK_LIKELIHOOD_RATIO, min_requests=1, margin=0.0)
+        for new, old in rates
     )
 
 
-def is_only_new_failing(evidence: Evidence) -> bool:
-    """Return whether the new version keeps failing, whereas the old one has never failed.
+def is_only_new_failing(evidence: Evidence, since: float) -> bool:
+    """Return whether the new version keeps failing after `since`, where the old one has never failed.
 
     If the old version has had few requests, no wait can make the difference significant. This weaker test
     decides when the time is up.
     """
-    history = evidence.history
-    keeps_failing = history.bursts >= _MIN_BURSTS and evidence.new.failure_rate > _TOLERATED_RATE
-    return keeps_failing and not history.old_lifetime.failures
+    limit = max(_TOLERATED_RATE, _WORSE_FACTOR * _choose_baseline(evidence).failure_rate)
+    suspects = [each for each in list_suspects(evidence) if not each.old]
+    is_still_failing = any(each.last_at > since for each in suspects)
+    return is_still_failing and evidence.new.failure_rate > limit and _keeps_failing(suspects)
 
 
 def is_to_blame_for_ejection(evidence: Evidence) -> bool:
@@ -108,39 +90,39 @@ def is_to_blame_for_ejection(evidence: Evidence) -> bool:
     )
 
 
-def _list_comparisons(evidence: Evidence) -> list[_Comparison]:
-    if not (evidence.may_extend and evidence.new.failures):
-        return []
-
-    history = evidence.history
-    new, old, lifetime = (
-        Rate(outcomes.failures, outcomes.total)
-        for outcomes in (evidence.new, evidence.old, history.old_lifetime)
-    )
-    overall = _Comparison(new, old, lifetime, history.old_recent_rate)
-
-    # A version that fails less on the whole may be a partial repair, which one endpoint must not hold up.
-    if new.fraction <= min(old.fraction, history.old_recent_rate):
-        return [overall]
-
-    # Other errors of the old version, such as those of a past outage, would hide one newly broken endpoint.
-    repeated = [each for each, count in history.new_endpoints.items() if count >= min(2, new.part)]
-    return [overall, *(_narrow_to_endpoint(overall, endpoint, evidence) for endpoint in repeated)]
+def _choose_baseline(evidence: Evidence) -> RequestOutcomes:
+    """Return the old version's lifetime, the larger sample, unless an outage has begun or ended since."""
+    current, lifetime = evidence.old, evidence.history.old_lifetime
+    has_begun = current.failure_rate > _WORSE_FACTOR * lifetime.failure_rate
+    has_ended = has_higher_failure_rate(lifetime, current, likelihood_ratio=ROLLBACK_LIKELIHOOD_RATIO)
+    return current if has_begun or has_ended else lifetime
 
 
-def _narrow_to_endpoint(overall: _Comparison, endpoint: FailedEndpoint, evidence: Evidence) -> _Comparison:
-    new, old = evidence.history.new_endpoints, evidence.history.old_endpoints
-
-    # Only the most recent failures have a known endpoint. The added one keeps a small sample from suggesting
-    # that the old version never fails there.
-    old_share = (old[endpoint] + 1) / (old.total() + 1)
-    return _Comparison(
-        _scale(overall.new, new[endpoint] / new.total()),
-        _scale(overall.old, old_share),
-        _scale(overall.old_lifetime, old_share),
-        overall.old_recent_rate * old_share,
-    )
+def _compute_rates(
+    evidence: Evidence, baseline: RequestOutcomes, endpoint: EndpointFailures
+) -> tuple[Rate, Rate]:
+    old = endpoint.old if baseline == evidence.history.old_lifetime else endpoint.old_concurrent
+    new = min(round(endpoint.new), evidence.new.failures)
+    return Rate(new, evidence.new.total), Rate(round(old), baseline.total)
 
 
-def _scale(rate: Rate, share: float) -> Rate:
-    return Rate(round(rate.part * share), rate.total)
+def _is_worse(new: Rate, old: Rate) -> bool:
+    # A rate that is high already has little room to double.
+    is_far_worse = is_higher_rate(new, old, ROLLBACK_LIKELIHOOD_RATIO, min_requests=1)
+    return is_far_worse or new.fraction > _WORSE_FACTOR * old.fraction
+
+
+def _keeps_failing(endpoints: list[EndpointFailures]) -> bool:
+    failures = sum(each.new - each.warm_ups for each in endpoints)
+    return failures > _MAX_FEW_FAILURES or any(each.bursts >= _MIN_BURSTS for each in endpoints)
+
+
+def _may_be_outage(evidence: Evidence, endpoint: EndpointFailures) -> bool:
+    """Return whether the old version was failing about as many times a second when it last served."""
+    # Trouble that began late in the old version's life hardly shows in its error rate. It may have begun
+    # with any failure. As for the new version, the first two prove nothing.
+    ages = sorted(max(BURST_SECONDS, evidence.history.old_served_at - at) for at in endpoint.old_times)
+    per_second = max((count / age for count, age in enumerate(ages[_MIN_BURSTS - 1 :], start=1)), default=0.0)
+
+    seconds = endpoint.last_at - endpoint.first_at + _OUTAGE_MARGIN_SECONDS
+    return endpoint.new <= _WORSE_FACTOR * per_second * seconds

@@ -1,5 +1,7 @@
 """Puts the evidence about a new version into words."""
 
+from collections import Counter
+
 from loadbalancer.api.problems import Problem
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.platform.deploy.verdict.evidence import Evidence
@@ -19,9 +21,12 @@ def explain_extension(evidence: Evidence, limit: float) -> str:
     return f"{compare_failures(evidence)}; waiting up to {limit:g} s to see whether that continues"
 
 
-def explain_unproven_rollback(evidence: Evidence) -> Reason:
-    """Return the reason for a rollback to a version about which little is known."""
-    remedy = "the old version has had few requests; if it now fails in the same way, deploy again"
+def explain_rollback(evidence: Evidence) -> str:
+    """Return the reason for a rollback after failed requests, which an outage may have caused instead."""
+    if not evidence.has_old_served:
+        return compare_failures(evidence)
+
+    remedy = "if the old version now fails in the same way, deploy again"
     return Reason(Problem(compare_failures(evidence), remedy))
 
 
@@ -45,7 +50,8 @@ def explain_refusals(evidence: Evidence) -> Reason:
 
 def _name_endpoints(evidence: Evidence) -> str:
     """Return a clause with the new version's most frequent failures, or "" if none is known."""
-    endpoints = evidence.history.new_endpoints
+    known = evidence.history.endpoints.items()
+    endpoints = Counter({endpoint: each.new for endpoint, each in known if endpoint and each.new})
     names = [
         make_printable(f"{method} {path} got {status}")
         for (method, path, status), _ in endpoints.most_common(_MAX_NAMED_ENDPOINTS)

@@ -17,14 +17,18 @@ from loadbalancer.platform.deploy.rollout import (
     RolloutConditions,
     RolloutStateMachine,
 )
-from loadbalancer.platform.deploy.verdict.evidence import FailureHistory
+from loadbalancer.platform.deploy.verdict.evidence import EndpointFailures, FailureHistory
 from loadbalancer.platform.state.deployment import DeploymentStage, RollbackCause
 from tests.support.error_assertions import assert_mentions
 from tests.support.fleet.deployment_records import make_deployment, roll_back_manually
 
 OLD, NEW = 1, 2
 NO_REQUESTS = RequestOutcomes()
-REPEATED = RolloutConditions(history=FailureHistory(bursts=3))
+
+
+def fail_repeatedly(old: RequestOutcomes, new: RequestOutcomes) -> RolloutConditions:
+    endpoint = EndpointFailures(new.failures, bursts=3, old=old.failures)
+    return RolloutConditions(history=FailureHistory({None: endpoint}, old))
 
 
 def make_replicas(*versions: int) -> list[ObservedReplica]:
@@ -198,7 +202,7 @@ def test_rolls_back_on_significantly_higher_error_rate(
     old: RequestOutcomes, new: RequestOutcomes, expected: DeploymentStage
 ) -> None:
     machine = start_rollout()
-    machine.step(make_replicas(NEW, OLD), old, new, 0.0, REPEATED)
+    machine.step(make_replicas(NEW, OLD), old, new, 0.0, fail_repeatedly(old, new))
     assert machine.stage is expected
     if expected is DeploymentStage.ROLLING_BACK:
         assert str(new) in str(machine.reason)
@@ -206,8 +210,9 @@ def test_rolls_back_on_significantly_higher_error_rate(
 
 def test_keeps_new_version_when_old_cannot_start() -> None:
     machine = start_rollout()
+    repeated = fail_repeatedly(NO_REQUESTS, RequestOutcomes(14, 6))
     dead = [ObservedReplica(name, OLD, is_up=False, down_count=7) for name in ("s2", "s3")]
-    machine.step([ObservedReplica("s1", NEW), *dead], NO_REQUESTS, RequestOutcomes(14, 6), 0.0, REPEATED)
+    machine.step([ObservedReplica("s1", NEW), *dead], NO_REQUESTS, RequestOutcomes(14, 6), 0.0, repeated)
     machine.record_ejection("s1", NEW, NO_REQUESTS, RequestOutcomes(14, 11), "ejected for 5 s")
     assert stage(machine) is DeploymentStage.BAKING
     machine.step(
@@ -215,7 +220,7 @@ def test_keeps_new_version_when_old_cannot_start() -> None:
         NO_REQUESTS,
         RequestOutcomes(14, 6),
         1.0,
-        REPEATED,
+        repeated,
     )
     assert machine.stage is DeploymentStage.ROLLING_BACK, "the old one serves again"
 

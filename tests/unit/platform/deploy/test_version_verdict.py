@@ -1,6 +1,5 @@
 """The verdict on a new version, and how a rollout follows it."""
 
-from collections import Counter
 from dataclasses import replace
 
 import pytest
@@ -8,19 +7,50 @@ import pytest
 from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.platform.deploy.rollout import ObservedReplica, RolloutConditions, RolloutStateMachine
 from loadbalancer.platform.deploy.verdict.decision import Promote, RollBack, Wait, judge_version
-from loadbalancer.platform.deploy.verdict.evidence import Checkpoint, Evidence, FailedEndpoint, FailureHistory
+from loadbalancer.platform.deploy.verdict.evidence import (
+    Checkpoint,
+    EndpointFailures,
+    Evidence,
+    FailedEndpoint,
+    FailureHistory,
+)
 from loadbalancer.platform.state.deployment import DeploymentStage
 from tests.support.fleet.deployment_records import make_deployment
 
 CLEAN = RequestOutcomes(1000, 0)
 
 
-def make_evidence(failures, bursts, *, old=CLEAN, successes=200, quiet=1, path="/order", **history):
-    endpoints = Counter({FailedEndpoint("POST", path, 500): failures})
-    history = FailureHistory(
-        bursts=bursts, quiet_seconds=quiet, old_lifetime=old, new_endpoints=endpoints, **history
+NOW = 1000
+UNVISITED = RequestOutcomes()
+
+
+def fail(count, bursts, *, quiet=1, old_ages=(), **counts):
+    """Return an endpoint's failures. The old version's came `old_ages` seconds before its last request."""
+    counts.setdefault("old", len(old_ages))
+    last_at = NOW - quiet
+    old_times = [-age for age in old_ages]
+    return EndpointFailures(
+        count, bursts=bursts, first_at=last_at - 10, last_at=last_at, old_times=old_times, **counts
     )
-    return Evidence(old, RequestOutcomes(successes, failures), history, bake=10)
+
+
+def combine(endpoints, *, old=CLEAN, lifetime=None, successes=200, path="/order"):
+    named = {FailedEndpoint("POST", f"{path}{number}", 500): each for number, each in enumerate(endpoints)}
+    new = RequestOutcomes(successes, sum(each.new for each in endpoints))
+    return Evidence(old, new, FailureHistory(named, lifetime or old), bake=10)
+
+
+def make_evidence(failures, bursts, **options):
+    return combine([fail(failures, bursts)], **options)
+
+
+def judge(evidence, waited, is_final):
+    return judge_version(evidence, Checkpoint(is_final, NOW - waited), NOW)
+
+
+FEW_ERRORS = RequestOutcomes(1000, 20)
+LONG_LIFE = RequestOutcomes(10**5, 20)
+LAST_SECONDS = range(20)
 
 
 @pytest.mark.parametrize("is_final", [False, True])
@@ -29,39 +59,94 @@ def make_evidence(failures, bursts, *, old=CLEAN, successes=200, quiet=1, path="
     [
         pytest.param(make_evidence(0, 0), 0, Promote, id="clean"),
         pytest.param(make_evidence(1, 1), 0, Wait, id="one failure"),
-        pytest.param(make_evidence(1, 1, quiet=40), 30, Promote, id="recovered"),
+        pytest.param(combine([fail(1, 1, quiet=40)]), 30, Promote, id="recovered"),
+        pytest.param(combine([fail(2, 2, quiet=40)]), 30, Wait, id="two bursts take longer to recover"),
+        pytest.param(
+            combine([fail(1, 1, quiet=40), fail(4, 4, old=20)], old=FEW_ERRORS),
+            30,
+            Promote,
+            id="recovered beside an old fault",
+        ),
         pytest.param(make_evidence(2, 2), 60, Promote, id="time is up"),
         pytest.param(make_evidence(10, 1, successes=20), 0, Wait, id="small burst"),
         pytest.param(make_evidence(30, 1), 0, RollBack, id="large burst"),
-        pytest.param(make_evidence(30, 0, warm_up_failures=30), 0, Wait, id="many cold instances"),
+        pytest.param(combine([fail(30, 0, warm_ups=30)]), 0, Wait, id="many cold instances"),
         pytest.param(make_evidence(3, 3), 0, RollBack, id="repeated"),
         pytest.param(
             make_evidence(3, 3, old=RequestOutcomes(10**6), successes=10**5), 0, RollBack, id="diluted"
         ),
-        pytest.param(make_evidence(5, 5, old=RequestOutcomes(1000, 20)), 0, Promote, id="as before"),
-        pytest.param(make_evidence(5, 5, old_recent_rate=0.5), 0, Promote, id="recent outage"),
-        pytest.param(make_evidence(5, 5, old=RequestOutcomes()), 59, Wait, id="unvisited"),
-        pytest.param(make_evidence(5, 5, old=RequestOutcomes()), 60, RollBack, id="unvisited at the limit"),
+        pytest.param(combine([fail(1, 1)] * 6), 60, Promote, id="slow scanner"),
+        pytest.param(combine([fail(1, 1)] * 20), 0, RollBack, id="another path each time"),
+        pytest.param(combine([fail(1, 1)] * 20, successes=1000), 60, RollBack, id="the same, diluted"),
+        pytest.param(
+            combine([fail(1, 1)] * 20, old=FEW_ERRORS, successes=1000), 60, Promote, id="bots as before"
+        ),
+        pytest.param(combine([fail(5, 5, old=20)], old=FEW_ERRORS), 0, Promote, id="as before"),
+        pytest.param(
+            combine([fail(5, 5), fail(0, 0, old=20)], old=FEW_ERRORS), 0, RollBack, id="old errors elsewhere"
+        ),
+        pytest.param(
+            combine([fail(30, 5, old_ages=LAST_SECONDS)], old=LONG_LIFE), 0, Wait, id="recent outage"
+        ),
+        pytest.param(
+            combine([fail(99, 5, old_ages=LAST_SECONDS)], old=LONG_LIFE),
+            0,
+            RollBack,
+            id="worse than the outage",
+        ),
+        pytest.param(
+            combine([fail(30, 5), fail(0, 0, old_ages=LAST_SECONDS)], old=LONG_LIFE),
+            0,
+            RollBack,
+            id="outage elsewhere",
+        ),
+        pytest.param(
+            combine([fail(30, 5, old_ages=range(600, 620))], old=LONG_LIFE), 0, RollBack, id="past outage"
+        ),
+        pytest.param(
+            combine([fail(5, 5, old_ages=(1, 2))], old=LONG_LIFE), 0, RollBack, id="two old failures"
+        ),
+        pytest.param(
+            combine([fail(5, 5, old=20, old_concurrent=20)], old=FEW_ERRORS, lifetime=LONG_LIFE),
+            0,
+            Promote,
+            id="both fail now",
+        ),
+        pytest.param(
+            combine([fail(30, 5, old=5000)], lifetime=RequestOutcomes(5000, 5000)),
+            0,
+            RollBack,
+            id="old version has recovered",
+        ),
+        pytest.param(make_evidence(5, 5, old=UNVISITED), 59, Wait, id="unvisited"),
+        pytest.param(make_evidence(5, 5, old=UNVISITED), 60, RollBack, id="unvisited at the limit"),
+        pytest.param(
+            make_evidence(5, 5, old=UNVISITED, successes=1000), 60, Promote, id="unvisited, rare errors"
+        ),
+        pytest.param(
+            combine([fail(5, 5, quiet=40)], old=UNVISITED), 60, Promote, id="unvisited, quiet again"
+        ),
         pytest.param(replace(make_evidence(5, 5), bake=0), 0, Promote, id="no bake time"),
         pytest.param(replace(make_evidence(5, 5), has_old_served=False), 0, Promote, id="first version"),
         pytest.param(replace(make_evidence(50, 5), is_old_down=True), 0, Promote, id="old version is down"),
     ],
 )
 def test_verdict_at_a_checkpoint(evidence, waited, expected, is_final):
-    assert isinstance(judge_version(evidence, Checkpoint(is_final, 100), 100 + waited), expected)
+    assert isinstance(judge(evidence, waited, is_final), expected)
 
 
-def test_doubt_outlasts_a_dip_of_the_error_rate():
-    evidence = make_evidence(4, 2, old=RequestOutcomes(1000, 11))
-    assert judge_version(evidence, Checkpoint(True, 0)) == Promote()
-    assert isinstance(judge_version(replace(evidence, was_in_doubt=True), Checkpoint(True, 0)), Wait)
+@pytest.mark.parametrize(("is_final", "expected"), [(False, Promote), (True, Wait)])
+def test_quiet_canary_must_also_be_quiet_with_all_the_traffic(is_final, expected):
+    assert isinstance(judge(combine([fail(1, 1, quiet=40)]), 10, is_final), expected)
 
 
-@pytest.mark.parametrize(("old_path", "expected"), [("/order", Promote), ("/scanned", RollBack)])
-def test_recent_failures_excuse_a_high_rate_only_at_the_same_endpoint(old_path, expected):
-    old_endpoints = Counter({FailedEndpoint("POST", old_path, 500): 2})
-    evidence = make_evidence(5, 4, successes=16, old_recent_rate=0.5, old_endpoints=old_endpoints)
-    assert isinstance(judge_version(evidence, Checkpoint(True, 0)), expected)
+def test_outage_that_explains_the_failures_leaves_a_warning():
+    assert judge(combine([fail(30, 5, old_ages=LAST_SECONDS)], old=LONG_LIFE), 60, is_final=True).warning
+
+
+@pytest.mark.wording
+def test_rollback_says_what_to_do_after_an_outage():
+    assert "deploy again" in judge_version(make_evidence(3, 3)).reason
 
 
 def test_path_cannot_control_a_terminal():
