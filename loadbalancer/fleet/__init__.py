@@ -11,6 +11,7 @@ The modules, in reading order:
 
 - `core`: the class `Fleet`, whose commands and queries other packages call. It wires the parts together.
 - `replica_manager`: membership changes (`/add`, `/rm`, scaling) and restarts.
+- `unattended_restarts`: restarts that nobody has ordered, and that therefore wait for work.
 - `model`: the types that the fleet and the backends share.
 - `rules`: the decisions about health, names and scaling. `rules.health` shows how a replica is judged.
 - `state`: the desired state and its persistence.

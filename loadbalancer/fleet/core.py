@@ -32,6 +32,7 @@ from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica_health import explain_avoidance
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
+from loadbalancer.fleet.model.unattended_restart import UnattendedRestart
 from loadbalancer.fleet.model.version_source import VersionSource
 from loadbalancer.fleet.pause import PauseController, PauseObserver
 from loadbalancer.fleet.reconcile.reconciler import Reconciler
@@ -42,6 +43,7 @@ from loadbalancer.fleet.resource_usage import ResourceSampler
 from loadbalancer.fleet.ring_history import RingHistory
 from loadbalancer.fleet.state.replicas import DesiredT
 from loadbalancer.fleet.state.store import StateStore
+from loadbalancer.fleet.unattended_restarts import restart_unattended, resume_unattended_restarts
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.telemetry.metrics import FleetGauges
 from loadbalancer.util.clock_and_random import WallClock, new_rng, wall_time
@@ -193,6 +195,14 @@ class Fleet(Generic[DesiredT]):
         """
         await self._run_change(f"restart {hostname}", lambda: self._replica_manager.restart(hostname))
 
+    async def restart_unattended(self, instance: Instance, terms: UnattendedRestart) -> None:
+        """Like `restart`, but give the serving `instance` time to finish its work."""
+        restart = self._replica_manager.restart
+        await self._run_change(
+            f"restart {instance.identity.hostname}",
+            lambda: restart_unattended(self.replica_set, self.store, instance, terms, restart),
+        )
+
     async def scale(self, process: str, n: int) -> None:
         """Set the replica count of a process type, and wait until the new replicas are up and the surplus
         ones have stopped. Errors are raised as in `add` and `remove`, but workers that fail to start are kept
@@ -309,6 +319,7 @@ class Fleet(Generic[DesiredT]):
         """
         for instance in found:
             instance.mark_adopted()
+        resume_unattended_restarts(desired, found)
 
         async with self.replica_set.lock.write():
             self.pauses.apply_state(desired)  # Must precede any replica entering the rotation.

@@ -256,7 +256,9 @@ def _describe(event: Mapping[str, Any]) -> str:
 
     # With `stop-first`, the event is `draining`, and its reason is already worded as a restart.
     if event.get("reason_code") == "max_memory_restart":
-        verb = " was restarted because" if kind == "replaced" else ""
+        verb = {"replaced": " was restarted because", "killed": " was killed in a memory restart:"}.get(
+            kind, ""
+        )
         return f"{event['replica']}{verb} {reason}"
 
     if kind == "deployment" and (outcome := _DEPLOYMENT_OUTCOMES.get(event["state"])):

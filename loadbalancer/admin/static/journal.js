@@ -17,6 +17,7 @@ const EVENT_MESSAGES = {
   readmitted: "is back in rotation",
   down: "is down",
   hung: "hung, and its temporary replacement took over",
+  killed: "was killed in a memory restart",
   draining: "is draining",
   gone: "was removed",
 };
@@ -69,7 +70,7 @@ function writeEvent(event) {
     const [summary, ...output] = formatReason(event.reason).split("\n");
     write(event.time, event.replica, [`printed this before it went down (${summary}):`, ...output].join("\n"), null, "");
   } else {
-    const kind = { down: "bad", ejected: "bad", missed: "warn", up: "good", readmitted: "good" }[event.event] ?? "";
+    const kind = { down: "bad", ejected: "bad", killed: "bad", missed: "warn", up: "good", readmitted: "good" }[event.event] ?? "";
     write(event.time, event.replica, EVENT_MESSAGES[event.event] ?? event.event, event.reason, kind);
   }
 }

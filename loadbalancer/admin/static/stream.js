@@ -15,7 +15,7 @@ const HIDDEN_TIMEOUT_MS = 60000;
 
 const EVENT_NAMES = [
   "adopted", "starting", "up", "replaced", "missed", "ejected", "readmitted", "down", "explained", "load", "draining",
-  "gone", "deployment", "paused", "resumed", "scaling", "hung", "certificate", "cron",
+  "gone", "deployment", "paused", "resumed", "scaling", "hung", "killed", "certificate", "cron",
 ];
 
 /**

@@ -22,6 +22,7 @@ The modules, in reading order:
 - `freeze_gate`: keeps starts and stops apart from freezes.
 - `version_gate`: the interface that keeps versions with different request settings apart.
 - `update_order`: whether a replica's new instance may run next to its old one.
+- `unattended_restart`: the time that an instance gets to finish its work, if nobody has ordered its restart.
 - `process_plan`: which process types run, and which workers to add and remove.
 - `output_tail`: reads the last output of a running instance.
 - `heartbeat_log`: a replica's latest heartbeat results, for the dashboard.

@@ -13,7 +13,7 @@ class FreezeGate:
     """
 
     def __init__(self) -> None:
-        self._changes = 0
+        self._changes: set[object] = set()
         self._is_open = asyncio.Event()
         self._is_open.set()
 
@@ -23,16 +23,23 @@ class FreezeGate:
         return self._is_open.is_set() and not self._changes
 
     @asynccontextmanager
-    async def admit_change(self) -> AsyncIterator[None]:
-        """Wait for the end of a freeze, and admit no other while the block starts or stops an instance."""
+    async def admit_change(self, seconds: float | None = None) -> AsyncIterator[None]:
+        """Wait for the end of a freeze, and admit no other while the block starts or stops an instance.
+
+        Args:
+            seconds: The time after which a freeze may begin although the block has not ended.
+        """
         while not self._is_open.is_set():
             await self._is_open.wait()
 
-        self._changes += 1
+        change = object()
+        self._changes.add(change)
+        if seconds is not None:
+            asyncio.get_running_loop().call_later(seconds, self._changes.discard, change)
         try:
             yield
         finally:
-            self._changes -= 1
+            self._changes.discard(change)
 
     @contextmanager
     def close(self) -> Iterator[None]:

@@ -27,6 +27,7 @@ class FleetOptions:
         start_first: The process types for which the user has chosen `start-first`. A version cannot tell that
             choice from the default, because earlier releases did not store it.
         fail_open: Whether replicas get requests while all their heartbeats return an error status.
+        persistent_paths: The entries of `persist`, which all process replicas share.
     """
 
     make_snapshot: Callable[[Sequence[Upstream]], Snapshot]
@@ -39,6 +40,7 @@ class FleetOptions:
     copies_state: bool = False
     start_first: frozenset[str] = frozenset()
     fail_open: bool = False
+    persistent_paths: tuple[str, ...] = ()
 
     @property
     def size(self) -> int:

@@ -5,5 +5,6 @@ The modules, in reading order:
 - `planner`: computes the next actions. No I/O.
 - `reconciler`: the loop that executes the actions.
 - `instance_runner`: one task per instance that starts, monitors and stops it.
+- `unattended_stop`: the steps by which that task waits for work in an unattended restart.
 - `external_servers`: resolves the names of servers that run elsewhere.
 """

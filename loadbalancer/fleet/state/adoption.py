@@ -32,7 +32,9 @@ def find_surviving_instance(
     instance whose address is in `serving` is preferred.
     """
     candidates = [
-        instance for instance in found if instance.identity == identity and not instance.exited.done()
+        instance
+        for instance in found
+        if instance.identity == identity and not instance.exited.done() and not instance.unattended_restart
     ]
     return next(
         (instance for instance in candidates if instance.address in serving),

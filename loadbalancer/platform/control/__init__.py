@@ -14,6 +14,8 @@ The modules, in reading order:
 - `data_checks`: looks at a service's folders for the facts that `data_notes` needs.
 - `deployed_default`: keeps an application that has replaced the sample in the service `default`.
 - `container_checks`: looks into the containers that a command would remove.
+- `replica_notes`: warns about two writers and about interrupted work, before a command replaces replicas.
+- `memory_waits`: finds the work for which a memory restart waits.
 - `memory_restarts`: restarts the replicas that exceed `max-memory-restart`.
 - `htpasswd_reload`: reloads the htpasswd files of applied services.
 - `process_context`: the state that a load balancer has both as leader and as standby.

@@ -13,6 +13,7 @@ from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.adapters import adapt_seeder
 from loadbalancer.fleet.model.backend import FullBackend
+from loadbalancer.platform.control.replica_notes import check_interrupted_work, check_switch_writers
 from loadbalancer.platform.deploy.detached_data import add_implied_volumes
 from loadbalancer.platform.deploy.version_folder import make_data_rules
 from loadbalancer.platform.plan import folder_notes, renaming, volume_notes
@@ -158,7 +159,7 @@ async def check_rollback_mounts(service: Service, planned: DesiredFleet) -> None
 
 
 async def check_switch(service: Service, current: ServiceVersion, target: ServiceVersion) -> list[PlanNote]:
-    """Return the notes for a `deploy` or a `rollback` about data that stays on the server."""
+    """Return the notes for a `deploy` or a `rollback` about the data and the work of the replicas."""
     running, new = current.spec, target.spec
     is_rollback = target.number in service.desired.served
 
@@ -180,6 +181,10 @@ async def check_switch(service: Service, current: ServiceVersion, target: Servic
 
     if running.files:
         notes += await _check_folders(service, running, new, is_rollback=is_rollback)
+
+    if not current.shares_replicas_with(target):
+        notes += check_switch_writers(service, running, new)
+        notes += check_interrupted_work("", service)
     return notes
 
 

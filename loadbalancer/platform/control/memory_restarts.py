@@ -1,5 +1,5 @@
 """Carries out `max-memory-restart`: samples a service's replicas, and restarts those that have grown too
-large. `fleet.rules.memory_limit` chooses the replica.
+large. `fleet.rules.memory_limit` chooses the replica, and `memory_waits` finds its unfinished work.
 """
 
 import asyncio
@@ -12,13 +12,16 @@ from typing import NamedTuple
 import structlog
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.api.problems import Remedies
+from loadbalancer.api.problems import Problem, Remedies
 from loadbalancer.config.values.validators import format_memory, parse_size
 from loadbalancer.errors import BackendError, LoadBalancerError
-from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance, InstancePhase
+from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.rules.memory_limit import MemoryHistory, ReplicaMemory, choose_restart
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from loadbalancer.platform.control import memory_waits
 from loadbalancer.platform.control.container_checks import find_data_loss
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.service_config import StoredConfig
@@ -40,11 +43,17 @@ _RETRY_SECONDS = (30.0, 600.0)
 _FREQUENT_RESTARTS_SECONDS = 120.0
 """How long `status` warns after the restart of an instance that passed the limit during its warm-up."""
 
+_KILL_WARNING_SECONDS = 600.0
+"""How long `status` warns after a restart has killed an instance."""
+
+_BRIEF_STOP_SECONDS = 3.0
+"""A worker that exits within this time has had no job worth a line in `status`."""
+
 log = structlog.get_logger(__name__)
 
 
 class _Warning(NamedTuple):
-    """Why the option does not protect a replica."""
+    """Why the option does not protect a replica, or what its restart waits for or has cost."""
 
     code: LogCode
     title: str
@@ -59,6 +68,8 @@ class _InstanceRecord:
     history: MemoryHistory | None = None
     missed_samples: int = 0
     warning: _Warning | None = None
+    due: ReplicaMemory | None = None
+    """The sample that has decided on a restart, while that waits for a moment without a long request."""
     retry_at: float = 0.0
     delays: Iterator[float] = field(default_factory=lambda: backoff_delays(*_RETRY_SECONDS))
 
@@ -74,8 +85,10 @@ class MemoryRestarter:
 
         self._records: dict[Instance, _InstanceRecord] = {}
         self._sampled_at = -math.inf
-        self._restarted: Instance | None = None
-        """The instance that was restarted last, until its successor has been sampled."""
+        self._restarted: dict[ReplicaIdentity, Instance] = {}
+        """The instances that were restarted, each until its successor has been sampled."""
+        self._kills: dict[str, tuple[float, _Warning]] = {}
+        """The time of the last kill in each process type, and the warning about it."""
         self._frequent_until: dict[str, float] = {}
         """The time until which the restarts of each process type are reported as frequent."""
         self._config: StoredConfig | None = None
@@ -86,9 +99,10 @@ class MemoryRestarter:
         # A restart has its own task, so that sampling continues while a worker finishes a long job.
         self._loop = SupervisedTask(self._run, "memory sampling")
         self._tasks = BackgroundTasks(LoadBalancerError)
-        self._restart_task: asyncio.Task[None] | None = None
+        self._restart_tasks: dict[Instance, asyncio.Task[None]] = {}
 
     def start(self) -> None:
+        self._replica_set.observers.append(self)
         self._loop.start()
 
     async def close(self) -> None:
@@ -103,6 +117,14 @@ class MemoryRestarter:
             yield
         finally:
             self._postponements -= 1
+
+    def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
+        """Remember a kill for `status`. Implements `ReplicaObserver`."""
+        if event == "killed":
+            title = f"{replica.hostname} was killed in a memory restart"
+            problem = Problem(Reason.from_source(reason or "").summary)
+            warning = _Warning(LogCode.REPLICA_KILLED, title, problem.summary, Remedies(*problem.remedies))
+            self._kills[replica.identity.process] = self._clock(), warning
 
     # Sampling
 
@@ -119,8 +141,7 @@ class MemoryRestarter:
                 await self._sample()
                 self._log_new_warnings()
 
-            if self._restart_task is None or self._restart_task.done():
-                self._start_next_restart()
+            self._start_next_restart()
             await asyncio.sleep(_STEP_SECONDS)
 
     def _reset_after_change(self) -> None:
@@ -172,9 +193,8 @@ class MemoryRestarter:
                 record.warning = None
 
     def _begin_history(self, instance: Instance, size: int, age: float) -> MemoryHistory:
-        restarted = self._restarted
-        if restarted is not None and restarted is not instance and restarted.identity == instance.identity:
-            self._restarted = None
+        if self._restarted.get(instance.identity, instance) is not instance:
+            del self._restarted[instance.identity]
             return MemoryHistory(size, size, is_complete=True, follows_restart=True)
 
         # The age of an adopted instance counts only from its adoption.
@@ -197,35 +217,82 @@ class MemoryRestarter:
         if any(instance not in self._records for instance in self._find_limits()):
             return
 
+        # Restarts run one at a time, except that a worker which is finishing its job delays no other.
+        self._restart_tasks = {old: task for old, task in self._restart_tasks.items() if not task.done()}
+        if not all(map(_is_finishing_job, self._restart_tasks)):
+            return
+
+        waiting = self._list_waiting()
         measured = self._describe_replicas()
-        chosen = choose_restart([*measured.values()], self._list_waiting())
+        for instance in measured:
+            if (due := self._records[instance].due) is None:
+                continue
+
+            is_free = not memory_waits.has_long_request(self._service, instance, self._clock())
+            if is_free and due.hostname not in waiting:
+                self._start_restart(instance, due)
+                return
+            waiting.add(due.hostname)
+
+        chosen = choose_restart([*measured.values()], waiting)
         for instance, memory in measured.items():
-            if memory is chosen:
-                restart = self._restart(instance, memory, self._records[instance])
-                self._restart_task = self._tasks.start(restart, "memory restart")
+            if memory is not chosen:
+                continue
+
+            # The request that has caused the excess may be young. At the next step, it counts as long.
+            replica = self._replica_set.get_member(memory.hostname, or_worker=True)
+            if not replica.is_worker and memory_waits.must_stop_first(self._service, replica, instance):
+                self._records[instance].due = memory
+            else:
+                self._start_restart(instance, memory)
+
+    def _start_restart(self, instance: Instance, memory: ReplicaMemory) -> None:
+        restart = self._restart(instance, memory, self._records[instance])
+        self._restart_tasks[instance] = self._tasks.start(restart, "memory restart")
 
     def _list_waiting(self) -> set[str]:
         """Return the hostnames of the replicas that must not be restarted now."""
         members = self._replica_set.all_members()
         is_open = self._replica_set.phase is FleetPhase.OPEN
         is_copying = self._postponements or self._replica_set.quiesced_by
-        is_replacing = any(replica.successor_version is not None or replica.is_in_gap for replica in members)
+        absent = [
+            replica
+            for replica in members
+            if replica.serving_instance is None and not any(map(_is_finishing_job, replica.instances))
+        ]
+        is_replacing = any(replica.successor_version is not None for replica in members) or any(
+            replica.is_in_gap for replica in absent
+        )
         if not is_open or is_copying or is_replacing or self._service.deployer.is_running:
             return {replica.hostname for replica in members}
 
         # A replica that is down delays only its own process type, because a crash loop may never end.
-        incomplete = {replica.identity.process for replica in members if replica.serving_instance is None}
-        now = self._clock()
-        return {
-            instance.identity.hostname
-            for instance, record in self._records.items()
-            if instance.identity.process in incomplete or now < record.retry_at
+        incomplete = {replica.identity.process for replica in absent}
+        waiting = {
+            replica.hostname
+            for replica in members
+            if replica.identity.process in incomplete or _has_previous_instance(replica)
         }
+
+        for instance, record in self._records.items():
+            if self._clock() < record.retry_at or memory_waits.runs_command(self._service, instance):
+                waiting.add(instance.identity.hostname)
+        return waiting
 
     async def _restart(self, instance: Instance, memory: ReplicaMemory, record: _InstanceRecord) -> None:
         hostname = memory.hostname
         replica = self._replica_set.get_member(hostname, or_worker=True)
         excess = _describe_excess(memory.history.size, memory.limit)
+
+        if replica.is_worker and instance.node and not memory_waits.has_stop_timeout(self._service, instance):
+            warning = _Warning(
+                LogCode.MEMORY_RESTART_REFUSED,
+                f"a restart of {hostname} could interrupt a job",
+                f"{hostname} uses {excess}, but is not restarted: a Swarm cannot extend its stop timeout",
+                f"set stop-timeout in the table of the process type {memory.process}, above its longest job",
+            )
+            self._retry_later(record, warning)
+            return
 
         if loss := await find_data_loss(self._service, instance):
             warning = _Warning(
@@ -241,10 +308,14 @@ class MemoryRestarter:
         if not replica.is_served_by(instance) or hostname in self._list_waiting():
             return
 
-        self._restarted = instance
+        terms = memory_waits.choose_terms(self._service, replica, instance)
+        if terms.stops_first and memory_waits.has_long_request(self._service, instance, self._clock()):
+            return
+
+        self._restarted[instance.identity] = instance
         try:
             with instance.moving(Reason(f"it used {excess}", ReasonCode.MAX_MEMORY_RESTART)):
-                await self._service.fleet.restart(hostname)
+                await self._service.fleet.restart_unattended(instance, terms)
         except BackendError as error:
             warning = _Warning(
                 LogCode.MEMORY_RESTART_FAILED,
@@ -260,24 +331,39 @@ class MemoryRestarter:
             self._frequent_until[memory.process] = self._clock() + _FREQUENT_RESTARTS_SECONDS
 
     def _retry_later(self, record: _InstanceRecord, warning: _Warning) -> None:
-        record.warning = warning
+        record.warning, record.due = warning, None
         record.retry_at = self._clock() + next(record.delays)
 
     # Warnings
 
     def find_warnings(self) -> dict[tuple[str, LogCode], _Warning]:
-        """Return why the option does not protect some replicas, once for each process type and cause."""
+        """Return what `status` says about the option, once for each process type and cause."""
+        warnings = {
+            (process, warning.code): warning
+            for process, (at, warning) in self._kills.items()
+            if self._clock() - at < _KILL_WARNING_SECONDS
+        }
+
         # A deployment brings its own limit, which need not suit the instances that it replaces.
         if not self._is_enabled() or self._service.deployer.is_running:
-            return {}
+            return warnings
 
         measured = self._describe_replicas()
+        for replica in self._replica_set.all_members():
+            if wait := self._describe_wait(replica, measured):
+                title = f"the memory restart of {replica.hostname} is waiting"
+                warning = _Warning(
+                    LogCode.MEMORY_RESTART_WAITING,
+                    title,
+                    wait,
+                    "it continues by itself; act only if this wait does not end",
+                )
+                warnings.setdefault((replica.identity.process, warning.code), warning)
 
-        warnings: dict[tuple[str, LogCode], _Warning] = {}
         for instance, limit in self._find_limits().items():
             record = self._records.get(instance)
-            if record and (warning := _find_warning(instance, limit, record, measured.get(instance))):
-                warnings.setdefault((instance.identity.process, warning.code), warning)
+            if record and (found := _find_warning(instance, limit, record, measured.get(instance))):
+                warnings.setdefault((instance.identity.process, found.code), found)
 
         of_service = f" of {self._service.name}" if self._service.name else ""
         for process, until in self._frequent_until.items():
@@ -290,14 +376,54 @@ class MemoryRestarter:
                 )
         return warnings
 
+    def _describe_wait(self, replica: Replica, measured: dict[Instance, ReplicaMemory]) -> str:
+        """Return what the restart of a replica is waiting for, or "" for nothing or another restart."""
+        service, now = self._service, self._clock()
+
+        for old in replica.instances:
+            if (restart := old.unattended_stop) is None:
+                continue
+            if replica.is_worker and now - (restart.signaled_at or now) >= _BRIEF_STOP_SECONDS:
+                limit = f"{restart.stop_timeout / 60:g} minutes" if restart.stop_timeout else "stop-timeout"
+                return f"its old instance has got the stop signal, and may finish its job within {limit}"
+            if memory_waits.has_long_request(service, old, now):
+                return "its old instance is finishing a long request"
+
+        instance = replica.serving_instance
+        if instance is None or (memory := measured.get(instance)) is None:
+            return ""
+
+        is_due = self._records[instance].due is not None
+        if not is_due and choose_restart([memory]) is None:
+            return ""
+
+        if memory_waits.runs_command(service, instance):
+            return "a command of `exec` is running in it"
+        if is_due and memory_waits.has_long_request(service, instance, now):
+            return "it must stop before its successor starts, and serves until no long request is in flight"
+        if self._postponements:
+            return "a backup is running"
+
+        down = [other.hostname for other in self._replica_set.select(memory.process) if other.is_recovering]
+        return f"{down[0]} is down, and must come up first" if down else ""
+
     def _log_new_warnings(self) -> None:
         warnings = self.find_warnings()
         for key, warning in warnings.items():
-            if key not in self._logged:
+            # The event `killed` has a log line of its own.
+            if key not in self._logged and warning.code is not LogCode.REPLICA_KILLED:
                 self._log.warning(
                     warning.title, code=warning.code, reason=warning.problem, remedy=warning.remedy
                 )
         self._logged = set(warnings)
+
+
+def _is_finishing_job(instance: Instance) -> bool:
+    return instance.identity.is_worker and instance.unattended_stop is not None and not instance.exited.done()
+
+
+def _has_previous_instance(replica: Replica) -> bool:
+    return any(instance.phase is InstancePhase.STOPPING for instance in replica.instances)
 
 
 def _find_warning(

@@ -172,7 +172,7 @@ class Service:
     # Jobs
 
     def find_exec_instance(self, name: str) -> Instance:
-        """Return the instance in which `exec` runs a command. One that serves is preferred.
+        """Return the instance in which `exec` runs a command. One that stays and serves is preferred.
 
         Args:
             name: A hostname or a process type, or "" for the first process type.
@@ -202,7 +202,7 @@ class Service:
             raise ConflictError(
                 Message(f"{name} is not running; `", run, "` needs no replica"), code=ErrorCode.NOT_RUNNING
             )
-        return max(running, key=lambda instance: instance.has_served)
+        return max(running, key=lambda instance: (instance.unattended_restart is None, instance.has_served))
 
     def start_job(self, request: JobRequest, env: Mapping[str, str] | None = None) -> Job:
         """Start a job in the current version. During a deployment, that is the old version until the canaries
@@ -254,6 +254,9 @@ class Service:
             switch_sample_log_to_json()
 
         self.rollouts.apply_state(self.desired)
+        if (run := self.rollouts.run) is not None and not run.state_machine.is_settings_only:
+            self._replica_set.cut_unattended_restarts("a deployment")
+
         has_new_options = self._switch.refresh()
         self.deployer.apply_state(self.desired)
         self.publish_static_files()

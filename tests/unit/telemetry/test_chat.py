@@ -144,6 +144,7 @@ def test_only_the_outcome_of_a_deployment_is_posted():
         {"event": "cron", "name": "nightly", "status": "failed", "reason": "the cause"},
         {"event": "certificate", "name": "shop.test", "state": "failing", "trouble": "the cause"},
         {**DOWN, "event": "replaced", "reason_code": "max_memory_restart", "reason": "the cause"},
+        {**DOWN, "event": "killed", "reason_code": "max_memory_restart", "reason": "the cause"},
     ],
 )
 def test_line_gives_the_reason(event):

@@ -55,8 +55,11 @@ class InstanceTracker:
 
     def track(self, instance: Instance, details: ContainerDetails, address: str) -> None:
         """Record that an instance runs in the container with this inspect data, and watch the container."""
-        instance.mark_started(details["Id"], address, instance.version.spec.port)
-        self._start_times[instance] = details["State"].get("StartedAt", "")
+        started_at = self._start_times[instance] = details["State"].get("StartedAt", "")
+
+        # A Compose worker keeps its container, and the desired state may name an earlier run as stopping.
+        incarnation = f"{details['Id']}-{started_at}" if instance.identity.is_worker else ""
+        instance.mark_started(details["Id"], address, instance.version.spec.port, incarnation)
 
         container = self._docker.containers.container(instance.id)
         health_command = build_health_command(instance.identity, instance.version)

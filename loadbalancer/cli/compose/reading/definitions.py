@@ -28,7 +28,8 @@ from loadbalancer.cli.compose.reading import model as queries
 from loadbalancer.cli.compose.reading.model import Model, ProjectRefusedError, Service
 from loadbalancer.cli.compose.reading.plan import Plan, WebPlan
 from loadbalancer.cli.compose.reading.settings import EXTENSION
-from loadbalancer.config.container_template import COMPOSE_VARIABLE
+from loadbalancer.config.container_template import COMPOSE_STOP_TIMEOUT_SECONDS, COMPOSE_VARIABLE
+from loadbalancer.config.raw_options import RawOptions
 from loadbalancer.net.hostnames import is_loopback
 
 DIGEST_LABEL = "loadbalancer.compose.digest"
@@ -242,6 +243,14 @@ def build_template_model(plan: Plan, web: WebPlan) -> Model:
         template["deploy"] = {**(original.get("deploy") or {}), "replicas": 1}
         # A name resolves without a link, and whether Compose adds one depends on what runs at the moment.
         template["links"] = [*_select_aliasing_links(original.get("links", ()))]
+
+        # Only the template tells the load balancer whether the user has chosen Compose's default timeout.
+        given = (
+            web.settings.options if process is web.web else web.settings.processes.get(process.service, {})
+        )
+        if RawOptions(given).stop_timeout == COMPOSE_STOP_TIMEOUT_SECONDS:
+            template.setdefault("stop_grace_period", f"{COMPOSE_STOP_TIMEOUT_SECONDS}s")
+
         templates[process.service + TEMPLATE_SUFFIX] = template
     return _with_services(plan.model, templates)
 

@@ -10,56 +10,17 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.folders.file_kinds import FileKind
 from loadbalancer.fleet.member_list_announcer import MemberListClient
-from loadbalancer.fleet.model.backend import ResourceReading
 from loadbalancer.fleet.model.container_data import ContainerData, WrittenFile
 from loadbalancer.fleet.rules.exit_reasons import describe_container_exit
-from loadbalancer.fleet.rules.reason_codes import ReasonCode
+from tests.support.control.memory import Memory, get_id, list_problems, list_restarts, shop
 from tests.support.control.process_types import process_table, start, watch_overlap
-from tests.support.control.rig import ServiceBackend, scenario, service_table
-from tests.support.fleet.fakes import advance_time, now
-
-
-class Memory:
-    """Gives each container a size in MiB: its entry in `sizes`, or else `by_age` of its age in seconds."""
-
-    def __init__(self):
-        self.sizes = {}
-        self.by_age = lambda age: 50
-        self.first_read_at = {}
-
-    async def read(self, instances):
-        readings = {}
-        for instance in instances:
-            age = now() - self.first_read_at.setdefault(instance.id, now())
-            if size := self.sizes.get(instance.id, self.by_age(age)):
-                readings[instance] = ResourceReading(now(), int(size) << 20, 0)
-        return readings
-
-    def grow(self, world, hostname, size):
-        self.sizes[get_id(world, hostname)] = size
+from tests.support.control.rig import scenario, service_table
+from tests.support.fleet.fakes import advance_time
 
 
 @pytest.fixture
 def memory(monkeypatch):
-    memory = Memory()
-    monkeypatch.setattr(ServiceBackend, "read_resources", memory.read)
-    return memory
-
-
-def shop(**options):
-    return service_table("shop", **{"max_memory_restart": "100m", **options})
-
-
-def get_id(world, hostname):
-    return world.controllers["shop"].fleet.replica_set.get_member(hostname, or_worker=True).instance.id
-
-
-def list_restarts(world):
-    return [line["replica"] for line in world.log if line.get("reason_code") is ReasonCode.MAX_MEMORY_RESTART]
-
-
-async def list_problems(world):
-    return (await world.call("GET", "/shop/status"))["problems"]
+    return Memory(monkeypatch)
 
 
 async def assert_warned(world, code):

@@ -1,0 +1,61 @@
+"""Finds the work for which a memory restart waits, and the terms on which it then stops an instance."""
+
+from loadbalancer.config.container_template import COMPOSE_STOP_TIMEOUT_SECONDS
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.unattended_restart import UnattendedRestart
+from loadbalancer.fleet.model.update_order import UpdateOrders, list_declared_data
+from loadbalancer.platform.service.core import Service
+
+WORKER_STOP_SECONDS = 900.0
+"""How long a worker may take to finish its job, unless the user has set `stop-timeout`."""
+
+LONG_REQUEST_SECONDS = 1.0
+"""A request that has been in flight for this long may not end within `drain-timeout`."""
+
+
+def choose_terms(service: Service, replica: Replica, instance: Instance) -> UnattendedRestart:
+    """Return how the serving instance of a replica is to stop."""
+    if replica.is_worker:
+        return UnattendedRestart(0.0 if has_stop_timeout(service, instance) else WORKER_STOP_SECONDS)
+    return UnattendedRestart(stops_first=must_stop_first(service, replica, instance))
+
+
+def must_stop_first(service: Service, replica: Replica, instance: Instance) -> bool:
+    """Return whether a memory restart stops the instance before its successor starts."""
+    replica_set = service.fleet.replica_set
+    orders = UpdateOrders(replica_set.all_replicas, replica_set.options.start_first)
+    if instance.is_resumable or orders.stops_first(replica):
+        return True
+
+    # A deployment overlaps the two writers, with a warning. Here, nobody would read one.
+    data = list_declared_data(instance.version.spec, replica_set.options.persistent_paths, [instance])
+    return bool(data) and orders.is_at_risk(replica)
+
+
+def has_stop_timeout(service: Service, instance: Instance) -> bool:
+    """Return whether the user has set `stop-timeout` for a worker, or for its service."""
+    timeout = instance.worker_spec.stop_timeout if instance.worker_spec else None
+    if timeout is None:
+        timeout = service.effective_config.stored.operation.get("stop_timeout")
+
+    # `up` passes Compose's default on as if it had been set. A container has the key only if it has been.
+    template = instance.version.spec.container_template
+    if template is not None and timeout == COMPOSE_STOP_TIMEOUT_SECONDS:
+        return template.build_request().get("StopTimeout") is not None
+    return timeout is not None
+
+
+def runs_command(service: Service, instance: Instance) -> bool:
+    """Return whether a command of `exec` is running in the instance."""
+    return any(job.runs_in is instance for job in service.jobs.list_instances())
+
+
+def has_long_request(service: Service, instance: Instance, now: float) -> bool:
+    """Return whether a long request is in flight. One that has outlasted `response-timeout` is a stream."""
+    if instance.upstream is None:
+        return False
+
+    work, limit = instance.upstream.work, service.fleet.replica_set.options.timing.response
+    own = [sent_at for request, sent_at in work.held.items() if request.is_work]
+    return any(LONG_REQUEST_SECONDS <= now - sent_at < limit for sent_at in (*own, *work.reported.values()))

@@ -1,0 +1,57 @@
+"""Warns about two writers and about interrupted work, before a command replaces a service's replicas."""
+
+from collections.abc import Iterator
+
+from loadbalancer.api.plan import PlanNote, make_data_note, make_note
+from loadbalancer.config.service_spec import WEB, ServiceSpec
+from loadbalancer.config.settings import Settings
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.update_order import describe_two_writers, list_declared_data
+from loadbalancer.platform.service.core import Service
+
+
+def check_planned_writers(name: str, settings: Settings, service: Service | None) -> Iterator[PlanNote]:
+    """Yield the warning about two writers, if it applies once a service, which may be new, has `settings`."""
+    count = settings.replicas
+    if service is not None and service.fleet.size and count == service.fleet.replica_set.options.replicas:
+        count = service.fleet.size  # A count from `scale` stays.
+
+    if count == 1 and settings.update_order is None:
+        yield from _check_writers(
+            name, settings.service_spec(), settings.persist, _list_web_instances(service)
+        )
+
+
+def check_switch_writers(service: Service, running: ServiceSpec, new: ServiceSpec) -> Iterator[PlanNote]:
+    """Yield the warning about two writers, if it applies to a `deploy` or a `rollback`."""
+    options = service.fleet.replica_set.options
+    has_order = WEB in options.start_first or "stop-first" in (running.update_order, new.update_order)
+    if service.fleet.size == 1 and not has_order:
+        yield from _check_writers("", new, options.persistent_paths, _list_web_instances(service))
+
+
+def _list_web_instances(service: Service | None) -> list[Instance]:
+    replicas = service.fleet.replica_set.replicas if service else []
+    return [instance for replica in replicas for instance in replica.instances]
+
+
+def _check_writers(
+    name: str, spec: ServiceSpec, persist: tuple[str, ...], instances: list[Instance]
+) -> Iterator[PlanNote]:
+    if spec.has_web and (paths := list_declared_data(spec, persist, instances)):
+        yield make_data_note(name, "shares_data", describe_two_writers(paths), is_edited=True)
+
+
+def check_interrupted_work(name: str, service: Service) -> Iterator[PlanNote]:
+    """Yield a note for each instance whose wait in a memory restart a deployment would cut short."""
+    for instance in service.fleet.replica_set.list_instances():
+        if (restart := instance.unattended_stop) is None or restart.cut_short.done():
+            continue
+
+        if restart.stop_timeout or (instance.has_pending_requests and not restart.stops_first):
+            option = "stop-timeout" if instance.identity.is_worker else "drain-timeout"
+            message = (
+                f"{instance.identity.hostname} is finishing its work for a memory restart; "
+                f"this deployment cuts that wait to {option}"
+            )
+            yield make_note(name, "notice", message)

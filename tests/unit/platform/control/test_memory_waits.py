@@ -1,0 +1,389 @@
+"""A memory restart destroys no work and no data. The whole control plane runs in virtual time."""
+
+import asyncio
+import math
+import tomllib
+from collections import Counter
+from types import SimpleNamespace
+
+import pytest
+
+from analysis.product_simulation import connections
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.platform.control.memory_waits import WORKER_STOP_SECONDS
+from loadbalancer.platform.jobs.runner import JobRunner
+from tests.support.container_templates import make_inspect_data
+from tests.support.control.memory import Memory, get_id, list_problems, list_restarts, shop
+from tests.support.control.process_types import process_table, running, start, watch_overlap
+from tests.support.control.rig import ServiceBackend, scenario
+from tests.support.fleet.fakes import advance_time, now
+
+
+class Jobs:
+    """Lets containers work on for a while after their first stop signal, and records how they end."""
+
+    def __init__(self, monkeypatch):
+        self.seconds = {}
+        self.signals = Counter()
+        self.finished, self.killed = [], []
+        remove = ServiceBackend.stop
+
+        async def stop(backend, instance, grace):
+            if instance.id in self.seconds and not instance.exited.done():
+                await self._signal(backend.engine, instance, grace)
+            await remove(backend, instance, 0)
+
+        monkeypatch.setattr(ServiceBackend, "stop", stop)
+
+    async def _signal(self, engine, instance, grace):
+        if grace:
+            self.signals[instance.id] += 1
+            if self.seconds[instance.id] < math.inf:
+                asyncio.get_running_loop().call_later(
+                    self.seconds[instance.id], self._finish, engine, instance.id
+                )
+            await asyncio.wait({instance.exited}, timeout=grace)
+
+        if not instance.exited.done() and instance.id not in self.killed:
+            self.killed.append(instance.id)
+            if grace:
+                instance.log_stop_timeout(grace)
+
+    def _finish(self, engine, id):
+        if id in engine.running:
+            self.finished.append(id)
+            engine.terminate(engine.containers[id], "exited with code 0")
+
+
+@pytest.fixture
+def memory(monkeypatch):
+    return Memory(monkeypatch)
+
+
+@pytest.fixture(autouse=True)
+def allow_long_requests(monkeypatch):
+    monkeypatch.setattr(connections, "RESPONSE_TIMEOUT", 60)
+
+
+@pytest.fixture
+def jobs(monkeypatch):
+    return Jobs(monkeypatch)
+
+
+async def begin_large_job(world, memory, jobs, seconds, hostname="shop-worker-1"):
+    """Give a worker a job that exceeds the limit, and wait until its stop signal has been stored."""
+    await advance_time(8)
+    id = get_id(world, hostname)
+    memory.sizes[id], jobs.seconds[id] = 150, seconds
+    for _ in range(30):
+        if not jobs.signals[id]:
+            await advance_time(1)
+    await advance_time(4)
+    assert jobs.signals[id] == 1
+    return id
+
+
+async def assert_waiting(world):
+    (problem,) = await list_problems(world)
+    (warning,) = world.controllers["shop"].memory_restarts.find_warnings().values()
+    assert (warning.code, warning.title) == (LogCode.MEMORY_RESTART_WAITING, problem["title"])
+
+
+async def assert_kill_is_reported(world):
+    (logged,) = world.logged(LogCode.REPLICA_KILLED)
+    (problem,) = await list_problems(world)
+    assert "stop-timeout" in logged["reason"]
+    assert "stop-timeout" in problem["remedy"]
+
+
+def keep_visiting(world, seconds):
+    async def visit():
+        return {await world.request("shop", seconds=0.3) for _ in range(int(seconds / 0.3))}
+
+    return asyncio.ensure_future(visit())
+
+
+# Workers
+
+ORDERS = pytest.mark.parametrize("order", ["start-first", "stop-first"])
+
+
+@ORDERS
+@scenario
+async def test_worker_finishes_its_job_and_is_then_replaced(world, memory, jobs, order):
+    await start(world, shop() + process_table("worker", update_order=order))
+    watch_overlap(world, "worker", peaks := [])
+    old = await begin_large_job(world, memory, jobs, 60)
+    await assert_waiting(world)
+
+    await advance_time(70)
+    assert (jobs.finished, jobs.killed) == ([old], [])
+    assert peaks == [2 if order == "start-first" else 1]
+    assert not await list_problems(world)
+
+
+@scenario
+async def test_worker_that_ignores_its_signal_is_killed_in_the_end(world, memory, jobs):
+    await start(world, shop(replicas=0) + process_table("worker"))
+    old = await begin_large_job(world, memory, jobs, math.inf)
+    await advance_time(WORKER_STOP_SECONDS - 10)
+    assert not jobs.killed
+
+    await advance_time(10)
+    assert jobs.killed == [old]
+    assert any("stop-timeout" in problem["remedy"] for problem in await list_problems(world))
+
+
+@pytest.mark.parametrize(
+    "text", [shop(stop_timeout=5) + process_table("worker"), shop() + process_table("worker", stop_timeout=5)]
+)
+@scenario
+async def test_stop_timeout_applies_even_if_it_is_set_to_its_default(world, memory, jobs, text):
+    await start(world, text)
+    old = await begin_large_job(world, memory, jobs, 60)
+    await advance_time(3)
+    assert jobs.killed == [old]
+    await assert_kill_is_reported(world)
+
+
+@pytest.mark.parametrize(("config", "is_set"), [({}, False), ({"StopTimeout": 10}, True)])
+@scenario
+async def test_implicit_timeout_of_compose_is_not_set(world, memory, jobs, config, is_set):
+    worker = {"container-template": make_inspect_data("shop-celery", 2, **config), "stop-timeout": 10}
+    options = {"container-template": make_inspect_data(), "replicas": 1, "max-memory-restart": "100m"}
+    body = {
+        "file": "compose.yaml",
+        "services": {"shop": {"options": {**options, "process": {"worker": worker}}}},
+    }
+    await world.start("", backend="docker")
+    await world.admin_request("PUT", "/lb/projects/shop", body)
+    await world.settle()
+
+    old = await begin_large_job(world, memory, jobs, 30)
+    await advance_time(30)
+    assert (jobs.killed if is_set else jobs.finished) == [old]
+
+
+@pytest.mark.parametrize(("options", "restarts"), [({}, []), ({"stop_timeout": 60}, ["shop-worker-1"])])
+@scenario
+async def test_worker_on_a_swarm_needs_a_stop_timeout(world, memory, options, restarts):
+    await start(world, shop() + process_table("worker", **options))
+    await advance_time(8)
+    world.controllers["shop"].fleet.replica_set.workers[0].instance.set_node("node-1")
+    memory.grow(world, "shop-worker-1", 150)
+    await advance_time(20)
+    assert list_restarts(world) == restarts
+    assert bool(world.logged(LogCode.MEMORY_RESTART_REFUSED)) == (not restarts)
+
+
+@ORDERS
+@scenario
+async def test_finishing_worker_delays_only_its_own_next_restart(world, memory, jobs, order):
+    await start(world, shop() + process_table("worker", replicas=2, update_order=order))
+    await begin_large_job(world, memory, jobs, 200)
+    await begin_large_job(world, memory, jobs, 200, "shop-worker-2")
+    memory.grow(world, "shop-1", 150)
+
+    # The successors grow steadily, as if they had taken the next large jobs.
+    memory.by_age = lambda age: 50 + age
+    await advance_time(100)
+    assert running(world)["worker", 1] == (4 if order == "start-first" else 2)
+    assert list_restarts(world)[:3] == ["shop-worker-1", "shop-worker-2", "shop-1"]
+    assert list_restarts(world).count("shop-worker-1") == 1
+
+
+@ORDERS
+@scenario
+async def test_deployment_cuts_the_wait_and_says_so(world, memory, jobs, order):
+    worker = process_table("worker", update_order=order)
+    await start(world, shop() + worker)
+    old = await begin_large_job(world, memory, jobs, 600)
+
+    result = await world.apply(shop(image="shop:2", bake=0) + worker)
+    assert any("shop-worker-1" in note["message"] for note in result["plan"]["notes"])
+    await advance_time(40)
+    assert jobs.killed == [old]
+    assert running(world) == {("web", 2): 1, ("worker", 2): 1}
+    assert world.logged(LogCode.MEMORY_RESTART_CUT_SHORT)
+    await assert_kill_is_reported(world)
+
+
+@ORDERS
+@scenario
+async def test_change_that_restarts_nothing_cuts_no_wait(world, memory, jobs, order):
+    worker = process_table("worker", update_order=order)
+    await start(world, shop() + worker)
+    old = await begin_large_job(world, memory, jobs, 60)
+
+    await world.apply(shop(response_timeout=90) + worker)
+    await advance_time(70)
+    assert jobs.finished == [old]
+    assert world.controllers["shop"].fleet.version.number == 2
+
+
+@scenario
+async def test_shutdown_cuts_the_wait_and_says_so(world, memory, jobs):
+    await start(world, shop() + process_table("worker"))
+    old = await begin_large_job(world, memory, jobs, 600)
+    await world.restart("stop")
+    assert jobs.killed == [old]
+    assert world.logged(LogCode.MEMORY_RESTART_CUT_SHORT)
+
+
+@scenario
+async def test_finishing_worker_delays_no_freeze_and_no_copy_for_long(world, memory, jobs):
+    await start(world, shop() + process_table("worker"))
+    old = await begin_large_job(world, memory, jobs, 600)
+    replica_set = world.controllers["shop"].fleet.replica_set
+    assert replica_set.freeze_gate.is_idle
+
+    replica_set.quiesce("backup")
+    await advance_time(10)
+    assert jobs.killed == [old]
+
+
+@ORDERS
+@pytest.mark.parametrize("how", ["takeover", "kill"])
+@scenario
+async def test_next_load_balancer_goes_on_waiting_without_a_second_signal(world, memory, jobs, order, how):
+    await start(world, shop() + process_table("worker", update_order=order))
+    watch_overlap(world, "worker", peaks := [])
+    old = await begin_large_job(world, memory, jobs, 90)
+
+    await world.restart(how)
+    await advance_time(30)
+    await assert_waiting(world)
+
+    await advance_time(80)
+    assert (jobs.finished, jobs.signals[old]) == ([old], 1)
+    assert peaks == [2 if order == "start-first" else 1]
+    assert not await list_problems(world)
+
+
+@scenario
+async def test_next_load_balancer_can_cut_the_wait(world, memory, jobs):
+    await start(world, shop() + process_table("worker"))
+    old = await begin_large_job(world, memory, jobs, 600)
+    await world.restart("takeover")
+    await advance_time(10)
+
+    await world.apply(shop(image="shop:2", bake=0) + process_table("worker"))
+    await advance_time(40)
+    assert jobs.killed == [old]
+    await assert_kill_is_reported(world)
+
+
+# Requests and commands
+
+
+@pytest.mark.parametrize("options", [{}, {"update_order": "stop-first"}, {"volume": "data:/data"}])
+@scenario
+async def test_long_request_finishes_and_no_visitor_is_refused(world, memory, options):
+    await start(world, shop(**options))
+    await advance_time(8)
+    watch_overlap(world, "web", peaks := [])
+    old = get_id(world, "shop-1")
+
+    visitors = keep_visiting(world, 70)
+    memory.sizes[old] = 150
+    request = asyncio.ensure_future(world.request("shop", seconds=50))
+    await advance_time(30)
+    await assert_waiting(world)
+
+    memory.sizes[old] = 50
+    assert await request == "shop"
+    assert await visitors == {"shop"}
+    assert old not in world.engines["shop"].containers
+    assert peaks == [1 if options else 2]
+
+
+@scenario
+async def test_request_that_begins_with_the_sample_is_waited_for(world, memory):
+    await start(world, shop(update_order="stop-first"))
+    await advance_time(8)
+    requests = []
+
+    def begin_request(age):
+        if not requests:
+            requests.append(asyncio.ensure_future(world.request("shop", seconds=40)))
+        return 150
+
+    memory.by_age = begin_request
+    await advance_time(8)
+    assert await requests[0] == "shop"
+
+
+@scenario
+async def test_shutdown_does_not_wait_for_a_long_request(world, memory):
+    await start(world, shop())
+    await advance_time(8)
+    memory.grow(world, "shop-1", 150)
+    request = asyncio.ensure_future(world.request("shop", seconds=55))
+    await advance_time(25)
+
+    began_at = now()
+    await world.restart("stop")
+    assert now() - began_at < 15
+    assert world.logged(LogCode.MEMORY_RESTART_CUT_SHORT)
+    request.cancel()
+
+
+@pytest.mark.parametrize(
+    "options", [{"volume": "data:/data", "update_order": "start-first"}, {"volume": "data:/data:ro"}]
+)
+@scenario
+async def test_single_replica_starts_first_if_it_may_have_two_writers(world, memory, options):
+    await start(world, shop(**options))
+    watch_overlap(world, "web", peaks := [])
+    await advance_time(8)
+    memory.grow(world, "shop-1", 150)
+    await advance_time(20)
+    assert peaks == [2]
+
+
+@scenario
+async def test_command_of_exec_postpones_the_restart_of_its_replica(world, memory, monkeypatch):
+    await start(world, shop(replicas=2))
+    await advance_time(8)
+    commands = [SimpleNamespace(runs_in=world.controllers["shop"].fleet.replica_set.replicas[0].instance)]
+    monkeypatch.setattr(JobRunner, "list_instances", lambda _: commands)
+    memory.grow(world, "shop-1", 150)
+    memory.grow(world, "shop-2", 130)
+    await advance_time(40)
+    assert list_restarts(world) == ["shop-2"]
+    await assert_waiting(world)
+
+    commands.clear()
+    await advance_time(10)
+    assert list_restarts(world) == ["shop-2", "shop-1"]
+
+
+# The warning about two writers
+
+
+@pytest.mark.parametrize(
+    ("options", "warns"),
+    [
+        ({}, True),
+        ({"replicas": 2}, False),
+        ({"update_order": "stop-first"}, False),
+        ({"update_order": "start-first"}, False),
+        ({"volume": "data:/data:ro"}, False),
+    ],
+)
+@scenario
+async def test_up_and_rollback_warn_about_two_writers(world, options, warns):
+    def count(notes):
+        return sum(note["code"] == "shares_data" and "/data" in note["message"] for note in notes)
+
+    await world.start("")
+    for image in ("shop:1", "shop:2"):
+        table = tomllib.loads(shop(**{"image": image, "volume": "data:/data", **options}))["service"]["shop"]
+        body = {"services": {"shop": {"options": table}}, "names": ["shop"]}
+        _, planned = await world.admin_request("PUT", "/lb/projects/shop?check=true", body)
+        assert count(planned["plan"]["notes"]) == warns
+        await world.admin_request("PUT", "/lb/projects/shop", body)
+        await world.settle()
+
+    planned = await world.call("POST", "/shop/rollback", {"scope": "project", "check": True})
+    assert count(planned["notes"]) == warns
