@@ -38,13 +38,22 @@ async def traffic(page, lb):
     yield
 
     # A reset would start new replicas after every test.
-    assert lb.call("POST", "/lb/playground", {"sending": False, "policy": None, "ring": None}).status == 200
+    assert (
+        lb.call(
+            "POST", "/lb/playground", {"sending": False, "policy": None, "ring": None, "bounded": None}
+        ).status
+        == 200
+    )
     for hostname in lb.members():
         assert lb.call("POST", "/lb/playground/faults", {"hostname": hostname, "fault": "none"}).status == 200
 
 
 def fault_button(page, hostname, fault):
     return page.locator(f"[data-lane={hostname}] [data-fault={fault}]")
+
+
+def stretch(page, time):
+    return page.locator(f"#user-stretch [data-time={time}]")
 
 
 async def expect_step(page, kind):
@@ -82,6 +91,15 @@ async def test_crash_add_and_remove_lose_no_request(page, lb):
     )
     await expect_users_at_their_owners(page, lb)
 
+    # The magnifier follows one of them, past the crossed-out virtual servers of the crashed replica.
+    followed = await page.locator("#user-ring [aria-pressed=true]").get_attribute("data-key")
+    assert followed in users
+    _, successor, _ = lb.call("GET", f"/lb/ring?key={followed}").json["message"]["key"]["order"]
+    await expect(stretch(page, "earlier").locator("p")).to_have_text(in_order(followed, successor))
+    assert set(await stretch(page, "earlier").locator(".out text").all_text_contents()) == {"2"}
+    await expect(stretch(page, "now")).to_have_attribute("data-owner", "2")
+    await expect(stretch(page, "now").locator(".out")).to_have_count(0)
+
     for action in ("add", "remove"):
         await run_action(page, action, n="1", hostnames="blue")
         await expect_success(page)
@@ -93,6 +111,38 @@ async def test_crash_add_and_remove_lose_no_request(page, lb):
     await expect(page.locator("#playground-waiting")).to_have_text("0")
     await expect(page.locator("#playground-failed")).to_have_text("0")
     await expect_totals_of_metrics(page, lb)
+
+
+async def test_click_or_key_chooses_the_magnified_user(page):
+    await page.locator("[data-user=kim]").click()
+    await expect(stretch(page, "now")).to_contain_text("kim")
+
+    pin = page.locator("#user-ring [data-key=leo]")
+    await pin.press("Enter")
+    await expect(stretch(page, "now")).to_contain_text("leo")
+    await expect(stretch(page, "now")).to_have_attribute("data-owner", await pin.get_attribute("data-owner"))
+    await expect(pin).to_be_focused()
+
+    await pin.press("Enter")
+    await expect(pin).to_have_attribute("aria-pressed", "false")
+
+
+async def test_magnifier_says_that_the_load_bound_has_moved_a_request(page, lb):
+    assert lb.call("POST", "/lb/playground", {"bounded": True, "rate": 100}).status == 200
+    await fault_button(page, "Server-3", "slow").click()
+    await expect(page.locator("[data-detour=load_bound]")).to_contain_text("Server-3")
+    assert lb.call("POST", "/lb/playground", {"rate": 20}).status == 200
+
+
+async def test_phone_keeps_the_ring_in_sight_during_a_crash(page):
+    await page.set_viewport_size({"width": 375, "height": 667})
+    await fault_button(page, "Server-3", "crash").click()
+    await expect_step(page, "up")
+
+    for part in ("#user-ring", "#user-stretch", "#story-now"):
+        await expect(page.locator(part)).to_be_in_viewport(ratio=0.99)
+    pictures, story = [await page.locator(part).bounding_box() for part in (".pictures", "#story-now")]
+    assert pictures["y"] + pictures["height"] < story["y"]
 
 
 async def test_long_list_of_moves_is_not_cut_off(page):

@@ -8,6 +8,7 @@
  * @property {string | null} user
  * @property {string | null} replica
  * @property {number} status - 0 if the connection failed
+ * @property {import("./playground-stretch.js").Detour | null} detour - why the request left its owner
  */
 
 /** @typedef {import("./playground-story.js").Step} Mark */

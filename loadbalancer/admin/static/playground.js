@@ -7,7 +7,7 @@ import { milliseconds, number, setChildren, setText, toSentence } from "./format
 import { CHART_SECONDS, drawResponses, hasFailed } from "./playground-chart.js";
 import { showExperiment } from "./playground-experiment.js";
 import { Lanes, formatMean } from "./playground-lanes.js";
-import { showUserRing } from "./playground-ring.js";
+import { UserRingView } from "./playground-ring.js";
 import { showStory } from "./playground-story.js";
 
 /** @typedef {import("./playground-chart.js").Result} Result */
@@ -99,6 +99,7 @@ export class Playground {
   #refusal = null;
   #refusedAt = 0;
 
+  #ring = new UserRingView(panel, () => this.show());
   #lanes = new Lanes(find("lanes"), find("wires"), (hostname, fault) =>
     this.#command("POST", "/lb/playground/faults", { hostname, fault }),
   );
@@ -191,7 +192,7 @@ export class Playground {
 
   /** @param {Poll} poll */
   #showTraffic(poll) {
-    showUserRing(poll);
+    this.#ring.show(poll, this.#users);
 
     const marks = poll.steps.filter((step) => step.label);
 
@@ -291,7 +292,10 @@ export class Playground {
     if (before && (before.policy !== poll?.policy || before.ring !== poll.ring || before.bounded !== poll.bounded)) {
       this.onRoutingChange();
     }
-    if (before && poll && poll.resets > before.resets) this.onReset();
+    if (before && poll && poll.resets > before.resets) {
+      this.#ring.forgetChoice();
+      this.onReset();
+    }
     if (poll && this.#queuedCommands === 0) showControls(poll);
     this.show();
   }

@@ -24,7 +24,10 @@ const KEY_ARC_EXTRA_WIDTH = 44;
 const MIN_ARCS_AFTER_KEY = 4;
 
 /** The pins of two users are at least this many turns apart, which leaves room for their names. */
-const MIN_USER_GAP = 1 / 15;
+const MIN_USER_GAP = 1 / 14;
+
+/** The pictures of the playground share a width. */
+const [PLAYGROUND_WIDTH, USERS_HEIGHT, STRETCH_HEIGHT] = [314, 204, 36];
 
 /** Draw a small ring with all its arcs and virtual servers, and mark the slot of its key if it has one. */
 export function drawArcs(ring) {
@@ -70,18 +73,21 @@ export function drawShares({ replicas, virtual_servers: virtualServers }) {
   return svg;
 }
 
-/** Draw each user at its slot, with the number of its owner. Those who `moved` at the Unix time `movedAt` get a halo. */
-export function drawUsers({ users, arcs, slots }, moved, movedAt) {
-  const [outer, inner] = [68, 55];
-  const owners = users.map(({ name, owner }) => `${name} belongs to replica ${owner}`);
-  const svg = canvas(SIZE, SIZE, `The hash ring: ${owners.join(", ")}.`);
+/**
+ * Draw each user at its slot, with the number of its owner. Those who `moved` at the Unix time `movedAt` get a halo,
+ * and the `followed` one gets a dark dot.
+ */
+export function drawUsers({ users, arcs, slots }, moved, movedAt, followed) {
+  const [outer, inner] = [56, 46];
+  const centre = [PLAYGROUND_WIDTH / 2, USERS_HEIGHT / 2];
+  const svg = canvas(PLAYGROUND_WIDTH, USERS_HEIGHT, "The hash ring", "group");
 
-  svg.append(shape("circle", { cx: CENTRE[0], cy: CENTRE[1], r: (outer + inner) / 2, class: "track", "stroke-width": outer - inner }));
-  svg.append(...arcs.map((arc) => arcBand(outer, inner, arc, slots, `Replica ${arc.number}`)));
-  svg.append(text([CENTRE[0], CENTRE[1] - (moved.length ? 16 : 0)], "Hash ring", "name"));
+  svg.append(shape("circle", { cx: centre[0], cy: centre[1], r: (outer + inner) / 2, class: "track", "stroke-width": outer - inner }));
+  svg.append(...arcs.map((arc) => arcBand(outer, inner, arc, slots, `Replica ${arc.number}`, centre)));
+  svg.append(text([centre[0], centre[1] - (moved.length ? 15 : 0)], "Hash ring", "name"));
   if (moved.length) {
-    svg.append(text([CENTRE[0], CENTRE[1] + 2], "circled: moved", "muted"));
-    svg.append(text([CENTRE[0], CENTRE[1] + 17], `at ${time(1000 * movedAt)}`, "muted"));
+    svg.append(text([centre[0], centre[1] + 1], "circled: moved", "muted"));
+    svg.append(text([centre[0], centre[1] + 15], `at ${time(1000 * movedAt)}`, "muted"));
   }
 
   const sorted = users.toSorted((a, b) => a.slot - b.slot);
@@ -89,16 +95,53 @@ export function drawUsers({ users, arcs, slots }, moved, movedAt) {
 
   for (const [index, turn] of spread(turns).entries()) {
     const { name, owner } = sorted[index];
-    const hasMoved = moved.includes(name);
-    const [x, y] = point(CENTRE, outer + 22, turn);
-    const group = pin([point(CENTRE, inner, turns[index]), point(CENTRE, outer + 3, turns[index]), [x, y]], owner, hasMoved);
+    const [x, y] = point(centre, outer + 17, turn);
+    const group = pin([point(centre, inner, turns[index]), point(centre, outer + 2, turns[index]), [x, y]], owner, moved.includes(name));
 
     // A name is wider than high, so it needs more room beside its pin than above it.
     const [dx, dy] = point([0, 0], 1, turn);
-    const label = text([x + dx * (18 + 4 * name.length), y + dy * 22], name, hasMoved ? "name" : "");
-    svg.append(shape("g", { "data-key": name, "data-owner": owner }, group, label));
+    const label = nameTag([x + dx * (19 + 4 * name.length), y + dy * 21], name, name === followed);
+
+    const control = { role: "button", tabindex: 0, "aria-pressed": name === followed, "aria-label": `${name} belongs to replica ${owner}` };
+    svg.append(shape("g", { "data-key": name, "data-owner": owner, ...control }, group, ...label));
   }
+
+  const [cx, cy] = point(centre, (outer + inner) / 2, turns[sorted.findIndex(({ name }) => name === followed)]);
+  svg.append(shape("circle", { cx, cy, r: 4.5, class: "key" }));
   return svg;
+}
+
+/** Draw the virtual servers that follow a key at equal distances, with an arrow to the one that gets the key. */
+export function drawStretch(name, { servers, chosen, omitted }) {
+  const [y, keyX, firstX, gap] = [23, 26, 84, 38];
+  const toX = (index) => firstX + gap * index + (omitted && index >= chosen ? 16 : 0);
+
+  const numbers = servers.map((server) => `${server.number}${server.is_out ? " (out of rotation)" : ""}`);
+  const svg = canvas(PLAYGROUND_WIDTH, STRETCH_HEIGHT, `The next virtual servers belong to the replicas ${numbers.join(", ")}.`);
+  svg.append(shape("path", { d: `M0 ${y - 5}H${PLAYGROUND_WIDTH - 7}l7 5l-7 5H0Z`, class: "stretch" }));
+
+  for (const [index, server] of servers.entries()) {
+    const x = toX(index);
+    const dot = pin([[x, y]], server.number, false);
+    dot.append(shape("title", {}, `Slot ${number(server.slot)}`));
+
+    // The cross leaves out its middle, so that the number stays legible.
+    const cross = shape("path", { d: `M${x - 11} ${y - 11}l7 7m8 8l7 7m0 -22l-7 7m-8 8l-7 7`, class: "cross" });
+    svg.append(server.is_out ? shape("g", { class: "out" }, dot, cross) : dot);
+  }
+  if (omitted) svg.append(text([toX(chosen) - 27, y], `+${omitted}`, "muted"));
+
+  const end = toX(chosen);
+  svg.append(shape("path", { d: `M${keyX} ${y - 8}V7q0 -5 5 -5H${end - 5}q5 0 5 5V13m-4 -5l4 5l4 -5`, class: "hop" }));
+  svg.append(...nameTag([keyX, y], name, true));
+  return svg;
+}
+
+/** Return a user's name on a plate. The plate is dark for the user whom the magnifier follows. */
+function nameTag([x, y], name, isFollowed) {
+  const width = 10 + 6.5 * name.length;
+  const plate = shape("rect", { x: x - width / 2, y: y - 8, width, height: 16, rx: 8, class: isFollowed ? "key" : "plate" });
+  return [plate, text([x, y], name, isFollowed ? "on-key" : "")];
 }
 
 /** Push sorted turns apart until neighbours keep `MIN_USER_GAP`, also across the top of the ring. */
@@ -194,8 +237,8 @@ function shape(name, attributes, ...children) {
   return node;
 }
 
-function canvas(width, height, label) {
-  return shape("svg", { class: "ring-picture", viewBox: `0 0 ${width} ${height}`, role: "img", "aria-label": label });
+function canvas(width, height, label, role = "img") {
+  return shape("svg", { class: "ring-picture", viewBox: `0 0 ${width} ${height}`, role, "aria-label": label });
 }
 
 function point([x, y], radius, turn) {
@@ -218,9 +261,9 @@ function band(centre, outer, inner, from, to, replica, title) {
 }
 
 /** Return an arc's band on the whole ring. Slot n covers the turns from n to n + 1, divided by the number of slots. */
-function arcBand(outer, inner, arc, slots, title) {
+function arcBand(outer, inner, arc, slots, title, centre = CENTRE) {
   const end = (arc.slot + 1) / slots;
-  return band(CENTRE, outer, inner, end - arc.length / slots, end, arc.number, title);
+  return band(centre, outer, inner, end - arc.length / slots, end, arc.number, title);
 }
 
 /** Return the replica's number for a band of the whole ring, or nothing if the band is too short for it. */

@@ -23,6 +23,7 @@ from loadbalancer.platform.playground.faults import Fault, FaultClient
 from loadbalancer.platform.playground.lanes import describe_lanes, describe_waits
 from loadbalancer.platform.playground.reset import reset_sample
 from loadbalancer.platform.playground.story import Step, Story, describe_fault, describe_routing_changes
+from loadbalancer.platform.playground.stretch import find_detour
 from loadbalancer.platform.playground.suggestions import describe_outage, suggest_click, suggest_comparison
 from loadbalancer.platform.playground.traffic import MAX_RATE, USERS, TrafficGenerator, build_traffic_url
 from loadbalancer.platform.playground.user_ring import UserRing
@@ -138,7 +139,11 @@ class PlaygroundSession:
             cookie_jar=aiohttp.DummyCookieJar(),
             headers={"User-Agent": "loadbalancer-playground"},
         )
-        self.traffic = TrafficGenerator(self._client, build_traffic_url(controller.published.settings))
+        self.traffic = TrafficGenerator(
+            self._client,
+            build_traffic_url(controller.published.settings),
+            lambda user: find_detour(controller.fleet.snapshot, user),
+        )
         self.faults = FaultClient(self._client, controller.token)
 
     def update(self, change: PlaygroundSettings) -> None:
@@ -281,6 +286,7 @@ class Playground:
         options, configured = controller.published.settings, controller.service.effective_config.options
         has_user_keys = settings.users and options.hash_on == "request-id"
         ring = controller.fleet.snapshot.ring if has_user_keys else None
+        members = {replica.number: replica.hostname for replica in replica_set.members()}
 
         policy = policy_table.describe_policy(options.policy)
         faults = session.faults.get_faults() if session else {}
@@ -307,7 +313,7 @@ class Playground:
             "clicked": sorted(self._story.clicked_faults.hostnames),
             "lanes": describe_lanes(replica_set, USERS if has_user_keys and settings.sending else ()),
             "has_user_keys": has_user_keys,
-            "user_ring": self._user_ring.describe(ring, controller.fleet.ring_history.changes),
+            "user_ring": self._user_ring.describe(ring, controller.fleet.ring_history.changes, members),
             "queued": self._control.context.registry.metrics.waiting,
             "experiments": [experiment.describe() for experiment in self._experiments],
             "resets": self._resets,

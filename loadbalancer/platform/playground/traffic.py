@@ -6,12 +6,13 @@ soon hold them all.
 
 import asyncio
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 import aiohttp
 
 from loadbalancer.config.options.global_options import GlobalOptions
+from loadbalancer.platform.playground.stretch import Detour
 from loadbalancer.util.clock_and_random import new_rng
 from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.urls import LOOPBACK_FOR_WILDCARD, format_url
@@ -38,6 +39,7 @@ class RequestResult:
         user: The request's `X-Request-Id`, or None if it had none.
         replica: The hostname of the replica that responded, or None if none did.
         status: The HTTP status, or 0 if the connection failed.
+        detour: Why the policy sent the request to another replica than its owner, if it did.
     """
 
     number: int
@@ -46,6 +48,7 @@ class RequestResult:
     user: str | None
     replica: str | None
     status: int
+    detour: Detour | None = None
 
 
 def build_traffic_url(settings: GlobalOptions) -> str:
@@ -63,9 +66,19 @@ def _shuffle_users() -> Iterator[str]:
 
 
 class TrafficGenerator:
-    """Sends requests at a steady rate, however slow the responses are, and keeps their latest results."""
+    """Sends requests at a steady rate, however slow the responses are, and keeps their latest results.
 
-    def __init__(self, client: aiohttp.ClientSession, url: str) -> None:
+    Args:
+        predict_detour: Says why a user's request would now leave its owner.
+    """
+
+    def __init__(
+        self,
+        client: aiohttp.ClientSession,
+        url: str,
+        predict_detour: Callable[[str], Detour | None] = lambda user: None,
+    ) -> None:
+        self._predict_detour = predict_detour
         self._client = client
         self._url = url
         self._loop = asyncio.get_running_loop()
@@ -121,6 +134,7 @@ class TrafficGenerator:
 
     async def _send(self, user: str | None) -> None:
         started_at = self._loop.time()
+        detour = self._predict_detour(user) if user else None
         try:
             status, replica = await self.fetch(user)
         finally:
@@ -130,5 +144,10 @@ class TrafficGenerator:
         if status != 200:
             self.failed += 1
 
+        # The loads may change before the request reaches the proxy, so the response must bear the detour out.
+        if detour is not None and detour.target != replica:
+            detour = None
+
         now = self._loop.time()
-        self.results.append(RequestResult(self.completed, now, now - started_at, user, replica, status))
+        result = RequestResult(self.completed, now, now - started_at, user, replica, status, detour)
+        self.results.append(result)
