@@ -11,13 +11,16 @@ CLIENTS = ("bookings", "likes", "ratings")
 """
 
 
-def run_client(name: str, url: str, *, user: str | None = None, **session_options: Any) -> None:
+def run_client(name: str, url: str, *, user: str | None = None, **session_options: Any) -> bool:
     """Run the client for one of `CLIENTS` against the load balancer at `url` until the user exits.
 
     Only `ratings` takes a `user`. The other options are those of `InteractiveSession`.
+
+    Returns:
+        Whether all commands have succeeded.
     """
     arguments = (url,) if user is None else (url, user)
-    import_module(f"analysis.clients.{name}").run_client(*arguments, **session_options)
+    return bool(import_module(f"analysis.clients.{name}").run_client(*arguments, **session_options))
 
 
 def check_user(service: str, user: str | None) -> None:
@@ -39,4 +42,8 @@ def check_user(service: str, user: str | None) -> None:
 def client(name: str, url: str, user: str | None, verbose: bool) -> None:
     """Start an interactive client for the sample service NAME."""
     check_user(name, user)
-    run_client(name, url, user=user, is_verbose=verbose or sys.stdout.isatty())
+    has_succeeded = run_client(name, url, user=user, is_verbose=verbose or sys.stdout.isatty())
+
+    # A user at a terminal has seen each error, but a script's caller has only the exit status.
+    if not has_succeeded and not sys.stdin.isatty():
+        sys.exit(1)

@@ -16,10 +16,10 @@ OPTIONAL_FIELDS = (
 """The optional booking details that the client prompts for."""
 
 
-def run_client(url: str, **session_options: Any) -> None:
-    """Run the menu against the load balancer at `url` until the user exits."""
+def run_client(url: str, **session_options: Any) -> bool:
+    """Run the menu against the load balancer at `url` until the user exits. Return as `run_prompt` does."""
     agent = BookingMenu(InteractiveSession(url, "bookings", **session_options))
-    agent.session.run_prompt(
+    return agent.session.run_prompt(
         {
             "offers": ("list the offers", (0,), lambda: agent.list_rows("offers")),
             "offer": ("create or update an offer", (0,), agent.put_offer),

@@ -10,8 +10,8 @@ DEFAULT_TOPIC = "cats"
 """The topic of a command that names none, until the user has named one."""
 
 
-def run_client(url: str, **session_options: Any) -> None:
-    """Run the prompt against the load balancer at `url` until the user exits."""
+def run_client(url: str, **session_options: Any) -> bool:
+    """Run the prompt against the load balancer at `url` until the user exits. Return as `run_prompt` does."""
     session = InteractiveSession(url, "likes", **session_options)
     last_topic = DEFAULT_TOPIC
 
@@ -31,7 +31,7 @@ def run_client(url: str, **session_options: Any) -> None:
             lambda response: "\n".join(f"{r['topic']}: {r['likes']}" for r in response["topics"]) or "none",
         )
 
-    session.run_prompt(
+    return session.run_prompt(
         {
             "like": (
                 f"[TOPIC [TIMES]]   like a topic (default: the previous one, at first {DEFAULT_TOPIC})",

@@ -24,8 +24,9 @@ class _RatingCommands:
     def show_average(self, name: str) -> None:
         film = self._find_film(name)
         if film is None:
-            click.echo(f"there is no film {quote_name(name)}; try search with a part of its title")
-            return
+            raise UnclearArgumentsError(
+                f"there is no film {quote_name(name)}; try search with a part of its title"
+            )
 
         response = self._session.request("GET", "movies", film["movie"])
         print_response(response, lambda average: format_average({**film, **average}))
@@ -37,8 +38,7 @@ class _RatingCommands:
         try:
             body = None if rating is None else {"rating": float(rating)}
         except ValueError:
-            click.echo(f"{rating!r} is not a number")
-            return
+            raise UnclearArgumentsError(f"{rating!r} is not a number") from None
 
         known_film = self._find_film(name)
         film = known_film or {"movie": name}
@@ -65,8 +65,8 @@ class _RatingCommands:
         return results
 
 
-def run_client(url: str, own_user: str | None = None, **session_options: Any) -> None:
-    """Run the prompt against the load balancer at `url` until the user exits.
+def run_client(url: str, own_user: str | None = None, **session_options: Any) -> bool:
+    """Run the prompt against the load balancer at `url` until the user exits. Return as `run_prompt` does.
 
     With `own_user`, the commands act as that user and name none.
     """
@@ -98,7 +98,7 @@ def run_client(url: str, own_user: str | None = None, **session_options: Any) ->
         )
         click.echo(f"You are user {quote_name(own_user)}.")
 
-    session.run_prompt(commands, partial(_split_arguments, names_user=own_user is None))
+    return session.run_prompt(commands, partial(_split_arguments, names_user=own_user is None))
 
 
 def _split_arguments(command: str, text: str, *, names_user: bool) -> list[str]:

@@ -5,6 +5,8 @@ import re
 import uuid
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from http.client import HTTPException
 from typing import Any
 from urllib.error import HTTPError
@@ -58,6 +60,8 @@ class InteractiveSession:
         self._label = ""
         self._read_line = read_line
         self._build_commands = build_commands
+        self._has_request_failed = False
+        """Whether the latest request has failed."""
 
     def add_fallback(self, url: str) -> None:
         """Add a load balancer that takes over if the others fail."""
@@ -81,6 +85,7 @@ class InteractiveSession:
             query: The query string, including the question mark.
             is_quiet: Whether to leave out the line that names the replica, unless it has refused.
         """
+        self._has_request_failed = True
         headers = {LABEL_HEADER: self._label} if self._label else {}
         if method != "GET":
             headers["Idempotency-Key"] = key or uuid.uuid4().hex
@@ -123,6 +128,7 @@ class InteractiveSession:
             source = describe_source(replica, response.status, response.headers)
             click.secho(f"[{source}]", dim=True, err=True)
 
+        self._has_request_failed = response.status >= 400
         self._label = response.headers.get(LABEL_HEADER, self._label)
         code = response.headers.get("X-Error-Code")
         if code == "invalid_label":
@@ -137,9 +143,9 @@ class InteractiveSession:
         self,
         commands: Commands,
         split_arguments: Callable[[str, str], list[str]] = lambda _, text: text.split(),
-    ) -> None:
+    ) -> bool:
         """Print the service's greeting and the command list, then execute typed commands until the user
-        exits.
+        exits. Return whether all commands have succeeded.
 
         Args:
             split_arguments: Takes the name of a command and the rest of its line, and returns the arguments.
@@ -148,26 +154,42 @@ class InteractiveSession:
 
         click.echo(self.request("GET", ""))
         _print_commands(commands)
-        while True:
-            try:
-                name, *rest = self._read_line(f"{self._service}> ").split(maxsplit=1) or [""]
-                arguments = split_arguments(name, "".join(rest))
 
+        results: list[bool] = []
+        with suppress(click.Abort):
+            while True:
+                name, *rest = self._read_line(f"{self._service}> ").split(maxsplit=1) or [""]
                 if name in ("exit", "quit"):
-                    return
-                if name in ("help", "?"):
-                    _print_commands(commands)
-                elif name not in commands:
-                    click.echo(f"unknown command {name!r}; choose one of {', '.join(commands)}, help, exit")
-                elif len(arguments) not in commands[name][1]:
-                    click.echo(f"{name} {commands[name][0]}")
-                else:
-                    commands[name][2](*arguments)
-            except UnclearArgumentsError as error:
-                click.echo(error)
-            except click.Abort:
-                click.echo()
-                return
+                    return all(results)
+
+                if name:
+                    results.append(False)  # The input may end in the middle of a command's own prompts.
+                    get_arguments = partial(split_arguments, name, "".join(rest))
+                    results[-1] = self._run_command(commands, name, get_arguments)
+
+        click.echo()
+        return all(results)
+
+    def _run_command(self, commands: Commands, name: str, get_arguments: Callable[[], list[str]]) -> bool:
+        """Execute a command, and return whether it has succeeded."""
+        if name in ("help", "?"):
+            _print_commands(commands)
+            return True
+        if name not in commands:
+            click.echo(f"unknown command {name!r}; choose one of {', '.join(commands)}, help, exit")
+            return False
+
+        usage, argument_counts, handler = commands[name]
+        self._has_request_failed = False
+        try:
+            arguments = get_arguments()
+            if len(arguments) not in argument_counts:
+                raise UnclearArgumentsError(f"{name} {usage}")
+            handler(*arguments)
+        except UnclearArgumentsError as error:
+            click.echo(error)
+            return False
+        return not self._has_request_failed
 
 
 def _open(request: Request) -> Any:

@@ -45,7 +45,7 @@ def create_app(server_id: str) -> Quart:
     service = ReplicatedService(server_id, settings, lambda: value, "ratings", inspector)
     app = make_app(service, PAGE_PATH)
     sessions = CausalSessions(app, service, LABEL_COOKIE)
-    _add_update_routes(app, sessions)
+    _add_update_routes(app, sessions, catalog)
     _add_query_routes(app, sessions, catalog)
     _add_search_route(app, sessions, catalog)
     return app
@@ -86,17 +86,19 @@ def _current_rating(node: ReplicatedNode, user: str, movie: str) -> int | None:
     return current
 
 
-def _build_update(node: ReplicatedNode, method: str, user: str, movie: str, rating: int | None) -> list[Any]:
+def _build_update(
+    node: ReplicatedNode, method: str, user: str, movie: str, rating: int | None, title: str
+) -> list[Any]:
     """Return the update `[kind, user, movie, rating, method, previous rating]` for a request.
 
     The last two fields are used to build the response. A POST of an existing rating is rejected with 409, and
-    a DELETE of a missing rating with 404.
+    a DELETE of a missing rating with 404. Their messages call the film by `title`.
     """
     current = _current_rating(node, user, movie)
     if method == "POST" and current is not None:
-        raise RequestRejectedError(409, f"{user} has rated {movie} already; update that rating instead")
+        raise RequestRejectedError(409, f"{user} has rated {title} already; update that rating instead")
     if method == "DELETE" and current is None:
-        raise RequestRejectedError(404, f"{user} has not rated {movie}")
+        raise RequestRejectedError(404, f"{user} has not rated {title}")
     return [DELETE if method == "DELETE" else SET, user, movie, rating, method, current]
 
 
@@ -113,14 +115,15 @@ def _render_rating(user: str, movie: str, rating: int) -> dict[str, Any]:
     return {"user": user, "movie": movie, "rating": rating / 2}
 
 
-def _add_update_routes(app: Quart, sessions: CausalSessions) -> None:
+def _add_update_routes(app: Quart, sessions: CausalSessions, catalog: FilmCatalog) -> None:
     @app.route("/ratings/<user>/<movie>", methods=["POST", "PUT", "DELETE"])
     async def change(user: str, movie: str) -> Response:
         _validate_names(user, movie)
         method = request.method
         rating = None if method == "DELETE" else await _read_rating()
+        title = catalog.titles.get(movie, movie)
         kind, *request_fields, previous = await sessions.update(
-            f"{user} {movie}", lambda node: _build_update(node, method, user, movie, rating)
+            f"{user} {movie}", lambda node: _build_update(node, method, user, movie, rating, title)
         )
         if request_fields != [user, movie, rating, method]:
             raise RequestRejectedError(422, "this Idempotency-Key belongs to another request")
@@ -134,7 +137,7 @@ def _add_query_routes(app: Quart, sessions: CausalSessions, catalog: FilmCatalog
         _validate_names(user, movie)
         rating = _get_ratings(await sessions.caught_up_node()).get(user, movie)
         if rating is None:
-            raise RequestRejectedError(404, f"{user} has not rated {movie}")
+            raise RequestRejectedError(404, f"{user} has not rated {catalog.titles.get(movie, movie)}")
         return json_response(_render_rating(user, movie, rating))
 
     @app.get("/ratings/<user>")
@@ -177,10 +180,10 @@ def _add_search_route(app: Quart, sessions: CausalSessions, catalog: FilmCatalog
         ratings = _get_ratings(node)
 
         if rated_by:
-            candidates = {movie for movie, _ in ratings.of_user(rated_by)}
+            movies = catalog.search(text, (movie for movie, _ in ratings.of_user(rated_by)))
+            count = len(movies)
         else:
-            candidates = {*catalog.titles, *ratings.count_by_movie()}
-        movies = catalog.search(text, candidates)
+            movies, count = catalog.search_all(text, ratings.count_by_movie(), limit)
 
         rows = []
         for movie in movies[:limit]:
@@ -190,6 +193,4 @@ def _add_search_route(app: Quart, sessions: CausalSessions, catalog: FilmCatalog
             row["match"] = catalog.classify_result(text, movie).name.lower()
             rows.append(row)
 
-        return json_response(
-            {"movies": rows, "count": len(movies), "generated": has_generated_ratings(ratings)}
-        )
+        return json_response({"movies": rows, "count": count, "generated": has_generated_ratings(ratings)})

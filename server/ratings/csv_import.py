@@ -1,8 +1,9 @@
 """Loads ratings and titles from the files of MovieLens, or from CSV or SQLite files with the same columns."""
 
+import os
 import re
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from sys import intern
 
@@ -17,6 +18,12 @@ MIN_HALF_STARS, MAX_HALF_STARS = 1, 10
 
 _WHOLE_NUMBER = re.compile(r"([0-9]+)[.,](?!000$)0+")
 """Matches a whole number such as `12.0`, but not `12.000`, in which the point may separate thousands."""
+
+_OTHER_FILE_KINDS = {
+    b"PK\x03\x04": "a zip file; unpack it and give the path of the table inside, or save a workbook as CSV",
+    b"\x1f\x8b": "a gzip file; unpack it with gunzip, and give the path of the result",
+    b"version https://git-lfs": "a Git LFS pointer, not the data; run `git lfs pull` in its repository",
+}
 
 
 def to_half_stars(rating: object) -> int | None:
@@ -65,11 +72,25 @@ def read_titles(path: str, variable: str = "MOVIES_FILE") -> dict[str, str]:
     return titles
 
 
+def _check_file_kind(path: str) -> None:
+    """Raise `CsvTableError` if a file is one of those that a download often leaves in place of the table."""
+    if not os.path.isfile(path):  # A pipe can be read only once.
+        return
+
+    # The table's reader reports a file that cannot be read.
+    with suppress(OSError), open(path, "rb") as file:
+        start = file.read(64)
+        for signature, explanation in _OTHER_FILE_KINDS.items():
+            if start.startswith(signature):
+                raise CsvTableError(f"{path} is {explanation}")
+
+
 @contextmanager
 def _open_table(
     path: str, name: str, columns: Sequence[str], formats: Sequence[HeaderlessFormat]
 ) -> Iterator[tuple[CsvTable, Callable[[int], str]]]:
     """Open a text file, or the table `name` of a database, with a function that says where a row is."""
+    _check_file_kind(path)
     if is_sqlite_file(path):
         with open_sqlite_table(path, name, columns) as table:
             yield table, lambda row: f"row {row} of the table {name!r} in {path}"

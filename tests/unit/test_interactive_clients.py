@@ -61,7 +61,7 @@ def record_requests(monkeypatch, service, line, *options):
 
     monkeypatch.setattr(InteractiveSession, "request", request)
     result = CliRunner().invoke(client, [service, *options], input=f"{line}\nexit\n")
-    assert result.exit_code == 0
+    assert result.exit_code == (0 if paths[1:] else 1)
     return paths[1:], result.output
 
 

@@ -38,7 +38,7 @@ def test_interactive_client_runs_commands(tmp_path: Path) -> None:
     finally:
         node.terminate()
         node.wait(WAIT_TIMEOUT)
-    assert result.returncode == 0, result.stderr
+    assert result.returncode == 1, result.stderr  # The first command is unknown.
     assert result.stdout.startswith("Hello. This is audacious fantastical Comet. Let's go!")
     for part in ("'nonsense'", '"left": 5', '"state": "held"', "offer=f1  seats=2  state=held"):
         assert part in result.stdout
@@ -55,6 +55,6 @@ def test_interactive_client_reports_unreachable_server() -> None:
             text=True,
             timeout=60,
         )
-    assert result.returncode == 0
+    assert result.returncode == 1
     assert result.stdout.count(url) == 2
     assert "Traceback" not in result.stderr

@@ -49,6 +49,7 @@ def enter(replica, *lines):
         ("toy story 2", "2"),
         ("dune 2021", "4"),
         ("the postman", "5"),
+        ("postman", "5"),
         ("amelies supper", "6"),
         ("1 (2009)", "7"),
         ("1995", "1995"),
@@ -78,6 +79,25 @@ def test_output_has_the_title(replica):
     outputs, rated = enter(replica, "create 3 4", "read 3", "average 3", "mine", "delete 3")
     assert ["Dune (1984)" in output for output in outputs] == [True] * 5
     assert rated == []
+
+
+def test_refusal_has_the_title(replica):
+    outputs, _ = enter(replica, "read 3", "delete 3", "create 3 4", "create 3 4")
+    assert ["Dune (1984)" in output for output in outputs] == [True] * 4
+
+
+@pytest.mark.parametrize(
+    ("line", "status"),
+    [
+        *((line, 0) for line in ("create 3 4", "help", " ", "search nothing")),
+        *((line, 1) for line in ("create dune 4", "create 3 9", "create 3 x", "create", "average x", "x")),
+    ],
+)
+def test_script_exits_with_1_after_a_failed_command(replica, line, status):
+    arguments = ["ratings", "--url", f"http://127.0.0.1:{replica.port}", "--user", uuid4().hex]
+    result = CliRunner().invoke(client, arguments, input=f"{line}\ncreate 1 4\n", catch_exceptions=False)
+    assert result.exit_code == status
+    assert "Toy Story" in result.output
 
 
 @pytest.mark.parametrize(

@@ -126,7 +126,7 @@ def test_interactive_likes_client(pair: list[ReplicaProcess]) -> None:
         text=True,
         timeout=WAIT_TIMEOUT,
     )
-    assert (done.returncode, done.stderr) == (0, "")
+    assert (done.returncode, done.stderr) == (1, "")
     found = re.findall(r"tea: (\d)", done.stdout)
     assert found == ["1", "2", "3", "2", "2", "2"]
     for part in ("'nothing'", "nothing: 1", "'x'"):  # A bare `like` repeats the previous topic.

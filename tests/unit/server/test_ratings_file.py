@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from server.lazy.messages import UpdateOrder
-from server.ratings.catalog import FilmCatalog
+from server.ratings.catalog import FilmCatalog, FilmMatch
 from server.ratings.csv_import import read_ratings, read_titles
 from server.ratings.value import Ratings
 from server.services import ServiceConfigError
@@ -56,6 +56,8 @@ def test_reads_ratings_without_a_header(tmp_path, separator, encoding):
         ("1\t7\t4\t3\n", "userId"),
         ("7::42::3::9\n8::42\n", "line 2"),
         ("7::42::6::9", "line 1"),
+        ("PK\x03\x04\x14\x00", "zip file.*unpack"),
+        ("version https://git-lfs.github.com/spec/v1\noid sha256:4d7a\nsize 12\n", "git lfs pull"),
     ],
 )
 def test_refuses_unknown_columns_and_invalid_lines(tmp_path, text, mention):
@@ -88,3 +90,34 @@ def test_ratings_are_not_taken_for_titles(tmp_path):
 def test_search_puts_exact_and_popular_films_first(text, movies):
     catalog = FilmCatalog({"1": "Café, The", "2": "Upstream", "3": "Up"}, {"2": 9})
     assert catalog.search(text, catalog.titles) == movies
+    assert catalog.search_all(text, [], 1) == (movies[:1], len(movies))
+    assert catalog.search(text, ["2"]) == [movie for movie in movies if movie == "2"]
+
+
+@pytest.mark.parametrize(
+    ("text", "movies"),
+    [("matrix", ["1"]), ("matrix 1999", ["1"]), ("thing", ["3", "4"]), ("heat", ["5"]), ("hard", [])],
+)
+def test_title_may_lack_its_article_unless_another_film_has_that_title(text, movies):
+    titles = ["Matrix, The (1999)", "Matrix Reloaded, The (2003)", "The Thing (1982)", "A Thing (2011)"]
+    titles += ["Heat (1995)", "Heat, The (2013)", "Die Hard (1988)"]
+    catalog = FilmCatalog({str(number): title for number, title in enumerate(titles, 1)}, {"2": 9, "3": 1})
+
+    results = catalog.search(text, catalog.titles)
+    assert [movie for movie in results if catalog.classify_result(text, movie) is FilmMatch.TITLE] == movies
+    assert results[: len(movies)] == movies
+
+
+def test_search_prepares_no_title_again(monkeypatch):
+    catalog = FilmCatalog({str(number): f"The Film {number}" for number in range(100)}, {})
+    prepared = []
+    monkeypatch.setattr(
+        "server.ratings.catalog._list_spellings", lambda title: prepared.append(title) or ((), ())
+    )
+
+    for _ in range(2):
+        assert catalog.search_all("the", ["1", "The New One"], 2) == (["0", "1"], 101)
+    assert prepared == ["the new one"]
+    assert catalog.search_all("The New One", [], 2) == ([], 0), (
+        "a film without a title goes with its last rating"
+    )
