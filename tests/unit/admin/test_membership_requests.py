@@ -27,6 +27,9 @@ def parse_change(body: str = "", query: str = "") -> AddRemoveReplicasRequest:
         ('{"N": 2, "replicas": ["a", "b.c"]}', ""),
         (' {"n": 2, "replicas": ["a", "b.c"]}\n', ""),
         ("", "n=2&hostnames=a,b.c"),
+        ('{"hostnames": ["a", "b.c"]}', ""),
+        ('{"n": null, "replicas": ["a", "b.c"]}', ""),
+        ("", "hostnames=a,b.c"),
         ("", "N=2&replicas=a%2Cb.c"),
     ],
 )
@@ -49,6 +52,10 @@ def test_hostnames_are_optional(body: str, query: str) -> None:
         ("[" * 60_000, "", ErrorCode.INVALID_JSON, []),
         ("{}", "", ErrorCode.MISSING_PARAMETER, ["n"]),
         ('{"n": null}', "", ErrorCode.MISSING_PARAMETER, ["n"]),
+        ('{"hostnames": []}', "", ErrorCode.MISSING_PARAMETER, ["n", "hostnames"]),
+        ("", "hostnames=", ErrorCode.MISSING_PARAMETER, ["n"]),
+        ('{"hostnames": "ab"}', "", ErrorCode.INVALID_PARAMETER, ["hostnames", '"ab"']),
+        ('{"n": 0, "hostnames": ["a"]}', "", ErrorCode.INVALID_PARAMETER, ["n", "0"]),
         ('{"n": "2"}', "", ErrorCode.INVALID_PARAMETER, ["n", '"2"']),
         ('{"n": 1.5}', "", ErrorCode.INVALID_PARAMETER, ["n", "1.5"]),
         ('{"n": true}', "", ErrorCode.INVALID_PARAMETER, ["n", "true"]),
@@ -110,6 +117,7 @@ async def test_openapi_matches_model() -> None:
         assert operation["requestBody"]["content"]["application/json"]["schema"] == schema
         parameters: dict[str, Any] = {parameter["name"]: parameter for parameter in operation["parameters"]}
         assert parameters["n"]["schema"]["minimum"] == 1
+        assert not parameters["n"].get("required")
         assert parameters["hostnames"]["explode"] is False, "a query has one list, separated by commas"
         names, null = parameters["hostnames"]["schema"]["anyOf"]
         assert [names, null] == schema["properties"]["hostnames"]["anyOf"]
