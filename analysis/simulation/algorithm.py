@@ -15,6 +15,7 @@ The simulator runs the last `Node` subclass in the file. That class may define t
 import ast
 import importlib
 import inspect
+import re
 import sys
 import types
 from collections.abc import Callable, Mapping
@@ -35,6 +36,12 @@ from server.text_file import decode_text
 
 BUILTIN_DIR = Path(__file__).parent / "algorithms"
 BUILTIN_PACKAGE = "analysis.simulation.algorithms"
+
+_DISTRIBUTED_GAME_IMPORT = re.compile(r"^from (src\.)?engine\.(node|contracts|web_server) ", re.MULTILINE)
+_PORTING_ADVICE = (
+    "this looks like an algorithm for distributed-game: import Register from analysis.simulation instead, "
+    "and follow the table in docs/reference/simulator.md#port-an-algorithm-from-distributed-game"
+)
 
 
 class AlgorithmError(Exception):
@@ -157,7 +164,9 @@ def compile_algorithm(source: str, path: str, name: str) -> Algorithm:
     except SyntaxError as error:
         raise AlgorithmError(f"{path}, line {error.lineno}: {error.msg}") from None
     except (Exception, SystemExit) as error:
-        raise AlgorithmError(f"{path}, {describe_error(error, path)}") from None
+        is_unported = isinstance(error, ImportError) and _DISTRIBUTED_GAME_IMPORT.search(source)
+        advice = f"; {_PORTING_ADVICE}" if is_unported else ""
+        raise AlgorithmError(f"{path}, {describe_error(error, path)}{advice}") from None
     return replace(algorithm_from_module(module, name), meter=meter)
 
 

@@ -122,7 +122,9 @@ def parse_memory(text: str) -> int:
     """
     size = parse_size(text)
     if 0 < size < MIN_MEMORY_BYTES:
-        raise ValueError("must be at least 6m")
+        number = text.strip()
+        advice = f"; a number without a unit means bytes, so write {number}m" if number.isdigit() else ""
+        raise ValueError(f"must be at least 6m{advice}")
     return size
 
 
@@ -137,7 +139,10 @@ def parse_size(text: str) -> int:
     """Parse a number with the unit b, k, m or g (powers of 1024) into bytes."""
     match = _MEMORY.fullmatch(text.strip())
     if match is None:
-        raise ValueError("must be a number of bytes with a unit b, k, m or g, such as 512m")
+        # Kubernetes writes the same units as Ki, Mi and Gi.
+        is_kubernetes = re.fullmatch(r"[0-9]+(\.[0-9]+)? ?[KMGT]i", text.strip())
+        advice = f"; write {text.strip()[:-1].lower()}" if is_kubernetes else ", such as 512m"
+        raise ValueError(f"must be a number of bytes with a unit b, k, m or g{advice}")
     size = int(float(match[1]) * 1024 ** " kmgtp".index(match[2].lower() or " "))
     if size >= INT64_LIMIT:
         raise ValueError("must be less than 8192p")

@@ -181,3 +181,10 @@ class Mine(Node):
         print(self.nodes, self.majority)
 """
     assert simulate(code, "--nodes=2").output.splitlines()[0] == expected
+
+
+@pytest.mark.parametrize(("module", "is_advised"), [("engine.node", True), ("engines", False)])
+def test_algorithm_of_distributed_game_is_sent_to_the_porting_table(simulate, module, is_advised):
+    result = simulate(f"from {module} import Node\n")
+    assert result.exit_code
+    assert ("#port-an-algorithm-from-distributed-game" in result.output) is is_advised
