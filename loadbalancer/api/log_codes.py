@@ -109,6 +109,7 @@ class LogCode(StrEnum):
     HOST_WITHOUT_CERTIFICATE = "host_without_certificate"
     HOT_RESTART_DONE = "hot_restart_done"
     HOT_RESTART_FAILED = "hot_restart_failed"
+    HOT_RESTART_MESSAGE_SKIPPED = "hot_restart_message_skipped"
     HOT_RESTART_STARTED = "hot_restart_started"
     HOT_RESTART_WAITING = "hot_restart_waiting"
     HTTP3_CONNECTION_FAILED = "http3_connection_failed"
