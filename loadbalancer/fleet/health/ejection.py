@@ -1,6 +1,7 @@
 """Ejection: a replica that is alive, but fails requests or seems stuck, leaves the rotation for a while.
 
-This is Envoy's outlier detection. `rules.health.ejection_verdict` judges the evidence collected here.
+This is Envoy's outlier detection. `rules.health.ejection_verdict` judges the evidence collected here, and
+`rules.health.ejection_state` decides how long an ejection lasts.
 """
 
 import asyncio
@@ -15,11 +16,8 @@ from loadbalancer.fleet.health.slow_start import SlowStart
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.rules.health.backups import (
-    BACKUP_TRIAL_SECONDS,
-    BackupHistory,
-    have_others_failed_too,
-)
+from loadbalancer.fleet.rules.health.backups import BackupHistory
+from loadbalancer.fleet.rules.health.ejection_state import EjectionStateMachine
 from loadbalancer.fleet.rules.health.ejection_verdict import (
     Eject,
     EjectionEvidence,
@@ -38,11 +36,6 @@ from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.fleet.rules.timing import FleetTiming
 from loadbalancer.routing.upstream import Upstream
-
-EJECTION_RESET_FACTOR = 10
-"""Each repeated ejection of a replica lasts longer. The duration is reset once the replica has stayed in
-rotation for this multiple of `FleetTiming.eject`.
-"""
 
 log = structlog.get_logger(__name__)
 
@@ -68,11 +61,7 @@ class Ejector:
         self._clock = asyncio.get_running_loop().time
 
         self._failing = asyncio.Event()
-        self._ejections = 0
-        self._was_trial = False
-        """Whether the last ejection was a trial ejection."""
-        self._trial_seconds = BACKUP_TRIAL_SECONDS
-        self._readmitted_at = self._clock()
+        self._state = EjectionStateMachine(self._clock())
         self._last_skip_logged_at = -math.inf
         """The event loop time of the last warning that this replica was not ejected because most replicas are
         failing.
@@ -80,14 +69,6 @@ class Ejector:
         self._streak_baseline: dict[Upstream, RequestOutcomes] = {}
         """The other replicas' request counts when this replica's current run of failures began."""
         self._streak_length = 0
-        self._judged_failures = 0
-        """The consecutive failures that have led to no ejection."""
-        self._successes_when_judged = 0
-        """The replica's successes at the last verdict. A further one ends the run of `_judged_failures`."""
-        self._was_outage = False
-        """Whether most replicas were failing when this replica was last considered for ejection."""
-        self._was_ejected = False
-        """Whether the last verdict has led to an ejection."""
 
     @property
     def _timing(self) -> FleetTiming:
@@ -95,7 +76,7 @@ class Ejector:
 
     @property
     def _is_half_open(self) -> bool:
-        return self._was_ejected and self._upstream.successes == self._successes_when_judged
+        return self._state.is_half_open(self._upstream.successes)
 
     async def run_ejections(self) -> NoReturn:
         # A previous run of this task may have crashed and left the replica ejected.
@@ -111,10 +92,9 @@ class Ejector:
 
             # The next verdict needs new evidence, so that a replica that has recovered can show it.
             if verdict is not Keep.UNDECIDED:
-                self._was_outage = verdict is Keep.SHARED_OUTAGE
-                self._was_ejected = was_ejected
-                self._judged_failures = 0 if was_ejected else evidence.judged_failures + evidence.streak
-                self._successes_when_judged = self._upstream.successes
+                self._state.record_verdict(
+                    verdict, evidence, self._upstream.successes, was_ejected=was_ejected
+                )
                 self._upstream.consecutive_failures = self._streak_length = 0
                 self._probation.discard_evidence()
             self._failing.clear()
@@ -162,18 +142,17 @@ class Ejector:
             count_blamed(other) - self._streak_baseline.get(other, RequestOutcomes())
             for other in self._list_other_upstreams()
         ]
-        has_succeeded = self._upstream.successes != self._successes_when_judged
 
         return EjectionEvidence(
             streak=self._upstream.consecutive_failures,
             own=own,
             others=others,
             others_during_streak=during_streak,
-            was_outage=self._was_outage,
+            was_outage=self._state.was_outage,
             seems_stuck=self._probation.seems_stuck,
             has_backup=self._replica_set.has_working_backup(self._upstream),
             since_first_failure=self._replica_set.outliers.outcomes_since_first_failure(self._upstream),
-            judged_failures=0 if has_succeeded else self._judged_failures,
+            judged_failures=self._state.count_judged_failures(self._upstream.successes),
             is_half_open=self._is_half_open,
         )
 
@@ -184,56 +163,36 @@ class Ejector:
             if other.is_in_rotation and other.upstream and other is not self._replica
         ]
 
-    # Actions
-
-    def _has_stayed_healthy(self) -> bool:
-        """Return whether the replica has been back for so long that its ejections no longer count."""
-        seconds = self._timing.eject
-        if self._was_trial and not self._is_half_open:
-            seconds = min(seconds, BACKUP_TRIAL_SECONDS)
-        return self._clock() - self._readmitted_at >= EJECTION_RESET_FACTOR * seconds
-
-    def _conclude_trial(self, baseline: dict[Upstream, RequestOutcomes]) -> None:
-        """Count a trial as an ejection if the others have done better. Otherwise another trial follows."""
+    def _count_since(
+        self, baseline: dict[Upstream, RequestOutcomes]
+    ) -> tuple[RequestOutcomes, RequestOutcomes]:
+        """Return the requests that this replica, and the others in rotation, have ended since `baseline`."""
         changes = {each: RequestOutcomes.from_upstream(each) - before for each, before in baseline.items()}
-        own = changes.get(self._upstream, RequestOutcomes())
         in_rotation = self._list_other_upstreams()
         others = sum((changes[each] for each in in_rotation if each in changes), RequestOutcomes())
+        return changes.get(self._upstream, RequestOutcomes()), others
 
-        # A trial without requests shows nothing. A quiet service therefore needs a longer one.
-        if not (own.total or others.total) and self._trial_seconds < self._timing.eject:
-            self._trial_seconds *= 2
-            return
-
-        self._trial_seconds = BACKUP_TRIAL_SECONDS
-        if not have_others_failed_too(others):
-            self._ejections += 1
+    # Actions
 
     async def _eject_for_a_while(self, reason: Reason) -> bool:
-        if self._has_stayed_healthy():
-            self._ejections, self._trial_seconds = 0, BACKUP_TRIAL_SECONDS
-        seconds = self._timing.compute_ejection_seconds(self._ejections)
-
-        # Beside a backup, a primary is ejected without a comparison. A short trial ejection makes up for it.
-        has_backup = any(backup.is_in_rotation for backup in self._replica_set.list_zero_weight())
-        is_trial = has_backup and not self._ejections and not self._probation.seems_stuck
-        if is_trial:
-            seconds = min(seconds, self._trial_seconds)
-
-        if not await self._eject(reason.wrap(f"ejected for {seconds:g} s after "), is_trial=is_trial):
+        plan = self._state.plan_ejection(
+            self._timing,
+            self._clock(),
+            self._upstream.successes,
+            has_backup=any(backup.is_in_rotation for backup in self._replica_set.list_zero_weight()),
+            seems_stuck=self._probation.seems_stuck,
+        )
+        if not await self._eject(
+            reason.wrap(f"ejected for {plan.seconds:g} s after "), is_trial=plan.is_trial
+        ):
             return False
 
         upstreams = [replica.upstream for replica in self._replica_set.replicas if replica.upstream]
         baseline = {upstream: RequestOutcomes.from_upstream(upstream) for upstream in upstreams}
         await self._probation.restart_if_due()
-        await asyncio.sleep(seconds)
+        await asyncio.sleep(plan.seconds)
 
-        if is_trial:
-            self._conclude_trial(baseline)
-        else:
-            self._ejections += 1
-        self._was_trial = is_trial
-        self._readmitted_at = self._clock()
+        self._state.record_readmission(plan, self._timing, self._clock(), *self._count_since(baseline))
         self._slow_start.start_over()
         await self._readmit()
 

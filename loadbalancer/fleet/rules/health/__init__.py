@@ -16,6 +16,7 @@ The modules, in reading order:
 
 - `request_outcomes`: the counts of a replica's requests, as the rules read them.
 - `ejection_verdict`: whether a replica that has failed requests is ejected.
+- `ejection_state`: how long an ejection lasts, whether it is a trial, and when the replica is half-open.
 - `outlier_detection`: finds replicas that fail more often than the others.
 - `backups`: whether a replica of weight 0 may do better than its primaries.
 - `stuck_detection`: finds replicas that pass heartbeats but complete no request.
