@@ -639,8 +639,8 @@ class ServiceOptions(
         Guide("guides/health-checks.md#restart-a-replica-that-leaks-memory"),
     ] = Field(
         "0",
-        description="A replica that uses more than this much memory is restarted gracefully, as by "
-        '`restart`. The value must be below `memory`, if that is set. With `"0"`, these restarts are off.',
+        description="A replica that uses more than this much memory is restarted once it has finished its "
+        'work. The value must be below `memory`, if that is set. With `"0"`, these restarts are off.',
         examples=['max-memory-restart = "400m"'],
     )
 

@@ -416,6 +416,15 @@ def test_the_address_moves_to_the_load_balancer_and_the_rest_to_the_template() -
     assert template.keys().isdisjoint({*address, "build", "depends_on"})
 
 
+@pytest.mark.parametrize(("options", "grace"), [({}, None), ({"stop-timeout": 10}, "10s")])
+def test_template_shows_whether_the_default_stop_timeout_was_chosen(options: Any, grace: str | None) -> None:
+    plan = plan_for(make_model({"process": {"celery": options}}, web=make_web(), celery={}), "celery")
+    template = definitions.build_template_model(plan, plan.webs[0])["services"][
+        "celery-loadbalancer-template"
+    ]
+    assert template.get("stop_grace_period") == grace
+
+
 def test_only_its_own_settings_change_the_load_balancer() -> None:
     before = define_own(make_model(web=make_web()))
     edited = make_web(image="shop:2", environment={"A": "1"}, stop_grace_period="1m")

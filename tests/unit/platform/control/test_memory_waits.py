@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import random
 import tomllib
 from collections import Counter
 from types import SimpleNamespace
@@ -10,7 +11,11 @@ import pytest
 
 from analysis.product_simulation import connections
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.config.settings import Settings
+from loadbalancer.fleet.model.update_order import list_declared_data
 from loadbalancer.platform.control.memory_waits import WORKER_STOP_SECONDS
+from loadbalancer.platform.control.replica_notes import check_planned_writers
+from loadbalancer.platform.control.service_settings import build_fleet_options
 from loadbalancer.platform.jobs.runner import JobRunner
 from tests.support.container_templates import make_inspect_data
 from tests.support.control.memory import Memory, get_id, list_problems, list_restarts, shop
@@ -387,3 +392,11 @@ async def test_up_and_rollback_warn_about_two_writers(world, options, warns):
 
     planned = await world.call("POST", "/shop/rollback", {"scope": "project", "check": True})
     assert count(planned["notes"]) == warns
+
+
+@pytest.mark.parametrize(("persist", "warns"), [(["data/"], True), ([], False)])
+async def test_persistent_paths_count_as_a_volume_does(persist, warns):
+    settings = Settings(backend="process", command="serve", folder=".", replicas=1, persist=persist)
+    options = build_fleet_options(settings, random.Random(1))
+    assert list_declared_data(options.spec, options.persistent_paths, []) == persist
+    assert any(check_planned_writers("shop", settings, None)) == warns
