@@ -118,6 +118,15 @@ LAST_SECONDS = range(20)
             RollBack,
             id="old version has recovered",
         ),
+        pytest.param(
+            combine([fail(70, 5, old_ages=LAST_SECONDS)], old=LONG_LIFE), 0, Wait, id="lasting outage"
+        ),
+        pytest.param(
+            make_evidence(3, 3, old=RequestOutcomes(30), lifetime=CLEAN), 0, RollBack, id="clean lifetime"
+        ),
+        pytest.param(
+            combine([fail(4, 4, old=1)], old=RequestOutcomes(300, 1)), 60, Promote, id="unproven, and not new"
+        ),
         pytest.param(make_evidence(5, 5, old=UNVISITED), 59, Wait, id="unvisited"),
         pytest.param(make_evidence(5, 5, old=UNVISITED), 60, RollBack, id="unvisited at the limit"),
         pytest.param(
