@@ -103,7 +103,7 @@ services:
   clean:
     <<: *tool
     profiles: [clean]
-    entrypoint: [python, -m, loadbalancer.app.sample_cleanup]
+    entrypoint: [python, -m, loadbalancer.samples.cleanup]
     environment:
       XDG_STATE_HOME: /tmp # It mounts none of the project's volumes, so that it can remove them.
     network_mode: none

@@ -7,10 +7,8 @@ The modules, in reading order:
 - `frontend`: runs the proxy on the listening sockets, in this process or in proxy processes.
 - `control_plane`: connects the services, their commands and the admin API for one leadership term.
 - `config_merger`: merges the configuration into the saved state, at the start and at each reload.
-- `sample_compose`: makes the sample follow Compose's `up --build` and `down --volumes`.
-- `sample_cleanup`: removes what the samples have left in Docker.
 - `start_result`: tells the container's health check whether the start has succeeded.
 - `container_health_check`: the `HEALTHCHECK` of the image.
-- `former_fleet`: finds the state that a sample service saved before it had a fleet of its own.
 - `stop_timeout`: extends systemd's stop timeout during a shutdown.
+- `sample_cleanup`: an earlier entry point of `samples.cleanup`.
 """

@@ -7,13 +7,12 @@ The next load balancer would otherwise start the last version first, whatever ha
 import asyncio
 import sys
 
-from loadbalancer.app.config_merger import STATE_SERVICE_NAME
 from loadbalancer.backends.docker.client import connect
 from loadbalancer.backends.docker.removal import check_no_leader
 from loadbalancer.backends.docker.state.store import VolumeStorage
 from loadbalancer.backends.docker.state.volume_leader_lock import open_volume_lock
 from loadbalancer.errors import BackendError
-from loadbalancer.platform.plan.desired_state import DesiredServices
+from loadbalancer.platform.plan.desired_state import STATE_SERVICE_NAME, DesiredServices
 from loadbalancer.platform.state.upgrade import SavedFleet
 
 

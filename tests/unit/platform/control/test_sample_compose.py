@@ -6,11 +6,11 @@ import pytest
 
 from loadbalancer.api.defaults import get_state_folder
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.app.sample_compose import BUILT_IMAGE_VARIABLE, VOLUME_ID_FILE
 from loadbalancer.app.start_result import judge_start
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.fleet.rules.page_check import PageResponse
 from loadbalancer.platform.deploy import page_checker
+from loadbalancer.samples.compose import BUILT_IMAGE_VARIABLE, VOLUME_ID_FILE
 from tests.support.control.rig import ServiceBackend, scenario, service_table
 from tests.support.fleet.fakes import MISSING_IMAGE, FakeBackend, advance_time, make_service, wait_until
 

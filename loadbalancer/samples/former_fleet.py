@@ -12,9 +12,7 @@ from dataclasses import dataclass
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.storage import StateStorage
 from loadbalancer.platform.plan.desired_state import DesiredServices, LoadedConfig
-
-_SAMPLE_FLEETS = ("bookings", "bookings-sqlite", "likes", "ratings")
-"""The values of `fleet` and `FLEET_SUFFIX` in the files of `server/` that earlier releases also had."""
+from loadbalancer.samples.names import SAMPLE_FLEETS
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +25,8 @@ class FormerFleet:
 
 def get_former_fleet(fleet: str) -> FormerFleet | None:
     """Return the fleet that the sample service of `fleet` used to share, or None for any other fleet."""
-    for sample in _SAMPLE_FLEETS:
+    # The variants of the default sample came later, and never shared a fleet.
+    for sample in (each.name for each in SAMPLE_FLEETS if each.service):
         if fleet == sample:
             return FormerFleet("default", "to resume it, start again with --fleet default")
         if fleet.endswith(f"-{sample}"):
