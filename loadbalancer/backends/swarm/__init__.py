@@ -24,6 +24,7 @@ The modules, in reading order:
 - `image_distribution`: keeps uploaded images there.
 - `interactive_jobs`: runs the commands that have input or a terminal.
 - `network`: finds the overlay network.
+- `overlay`: finds the nodes that it does not reach.
 - `image_and_secret_refs`: resolves images, secrets and configs.
 - `config_leader_lock`: the leader lock, stored as a config.
 - `own_task`: the task in which this load balancer runs.

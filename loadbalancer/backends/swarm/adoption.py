@@ -1,5 +1,7 @@
 """Takes over the Swarm services that an earlier run of the load balancer has left behind."""
 
+import asyncio
+from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -81,6 +83,7 @@ class SwarmAdopter:
                     self.tracker.track(instance, swarm_service, task, replica_network)
                 instances.append(instance)
 
+        await _mark_unreachable(instances)
         return instances
 
     async def _adopt_volumes(
@@ -92,3 +95,17 @@ class SwarmAdopter:
         mounts = await self.volumes.find_local(get_mounts(task["Spec"]))
         await self.volumes.record(task["NodeID"], mounts, identity)
         return mounts
+
+
+async def _mark_unreachable(instances: list[Instance]) -> None:
+    """Probe the web instances of each replica that has several, because the fleet stops all but one of those
+    that it can reach. The others are left to their heartbeats, so that they do not delay a takeover.
+    """
+    running = [each for each in instances if not (each.exited.done() or each.identity.is_worker)]
+    counts = Counter(instance.identity for instance in running)
+
+    async def probe(instance: Instance) -> None:
+        if failure := await instance.find_network_failure():
+            instance.mark_unreachable(failure)
+
+    await asyncio.gather(*(probe(instance) for instance in running if counts[instance.identity] > 1))

@@ -82,12 +82,14 @@ class SwarmScheduler:
         suspect: Collection[str],
         platforms: Sequence[Platform] = (),
         obstacles: Mapping[str, str] | None = None,
+        unreachable: Mapping[str, str] | None = None,
     ) -> Iterator[Reservation]:
         """Choose an instance's node. Until the block ends, other choices count the instance as being there.
 
         Args:
             platforms: The platforms of the image, or none if they are unknown.
             obstacles: Why a node cannot run the instance, by node ID, such as an image that it cannot get.
+            unreachable: Further obstacles, which do not apply to the node that has the instance's data.
 
         Raises:
             NoEligibleNodeError: The node that has the instance's data cannot run it, or every eligible node
@@ -112,6 +114,7 @@ class SwarmScheduler:
         if needed:
             candidates = [node for node in nodes.values() if node.id == needed[0].node_id]
         else:
+            obstacles = {**(obstacles or {}), **(unreachable or {})}
             candidates = [node for node in nodes.values() if supports_any(node, platforms)]
             if mounts:
                 candidates = _select_for_all_processes(candidates, instance.version.spec) or candidates
@@ -122,7 +125,9 @@ class SwarmScheduler:
             narrowed = [*placement, *exclude_nodes(obstacles)]
             node_id = choose_node(candidates, narrowed, siblings, suspect, list(others.values()))
             if node_id is None:
-                raise NoEligibleNodeError(f"cannot start {replica.hostname}: {obstacle}")
+                raise NoEligibleNodeError(
+                    Reason.from_source(obstacle).wrap(f"cannot start {replica.hostname}: ")
+                )
 
         if needed and node_id is None:
             raise _make_volume_error(replica, volume_records.describe_unavailable(needed, nodes))

@@ -1,6 +1,7 @@
 """Connects an instance to its task, so that the fleet learns of its address, output, health and exit."""
 
 import asyncio
+from datetime import datetime
 from functools import partial
 from typing import Any
 
@@ -11,6 +12,7 @@ from loadbalancer.backends.docker.network import ReplicaNetwork
 from loadbalancer.backends.docker.streams.log_feed import EngineLogFeed
 from loadbalancer.backends.swarm import network
 from loadbalancer.backends.swarm.healthcheck import TaskHealthchecks
+from loadbalancer.backends.swarm.overlay import describe_unreachable
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.service_spec import (
     SwarmService,
@@ -25,6 +27,7 @@ from loadbalancer.backends.swarm.task_watcher import (
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance, InstanceInspector
 from loadbalancer.fleet.rules import exit_reasons
+from loadbalancer.net.reachability import is_unreachable
 
 
 class TaskTracker:
@@ -87,10 +90,22 @@ class TaskTracker:
                 feed=EngineLogFeed(self._docker, f"tasks/{task['ID']}/logs", instance.exited, self._closed),
                 check_health=partial(self._task_watcher.check_health, task["ID"]),
                 anonymous_volumes=list_named_anonymous_volumes(task),
+                find_network_failure=partial(self._find_network_failure, swarm_service.node_id, address),
+                has_local_data=bool(swarm_service.local_mounts),
+                created_at=datetime.fromisoformat(task["CreatedAt"]).timestamp(),
                 find_fatal_healthcheck=partial(self._healthchecks.find, instance, task["ID"], task["NodeID"]),
             )
         )
         self._task_watcher.watch(instance, task["ID"], instance.exited)
+
+    async def _find_network_failure(self, node_id: str, address: str) -> str:
+        """Return why a task is unreachable, or an empty string. If Swarm says that the task has ended or that
+        its node is down, the task watcher reports that instead.
+        """
+        node = self._poller.latest.nodes.get(node_id)
+        if node is None or not address or not await is_unreachable(address):
+            return ""
+        return describe_unreachable(node)
 
     def track_exited(self, instance: Instance, swarm_service: SwarmService) -> None:
         """Record that an instance's task has ended while no load balancer was watching it."""

@@ -92,7 +92,7 @@ class Heartbeat:
         """
         while True:
             await ticker.tick(self.replica_set.options.timing.interval)
-            outcome = await self.sender.send()
+            outcome = await self.sender.send(self.replica_set.options.timing)
             if outcome is not None or not self._is_healthy():
                 return outcome
 
@@ -154,6 +154,7 @@ class Heartbeat:
 
     def _awaits_reconciler(self) -> bool:
         """Return whether the reconciler must be woken after every heartbeat. This is the case while the
-        instance is too busy to respond to heartbeats, or is out of rotation in the `SIDELINED` phase.
+        instance is busy or unreachable, or is out of rotation in the `SIDELINED` phase.
         """
-        return self.instance.is_busy or self.instance.phase is InstancePhase.SIDELINED
+        instance = self.instance
+        return instance.is_busy or instance.is_unreachable or instance.phase is InstancePhase.SIDELINED

@@ -17,6 +17,7 @@ from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.rules.timing import FleetTiming
 from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.routing.upstream import Upstream
+from loadbalancer.util.tasks import discard_tasks, start_task
 
 MIN_OVERLOAD_REQUESTS = 8
 """With this many requests in flight, the advice for a late heartbeat is about an overload."""
@@ -47,8 +48,10 @@ class HeartbeatSender:
         """Whether the replica was handling a request during the last heartbeat."""
         self._last_response: HeartbeatOutcome = None
         """What the replica last said about its readiness and its load."""
+        self._network_failure = ""
+        """Why the network did not reach the replica during the last heartbeat, if it was probed."""
 
-    async def send(self) -> HeartbeatOutcome:
+    async def send(self, timing: FleetTiming) -> HeartbeatOutcome:
         """Send a heartbeat and return its outcome. If it times out, but the replica completed requests in
         the meantime and has more in flight, return the replica's last response again.
 
@@ -61,7 +64,7 @@ class HeartbeatSender:
         self._had_work = self._may_be_working()
 
         sent_at = self._clock()
-        outcome = await self._probe.probe(self._instance.host, self._instance.port, self._instance.probe_spec)
+        outcome = await self._send_with_probe(timing)
 
         has_failed = isinstance(outcome, HeartbeatMiss | HeartbeatNotReady)
         if has_failed and self._instance.health.overlaps_freeze_since(sent_at):
@@ -76,9 +79,40 @@ class HeartbeatSender:
                 return self._last_response
         return outcome
 
+    async def _send_with_probe(self, timing: FleetTiming) -> HeartbeatOutcome:
+        """Send a heartbeat. If a miss could get the replica replaced, probe its address at the same time,
+        because the network may be back a moment later.
+        """
+        instance = self._instance
+        self._network_failure = ""
+
+        async def send() -> HeartbeatOutcome:
+            return await self._probe.probe(instance.host, instance.port, instance.probe_spec)
+
+        is_at_risk = instance.health.missed_heartbeats > 0 or timing.max_fail_count == 1
+        if not (is_at_risk and instance.handle and instance.handle.find_network_failure):
+            return await send()
+
+        probe = start_task(instance.find_network_failure())
+        try:
+            outcome = await send()
+            if isinstance(outcome, HeartbeatMiss) and (outcome.timed_out or outcome.unreachable):
+                self._network_failure = await probe
+            return outcome
+        finally:
+            await discard_tasks(probe)
+
     async def build_history(self, miss: HeartbeatMiss, timing: FleetTiming) -> ProbeHistory:
         """Return the instance's heartbeat history, updated to include `miss`."""
         instance, now = self._instance, self._clock()
+
+        if self._network_failure:
+            missed = instance.health.missed_heartbeats + 1
+            return ProbeHistory(missed, miss.timed_out, reason=self._network_failure, unreachable=True)
+
+        # The network is back. The earlier misses were not the replica's fault, and this one may not be.
+        if instance.health.probe_history.unreachable:
+            return ProbeHistory(1, miss.timed_out, reason=miss.reason, first_missed_at=now)
 
         # The limit for a busy replica counts from the first miss, so that the request which blocks it times
         # out first. That request would otherwise be retried, and block the next replica too.

@@ -12,7 +12,7 @@ from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.fleet.rules.health.shared_outage import update_outage_record
-from loadbalancer.fleet.rules.reason_codes import Reason
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.routing.upstream import Upstream
 
 
@@ -54,7 +54,10 @@ class LoadReports:
         else:
             load = outcome or ReportedLoad.NORMAL
             reason = f"it reports the load '{load}'"
-            if previous_load is ReportedLoad.BUSY and load is ReportedLoad.NORMAL:
+            was_unreachable = (
+                Reason.from_source(self._replica.reason or "").code is ReasonCode.NODE_UNREACHABLE
+            )
+            if (previous_load is ReportedLoad.BUSY or was_unreachable) and load is ReportedLoad.NORMAL:
                 reason = RECOVERED_REASON
             elif previous_load is ReportedLoad.UNREADY and load is ReportedLoad.NORMAL:
                 reason = f"it was not ready, and reports the load '{load}' again"

@@ -61,6 +61,10 @@ class InstanceInspector:
         healthcheck_start_period: The seconds after the start in which the engine ignores failures of it.
         find_fatal_healthcheck: Replaces `run_healthcheck` where the engine stops a container that fails its
             check. Returns None if there is no check, if it has passed, or if it cannot be run.
+        find_network_failure: Probes the instance's address. Returns why the network does not reach it
+            although it runs, or an empty string.
+        has_local_data: Whether the instance has mounts that only its node can provide.
+        created_at: The Unix time of the instance's creation, or 0 if it is unknown.
     """
 
     output: OutputSource
@@ -80,3 +84,6 @@ class InstanceInspector:
     healthcheck_command: tuple[str, ...] = ()
     healthcheck_start_period: float = 0.0
     find_fatal_healthcheck: Callable[[], Awaitable[Healthcheck | None]] | None = None
+    find_network_failure: Callable[[], Awaitable[str]] | None = None
+    has_local_data: bool = False
+    created_at: float = 0.0

@@ -26,6 +26,8 @@ class InstanceHealth:
     """Is set from a heartbeat that is missed or reports "not ready" until one passes."""
     readiness_failure: str = ""
     """Why the instance has been unready for its whole start timeout, until the reconciler has decided."""
+    network_failure: str = ""
+    """Why the instance has been declared unreachable, until it responds to a heartbeat."""
     finished_orphans: int = 0
     """How many of its orphaned requests must have ended, because it has passed a later heartbeat."""
     unanswered: UnansweredHistory = field(default_factory=UnansweredHistory, repr=False)

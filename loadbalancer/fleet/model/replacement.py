@@ -1,14 +1,21 @@
 """How far the replacement of a replica's instance has come, as a deployment or a removal needs to know."""
 
-from loadbalancer.fleet.model.instance import InstancePhase
+from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.update_order import list_writable_volumes
 
 
 def has_temporary_replacement(replica: Replica) -> bool:
-    """Whether a second instance of the same version was started because the first is or was too busy to
-    pass heartbeats.
+    """Whether a second instance of the same version was started because the first is or was busy or
+    unreachable.
     """
     return sum(instance.revision == replica.revision for instance in replica.live_instances) > 1
+
+
+def has_volume(instance: Instance) -> bool:
+    """Whether an instance on another node would lack this one's data, or would write to it too."""
+    is_pinned = instance.handle is not None and instance.handle.has_local_data
+    return is_pinned or bool(instance.anonymous_volumes or list_writable_volumes(instance.version.spec))
 
 
 def is_draining(replica: Replica) -> bool:

@@ -28,17 +28,18 @@ def restore_process_types(instance: Instance, desired: DesiredReplicas) -> Servi
 def find_surviving_instance(
     identity: ReplicaIdentity, found: Sequence[Instance], serving: Collection[str]
 ) -> Instance | None:
-    """Return the running instance in `found` to keep for the replica `identity`, or None if there is none. An
-    instance whose address is in `serving` is preferred.
+    """Return the running instance in `found` to keep for the replica `identity`, or None if there is none.
+    One that can be reached is preferred, and then one whose address is in `serving`.
     """
     candidates = [
         instance
         for instance in found
         if instance.identity == identity and not instance.exited.done() and not instance.unattended_restart
     ]
-    return next(
-        (instance for instance in candidates if instance.address in serving),
-        candidates[0] if candidates else None,
+    return min(
+        candidates,
+        key=lambda instance: (instance.is_unreachable, instance.address not in serving),
+        default=None,
     )
 
 

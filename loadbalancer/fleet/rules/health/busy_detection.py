@@ -1,4 +1,4 @@
-"""Classifies a replica that misses heartbeats as busy or dead. No I/O.
+"""Classifies a replica that misses heartbeats as busy, unreachable or dead. No I/O.
 
 A server that handles one request at a time, such as gunicorn with one worker or a blocking `async` handler,
 cannot respond to heartbeats while it works and looks hung. Timeouts therefore prove nothing while a request
@@ -11,6 +11,9 @@ meanwhile. That replacement is temporary, because one slow request should not di
 
 The response timeout counts from the first missed heartbeat, so that the blocking request times out instead of
 being retried on another replica.
+
+If the network does not reach a replica, its heartbeats say nothing about it. It may well be serving the
+clients of another load balancer, so it is kept without a time limit.
 """
 
 from dataclasses import dataclass
@@ -20,7 +23,7 @@ from loadbalancer.util.deprecation import renamed_field
 
 
 class Liveness(StrEnum):
-    """Whether a replica is considered alive, busy or dead, judging by its missed heartbeats."""
+    """Whether a replica is considered alive, busy, unreachable or dead, judging by its missed heartbeats."""
 
     ALIVE = "alive"
     """The replica has missed fewer heartbeats than the limit."""
@@ -28,6 +31,8 @@ class Liveness(StrEnum):
     """The replica misses heartbeats, apparently because it is handling a request. It gets no new requests but
     keeps running.
     """
+    UNREACHABLE = "unreachable"
+    """The backend says that the replica runs, but the network does not reach it. It is never stopped."""
     DEAD = "dead"
     """The replica must be replaced."""
 
@@ -46,6 +51,7 @@ class ProbeHistory:
         expired: Whether the replica has been missing heartbeats for `--response-timeout`.
         reason: Why the last heartbeat was missed.
         first_missed_at: The event loop time of the first of these misses.
+        unreachable: Whether not even the kernel answered at the replica's address during the last heartbeat.
     """
 
     missed: int = 0
@@ -55,19 +61,22 @@ class ProbeHistory:
     expired: bool = False
     reason: str = ""
     first_missed_at: float = 0.0
+    unreachable: bool = False
 
     @property
     def suggests_busy(self) -> bool:
         """Whether the heartbeats are timing out, and the likely cause is that the replica is handling a
         request.
         """
-        return self.timed_out and not (self.idle or self.stopped or self.expired)
+        return self.timed_out and not (self.idle or self.stopped or self.expired or self.unreachable)
 
 
 def classify_liveness(history: ProbeHistory, max_fail_count: int) -> Liveness:
     """Return `ALIVE` until a replica has missed `max_fail_count` consecutive heartbeats. After that, return
-    `BUSY` if a request or a stream explains the misses, and `DEAD` otherwise.
+    `UNREACHABLE` if the network explains the misses, `BUSY` if a request or a stream does, or else `DEAD`.
     """
     if history.missed < max_fail_count:
         return Liveness.ALIVE
+    if history.unreachable:
+        return Liveness.UNREACHABLE
     return Liveness.BUSY if history.suggests_busy else Liveness.DEAD

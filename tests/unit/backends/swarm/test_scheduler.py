@@ -38,6 +38,7 @@ class Swarm:
         self.spec = ServiceSpec()
         self.suspect: set[str] = set()
         self.obstacles: dict[str, str] = {}
+        self.unreachable: dict[str, str] = {}
 
     def set_attribute(self, node: str, name: str, value: str) -> None:
         self.nodes[node] = replace(self.nodes[node], attributes={**self.nodes[node].attributes, name: value})
@@ -58,7 +59,7 @@ class Swarm:
         instance = Instance(replica, ServiceVersion(spec=self.spec).for_process(process))
         snapshot = ClusterSnapshot(0, {}, self.nodes, self.records)
         reserve = self.scheduler.reserve(
-            fleet, instance, snapshot, mounts or {}, self.suspect, platforms, self.obstacles
+            fleet, instance, snapshot, mounts or {}, self.suspect, platforms, self.obstacles, self.unreachable
         )
         return self._stack.enter_context(reserve).node_id
 
@@ -67,6 +68,14 @@ class Swarm:
 def swarm() -> Iterator[Swarm]:
     with ExitStack() as stack:
         yield Swarm(stack)
+
+
+async def test_unreachable_node_gets_only_the_replicas_of_its_volumes(swarm: Swarm) -> None:
+    swarm.unreachable = {"a": "it cannot be reached"}
+    assert {swarm.place(number) for number in range(1, 5)} == {"b", "c"}
+
+    swarm.record("a")
+    assert swarm.place(fleet="database", mounts=DATA) == "a"
 
 
 async def test_spreads_single_replicas_of_many_services(swarm: Swarm) -> None:
