@@ -14,10 +14,7 @@ _STATIC = Path(__file__).with_name("static")
 SHARED_ASSETS = {
     "/page.css": _STATIC / "page.css",
     "/page.js": _STATIC / "page.js",
-    **{
-        f"/page/{name}": _STATIC / name
-        for name in ("api.js", "dom.js", "gossip.js", "replicas.js", "storage.js", "theme.js", "visitor.js")
-    },
+    **{f"/page/{file.name}": file for file in _STATIC.glob("*.js") if file.name != "page.js"},
 }
 
 _MEDIA_TYPES = {".css": "text/css", ".html": "text/html", ".js": "text/javascript"}

@@ -49,19 +49,24 @@ def stage_likes(page: Page, lb: LoadBalancer) -> None:
 
 
 def stage_bookings(page: Page, lb: LoadBalancer) -> None:
-    """Book seats, let the customers race for the rest, and read a booking from the cache."""
+    """Book seats, let the customers race for the rest, and read a booking before and after a change."""
     page.get_by_role("button", name="Add three sample flights").click()
-    for count, offer in enumerate((0, 1, 2), start=1):
+    for count, offer in enumerate((0, 1), start=1):
         page.get_by_role("button", name="Hold a seat").nth(offer).click()
         expect(page.locator(".booking")).to_have_count(count)
 
-    page.get_by_role("button", name="Confirm").last.click()
     page.get_by_role("button", name="Race 20 customers").click()
     expect(page.get_by_role("button", name="Undo")).to_be_enabled()
 
-    for count in (1, 2):
-        page.get_by_role("button", name="Look up").last.click()
-        expect(page.locator("#requests [data-cache]")).to_have_count(count)
+    for label, kind in (
+        ("Look up", "miss"),
+        ("Look up", "hit"),
+        ("Confirm", "invalidated"),
+        ("Look up", "miss"),
+    ):
+        page.get_by_role("button", name=label).last.click()
+        expect(page.locator("#messages li").first).to_have_attribute("data-kind", kind)
+    page.wait_for_timeout(1500)  # The dots arrive.
 
 
 SCENES = {"ratings": stage_ratings, "likes": stage_likes, "bookings": stage_bookings}

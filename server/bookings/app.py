@@ -78,8 +78,9 @@ def _add_request_hooks(app: Quart, node: BookingNode) -> None:
     async def end(response: Response) -> Response:
         response.headers["X-Served-By"] = node.name
 
+        # Heartbeats and the page's reports on the caches would crowd the clients' requests out of the log.
         record = CURRENT_REQUEST.get()
-        if record is not None and request.path != "/heartbeat":
+        if record is not None and request.path != "/heartbeat" and request.endpoint != "describe_cache":
             response.headers["traceparent"] = record.trace
             node.count_response(response.status_code)
             if node.settings.request_log:
@@ -115,6 +116,11 @@ def _add_status_routes(app: Quart, node: BookingNode) -> None:
     @app.get("/stats")
     async def stats() -> Response:
         return success_response(await node.collect_stats())
+
+    # The load balancer hashes on the path, so the number lets the page reach each node.
+    @app.get("/caches/<int:_number>")
+    async def describe_cache(_number: int) -> Response:
+        return success_response(node.describe_cache(request.args.get("booking", "")))
 
     @app.get("/metrics")
     async def metrics() -> Response:
@@ -190,8 +196,11 @@ def _add_booking_routes(app: Quart, node: BookingNode) -> None:
         return success_response(booking.view, 200, headers)
 
     async def change(booking_id: str, work: Callable[[str], Awaitable[dict[str, Any]]]) -> Response:
+        started_at = time.time()
         try:
-            return success_response(await work(_validate_booking_id(booking_id)))
+            view = await work(_validate_booking_id(booking_id))
+            node.journal.record_write(booking_id, view["version"], started_at)
+            return success_response(view)
         finally:
             node.cache.invalidate(booking_id)  # A failed request may still have committed.
 

@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+import time
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import asdict
 from typing import Any
 
 from prometheus_client import CollectorRegistry, generate_latest
@@ -12,6 +14,7 @@ from sqlalchemy import Connection, delete
 
 from server.background import BackgroundTask
 from server.bookings.cache import VersionedCache
+from server.bookings.cache_journal import CacheJournal
 from server.bookings.database import BookingDatabase
 from server.bookings.database_monitor import DatabaseMonitor
 from server.bookings.errors import DatabaseUnavailableError
@@ -46,8 +49,9 @@ class BookingNode:
         self._holds = HoldExpirer(self.database)
         self.store = BookingQueries(self.database, self._holds)
         self.transactions = BookingTransactions(self.database, settings.hold_seconds)
+        self.journal = CacheJournal()
         self.cache: VersionedCache[VersionedBooking] = VersionedCache(
-            settings.cache_entries, settings.cache_seconds
+            settings.cache_entries, settings.cache_seconds, on_event=self.journal.record_cache_event
         )
         self.monitor = DatabaseMonitor(settings, self.database, self.store, self.cache)
         schedule = DeliveryRetryPolicy(
@@ -131,6 +135,16 @@ class BookingNode:
             "tries": self.dispatcher.outcomes,
             "outbox": await self.store.count_messages(),
         }
+
+    def describe_cache(self, booking_id: str) -> dict[str, Any]:
+        """Return this node's copy of a booking and the booking's latest events, without a database query."""
+        copy = None
+        if entry := self.cache.peek(booking_id, time.monotonic()):
+            version, is_expired = entry
+            copy = {"version": version, "is_expired": is_expired}
+
+        events = [asdict(event) for event in self.journal.list_events(booking_id)]
+        return {"node": self.name, "copy": copy, "events": events}
 
     async def render_metrics(self) -> bytes:
         """Render the Prometheus metrics. Outbox counts are omitted while the database is unavailable."""

@@ -1,12 +1,18 @@
-// The page of `bookings`: offers, a customer's bookings, the nodes that respond, and a race for the last seats.
+// The page of `bookings`: offers, a customer's bookings, the caches and the database, and a race for the last seats.
 
 import { badge, coalesce, countOf, formatNumber, listResponse, notify, notifyOfFailure, poll, replicaName, showSource } from "/page.js";
 import { pathOf, randomId, request } from "/page/api.js";
+import { collectReports, expectNode } from "/page/cache_reports.js";
+import { cacheView } from "/page/caches.js";
 import { button, byId, element, render } from "/page/dom.js";
 import { load, save } from "/page/storage.js";
 import { getVisitorName } from "/page/visitor.js";
 
 const POLL_INTERVAL_MS = 2000;
+
+/** The other nodes notice a write with their next check of the versions, which they make four times a second. */
+const INVALIDATION_MS = 500;
+
 const PAGE_SIZE = 200;
 const MAX_PAGES = 5;
 const MAX_DRAWN_SEATS = 40;
@@ -31,8 +37,8 @@ let racers = [];
 const racerHolds = new Set(load("bookings-racers")?.match(/\S+/g));
 const saveRacerHolds = () => save("bookings-racers", [...racerHolds].join(" "));
 
-/** The counts of each node's responses, by its name. */
-const nodes = new Map();
+/** The id of the booking that the user has last acted on. */
+let watchedId;
 
 /** The keys of the actions that are under way. Their buttons are disabled. */
 const running = new Set();
@@ -44,19 +50,14 @@ const getTitle = (id) => offers.rows.find((offer) => offer.id === id)?.title ?? 
 
 // Requests
 
-function countResponse({ replica, cache }) {
-  if (!replica) return;
-
-  const counts = nodes.get(replica) ?? { responses: 0, hit: 0, miss: 0 };
-  counts.responses++;
-  if (cache) counts[cache]++;
-  nodes.set(replica, counts);
+function noteNode({ replica }) {
+  if (replica) expectNode(replica);
 }
 
 /** Send a request that the user has asked for, and show what has become of it. */
 async function send(description, method, path, body) {
   function onResponse(response) {
-    countResponse(response);
+    noteNode(response);
     listResponse(description, response);
   }
 
@@ -72,7 +73,7 @@ async function readList(name, filter = {}) {
 
   for (let page = 0; page < MAX_PAGES; page++) {
     const query = new URLSearchParams({ ...filter, limit: PAGE_SIZE, after: response?.message.next ?? "" });
-    response = await request("GET", `/${name}?${query}`, { onResponse: countResponse });
+    response = await request("GET", `/${name}?${query}`, { onResponse: noteNode });
     if (!response.ok) return response;
 
     rows.push(...response.message[name]);
@@ -96,7 +97,16 @@ const reload = coalesce(async () => {
   if (Math.abs(offset - clockOffset) > 5000) clockOffset = offset;
 
   showPage();
+  refreshCaches();
   return true;
+});
+
+/** Draw the booking that the user has last acted on, or else the newest. The list of bookings comes from the database. */
+const refreshCaches = coalesce(async () => {
+  const booking = bookings.rows.find(({ id }) => id === watchedId) ?? bookings.rows.at(-1);
+  const reports = await collectReports(booking?.id ?? "");
+
+  render(byId("caches"), cacheView(reports, booking && { ...booking, title: getTitle(booking.offer) }));
 });
 
 // Actions
@@ -139,13 +149,23 @@ async function holdSeat({ id, title }) {
   if (!byId("customer").reportValidity()) return;
 
   const customer = { name: byId("name").value, email: byId("email").value };
-  const { ok } = await send(`Hold a seat: ${title}`, "POST", "/bookings", { offer: id, seats: 1, customer });
-  if (ok) notify("good", "The seat is held for you. Confirm it under Your bookings.");
+  const { ok, message } = await send(`Hold a seat: ${title}`, "POST", "/bookings", { offer: id, seats: 1, customer });
+  if (!ok) return;
+
+  watchedId = message.id;
+  notify("good", "The seat is held for you. Confirm it under Your bookings.");
 }
 
 async function lookUp({ id, offer }) {
-  const { ok, replica, cache } = await send(`Look up: ${getTitle(offer)}`, "GET", pathOf("bookings", id));
-  if (ok) notify("good", `${replica} read the booking from ${cache === "hit" ? "its cache" : "the database"}.`);
+  watchedId = id;
+  await send(`Look up: ${getTitle(offer)}`, "GET", pathOf("bookings", id));
+  await refreshCaches();
+}
+
+async function changeBooking({ id, offer }, verb, method, path) {
+  watchedId = id;
+  await send(`${verb}: ${getTitle(offer)}`, method, path);
+  setTimeout(refreshCaches, INVALIDATION_MS);
 }
 
 async function race() {
@@ -155,7 +175,7 @@ async function race() {
 
   async function book(index) {
     const customer = { name: `Customer ${index + 1}`, email: `customer-${index + 1}@example.org` };
-    const response = await request("POST", `/race/${index + 1}/bookings`, { body: { offer, seats: 1, customer }, onResponse: countResponse });
+    const response = await request("POST", `/race/${index + 1}/bookings`, { body: { offer, seats: 1, customer }, onResponse: noteNode });
 
     if (response.ok) racerHolds.add(response.message.id);
     saveRacerHolds();
@@ -168,7 +188,7 @@ async function race() {
 
 async function freeRacerSeats() {
   for (const id of racerHolds) {
-    const response = await request("DELETE", pathOf("bookings", id), { onResponse: countResponse });
+    const response = await request("DELETE", pathOf("bookings", id), { onResponse: noteNode });
     if (response.isTemporary) return notifyOfFailure(response);
     racerHolds.delete(id);
     saveRacerHolds();
@@ -213,14 +233,14 @@ function formatTimeLeft(deadline) {
 function bookingRow(booking) {
   const { id, state } = booking;
   const title = getTitle(booking.offer);
-  const confirm = () => send(`Confirm: ${title}`, "POST", pathOf("bookings", id, "confirm"));
-  const cancel = () => send(`Cancel: ${title}`, "DELETE", pathOf("bookings", id));
+  const confirm = () => changeBooking(booking, "Confirm", "POST", pathOf("bookings", id, "confirm"));
+  const cancel = () => changeBooking(booking, "Cancel", "DELETE", pathOf("bookings", id));
 
   // Every state has all three buttons, so that Cancel never moves to where Confirm was.
   const buttons = [
     actionButton("Confirm", id, confirm, { class: "primary", disabled: state !== "held" }),
     actionButton("Cancel", id, cancel, { disabled: state !== "held" && state !== "confirmed" }),
-    button("Look up", () => lookUp(booking).then(showPage)),
+    button("Look up", () => lookUp(booking)),
   ];
   return element(
     "li",
@@ -248,7 +268,7 @@ function showBookings() {
   render(byId("bookings"), noteOmittedRows(bookings), bookings.rows.map(bookingRow).reverse());
 }
 
-// The race and the nodes
+// The race
 
 function racerCell(_, index) {
   const response = racers[index];
@@ -282,18 +302,10 @@ function showRace() {
   render(byId("race-result"), describeRace());
 }
 
-function nodeRow(name) {
-  const cells = Object.entries(nodes.get(name)).map(([kind, count]) => element("td", { class: kind }, formatNumber(count)));
-  return element("tr", { "data-key": name }, element("th", { scope: "row" }, replicaName(name)), cells);
-}
-
 function showPage() {
   showOffers();
   showBookings();
   showRace();
-
-  const names = [...nodes.keys()].sort((a, b) => a.localeCompare(b, "en", { numeric: true }));
-  render(byId("nodes"), names.map(nodeRow));
 }
 
 byId("offer").onsubmit = (event) => {
@@ -311,5 +323,6 @@ for (const field of byId("customer").elements) {
 byId("email").onchange = reload;
 
 showPage();
+render(byId("caches"), cacheView([], undefined));
 setInterval(showBookings, 1000);
 poll(reload, POLL_INTERVAL_MS);

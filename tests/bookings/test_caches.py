@@ -31,6 +31,38 @@ async def test_write_on_other_node_is_visible_within_one_second(database_url: st
             assert (await wait_until(seen))["version"] == written.message["version"]
 
 
+async def test_each_node_reports_its_own_copy_and_events(database_url: str) -> None:
+    async with run_nodes(database_url, 2) as (writer, reader):
+        await writer.put_offer(5)
+        booking, other = await writer.create_booking(), await writer.create_booking()
+        await reader.call("GET", f"/bookings/{booking}")
+        await reader.call("GET", f"/bookings/{other}")
+
+        async def report(client: Any) -> Any:
+            return (await client.call("GET", f"/caches/7?booking={booking}")).message
+
+        assert (await report(reader))["copy"] == {"version": 1, "is_expired": False}
+        assert await report(writer) == {"node": "Server-1", "copy": None, "events": []}
+
+        async def is_dropped() -> bool:
+            return (await report(reader))["copy"] is None
+
+        await writer.call("POST", f"/bookings/{booking}/confirm")
+        await wait_until(is_dropped)
+
+        events = [*(await report(reader))["events"], *(await report(writer))["events"]]
+        events.sort(key=lambda event: event["time"])
+        assert [(event["kind"], event["version"]) for event in events] == [
+            ("miss", None),
+            ("written", 2),
+            ("invalidated", 1),
+        ]
+
+        # A report is neither a lookup nor a client's request.
+        stats = (await reader.call("GET", "/stats")).message
+        assert (stats["cache"]["misses"], stats["answers"]) == (2, {"200": 2})
+
+
 async def test_revalidation_keeps_entries_cached(sqlite: str, monkeypatch: pytest.MonkeyPatch) -> None:
     now = 0.0
     for module in ("app", "database_monitor"):

@@ -26,6 +26,32 @@ def test_evicts_least_recently_used() -> None:
     assert cache.hit_ratio == 0.75
 
 
+def test_reports_each_lookup_and_why_each_entry_ends() -> None:
+    events = []
+    cache = VersionedCache[str](max_entries=1, lifetime=5, on_event=lambda *event: events.append(event))
+
+    cache.get("a", 0.0)
+    put(cache, "a", 1, 0.0)
+    assert [cache.peek("a", 4.9), cache.peek("a", 5.0), cache.peek("b", 0.0)] == [(1, False), (1, True), None]
+    for now in (0.1, 1.0, 5.0):
+        cache.get("a", now)
+
+    put(cache, "a", 2, 6.0)
+    put(cache, "b", 1, 6.0)
+    cache.revalidate({"b": 2}, 6.1)
+    cache.invalidate("b")
+
+    assert events == [
+        ("a", "miss", None),
+        ("a", "hit", 1),
+        ("a", "overdue", 1),
+        ("a", "expired", 1),
+        ("a", "miss", None),
+        ("a", "evicted", 2),
+        ("b", "invalidated", 1),
+    ]
+
+
 def test_entry_expires_by_age() -> None:
     """The lifetime must be compared with the entry's age, not with the absolute time."""
     cache = VersionedCache[str](lifetime=30.0, max_staleness=100.0)
