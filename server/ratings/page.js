@@ -46,8 +46,9 @@ const reload = coalesce(async () => {
   watched ??= films[0];
   byId("films").dataset.empty = search ? "You have rated no film with this title." : "You have not rated a film yet.";
 
-  // A film exists once somebody has rated it, so an unknown title is offered with its stars.
-  if (search && !showsOwn && !films.some(({ movie, match }) => movie === search || match === "title")) {
+  // A film exists once somebody has rated it, so an unknown title is offered with its stars. Words of a known title,
+  // such as "matrix", most likely mean that film.
+  if (search && !showsOwn && films.every(({ match }) => match === "part")) {
     films.push({ movie: search, title: search, average: null, count: 0, rating: null, isNew: true });
   }
   showFilms();
@@ -137,6 +138,7 @@ function showFilms() {
   render(
     byId("more"),
     total > limit && (limit < MAX_FILMS ? button("Show more", () => changeList(limit + PAGE_SIZE)) : hint("Search to find the other films.")),
+    !showsOwn && films[0]?.match === "words" && hint("To add another film, type its whole title and its year."),
     films.length > 1 && films.every(isNumbered) && hint("These films have only numbers. Set MOVIES_FILE to see their titles."),
   );
 }

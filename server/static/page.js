@@ -18,6 +18,9 @@ export const badge = (level, text) => element("span", { class: "badge", "data-le
 /** The number of each replica by its name, as far as the service tells it. */
 export const replicaNumbers = new Map();
 
+/** The id of each replica by its name. A replacement has the same name and another id. */
+export const replicaIds = new Map();
+
 const getNumber = (name) => replicaNumbers.get(name) || Number(name.match(/^Server-(\d+)$/)?.[1]);
 
 /** Return the index of the colour that a replica has in the dashboard, or null. */
@@ -57,16 +60,30 @@ let entries = [];
 /** Add a response to the list of requests. With `replacesEqual`, a regular read does not crowd out the others. */
 export function listResponse(description, response, { replacesEqual = false } = {}) {
   if (replacesEqual) entries = entries.filter((entry) => entry.description !== description || entry.ok !== response.ok);
-  entries = [{ description, ...response }, ...entries].slice(0, LISTED_REQUESTS);
+  entries = [{ description, ...response, listedAt: performance.now(), replicaId: replicaIds.get(response.replica) }, ...entries].slice(0, LISTED_REQUESTS);
 
   render(byId("requests"), entries.map(requestRow));
 }
 
-/** Add to each listed request the replica that refused it before the load balancer asked another. */
-export function listRefusals(reports) {
+/**
+ * Add to each listed request what only the replicas' reports tell: who refused it before the load balancer asked
+ * another, and what has become of a pending update. The reports were requested at the time `askedAt`.
+ */
+export function updateRequests(reports, askedAt) {
   for (const entry of entries) {
     const report = reports.find(({ replica, refusals }) => replica !== entry.replica && refusals?.[entry.requestId]);
     if (report) entry.refusal = { replica: report.replica, code: report.refusals[entry.requestId] };
+
+    if (entry.code !== "under_replicated" || entry.listedAt > askedAt) continue;
+
+    entry.replicaId ??= reports.find(({ replica }) => replica === entry.replica)?.id;
+    const holder = reports.find(({ id }) => id === entry.replicaId);
+    if (!holder) {
+      Object.assign(entry, { code: "replica_gone", reason: `${entry.replica} is gone, so the update counts only if another replica got a copy` });
+    } else if (holder.pending && !Object.keys(holder.pending).length) {
+      Object.assign(entry, { code: "copied", reason: "it got its copies later, and has taken effect" });
+      notify("good", `${entry.replica} has copied your update, which has taken effect.`);
+    }
   }
 
   render(byId("requests"), entries.map(requestRow));
@@ -82,6 +99,8 @@ function requestRow({ description, ok, code, replica, reason, cache, isRetry, re
   if (cache) outcome = badge(cache === "hit" ? "good" : "neutral", `cache ${cache}`);
   if (!ok) outcome = badge("bad", replica ? "refused" : "failed");
   if (code === "under_replicated") outcome = badge("warn", "pending");
+  if (code === "copied") outcome = badge("good", "done");
+  if (code === "replica_gone") outcome = badge("neutral", "unknown");
 
   return element(
     "li",

@@ -1,6 +1,6 @@
 // The replication panel of `likes` and `ratings`. Each card shows what that replica itself has reported.
 
-import { badge, coalesce, countOf, formatNumber, getColour, listRefusals, listResponse, notify, notifyOfFailure, poll, replicaName, replicaNumbers, showSource } from "/page.js";
+import { badge, coalesce, countOf, formatNumber, getColour, listResponse, notify, notifyOfFailure, poll, replicaIds, replicaName, replicaNumbers, showSource, updateRequests } from "/page.js";
 import { getSeenTimestamp, pathOf, request } from "/page/api.js";
 import { button, byId, element, render } from "/page/dom.js";
 import { gossipView } from "/page/gossip.js";
@@ -82,17 +82,19 @@ export function watchReplicas(reload, subjectGetter) {
 
 const refreshPanel = coalesce(async () => {
   const subject = getSubject();
+  const askedAt = performance.now();
   const { ok, message } = await request("GET", `/replication?${new URLSearchParams(subject.query)}`);
   if (ok) {
     replicas = message.replicas;
     reportedSubject = subject;
+    updateRequests(replicas, askedAt);
   }
 
   for (const { id, replica, number, status, lacks } of replicas) {
     replicaNumbers.set(replica, number);
+    replicaIds.set(replica, id);
     if (status === "cut off" && sum(lacks)) leftBehind.add(id);
   }
-  listRefusals(replicas);
 
   const origins = listOrigins();
   const [level, headline, advice] = ok ? summarize() : ["bad", "The service does not respond", "The cards show what the replicas last reported."];

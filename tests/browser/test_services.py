@@ -160,6 +160,12 @@ async def test_search_imported_titles(page, tmp_path):
         await button(page, "5 stars").first.click()
         await expect(page.locator(".average b")).to_have_text("4.0")
 
+        # A word of a known title offers no duplicate, and a new title with the same word does.
+        await type_into(page, "#search", "cafe 41")
+        await expect(page.locator("#films h3")).to_have_text(["Café 41, The"])
+        await type_into(page, "#search", "cafe 41 (2020)")
+        await expect(page.locator("#films h3")).to_have_text(["cafe 41 (2020)"])
+
         await expect(page.locator("#dashboard")).to_be_hidden()
         assert replica.send("GET", "/movies/42").json["message"]["count"] == 2
         assert replica.send("GET", "/movies?limit=501").status == 400
@@ -269,6 +275,29 @@ async def test_panel_follows_a_partition(page):
         await check_panel(page, replicas, [[2, 0, 1]] * 3)
 
 
+async def test_pending_update_is_done_after_the_partition(page):
+    await page.set_viewport_size({"width": 1366, "height": 700})
+    with run_replicas("ratings", 2, WAIT="0.2", SAMPLE_FILMS="off") as (first, _):
+        await open_page(page, first)
+        await button(card(page, first.name), "Cut off").click()
+        await expect(card(page, first.name)).to_have_attribute("data-status", "cut off")
+
+        await button(page.locator('[data-key="Face/Off"]'), "4 stars").click()
+        pending = page.locator('#requests [data-code="under_replicated"]')
+        await expect(pending).to_have_count(2)
+        notice, column = [await page.locator(part).first.bounding_box() for part in ("#notice p", ".column")]
+        assert notice["y"] + notice["height"] <= column["y"]
+
+        # A report from during the partition changes nothing.
+        for _ in range(2):
+            await page.wait_for_event("response", lambda response: "/replication" in response.url)
+        await expect(pending).to_have_count(2)
+
+        await button(card(page, first.name), "Heal").click()
+        await expect(page.locator('#requests [data-code="copied"]')).to_have_count(2)
+        await expect(pending).to_have_count(0)
+
+
 async def test_page_shows_a_rating_on_its_way(page):
     with run_replicas("ratings", 3, WAIT="60", SAMPLE_FILMS="on") as (first, _, third):
         values = page.locator("#network .value")
@@ -344,6 +373,40 @@ async def test_page_says_when_a_script_is_missing(likes, page):
     await expect(page.get_by_role("alert")).to_be_visible()
 
 
+async def test_page_draws_a_miss_a_hit_and_an_invalidation(bookings, page, name):
+    await open_page(page, bookings)
+    await button(page, "Add three sample flights").click()
+    await button(page, "Hold a seat").first.click()
+    await expect(page.locator('#network [data-copy="empty"]')).to_have_count(2)
+
+    async def look_up():
+        async with page.expect_response(lambda response: "x-cache" in response.headers) as lookup:
+            await button(page, "Look up").click()
+        return (await lookup.value).headers
+
+    node = (await look_up())["x-served-by"]
+    holder = page.locator(f'#network [data-holder="{node}"]')
+    await expect(page.locator('#network [data-kind="miss"] .arrow')).to_have_count(2)
+    await expect(holder.locator(".copy")).to_have_text(in_order(1))
+    await expect(page.locator('#network [data-copy="empty"]')).to_have_count(1)
+
+    # A busy node may distrust its cache, so the page is compared with what the node has said.
+    kind, arrows = ("hit", 1) if (await look_up())["x-cache"] == "hit" else ("overdue", 2)
+    await expect(page.locator(f'#network [data-kind="{kind}"] .arrow')).to_have_count(arrows)
+
+    await button(page, "Confirm").click()
+    await expect(holder).to_have_attribute("data-copy", "dropped")
+    await expect(page.locator("#database .copy")).to_have_text(in_order(2))
+    await expect(page.locator('#network [data-kind="written"] .arrow')).to_have_count(2)
+    await expect(page.locator("#messages li").first).to_have_attribute("data-kind", "invalidated")
+    await check_page(page)
+
+    # A node that is gone leaves the drawing.
+    assert bookings.call("DELETE", "/rm", {"n": 1, "hostnames": [node]}).status == 200
+    await expect(holder).to_have_count(0)
+    await expect(page.locator("#network [data-holder]")).to_have_count(1)
+
+
 async def test_book_seats_and_race(bookings, page, name, tmp_path):
     updates = record_updates(page)
     await open_page(page, bookings)
@@ -363,14 +426,10 @@ async def test_book_seats_and_race(bookings, page, name, tmp_path):
         button(newest, "Confirm"), expect(newest).to_have_attribute("data-state", "confirmed")
     )
 
-    # A busy node may distrust its cache, so the page is compared with what the node has said.
-    for count in (1, 2):
-        async with page.expect_response(lambda response: "x-cache" in response.headers) as lookup:
-            await button(newest, "Look up").dblclick()
-        headers = (await lookup.value).headers
-        rows = page.locator("#requests [data-cache]")
-        await expect(rows).to_have_count(count)
-        await expect(rows.first).to_have_text(re.compile(f"{headers['x-served-by']}.*{headers['x-cache']}"))
+    async with page.expect_response(lambda response: "x-cache" in response.headers) as lookup:
+        await button(newest, "Look up").dblclick()
+    node = (await lookup.value).headers["x-served-by"]
+    await expect(page.locator("#requests [data-cache]")).to_have_attribute("data-replica", node)
 
     # A hold that expires frees its seat, and so does a cancellation.
     await button(offers.last, "Hold a seat").dblclick()
