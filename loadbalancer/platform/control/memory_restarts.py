@@ -122,7 +122,9 @@ class MemoryRestarter:
         """Remember a kill for `status`. Implements `ReplicaObserver`."""
         if event == "killed":
             title = f"{replica.hostname} was killed in a memory restart"
-            problem = Problem(Reason.from_source(reason or "").summary)
+            problem = Problem(
+                Reason.from_source(reason or "").wrap(f"{replica.hostname} got SIGKILL: ").summary
+            )
             warning = _Warning(LogCode.REPLICA_KILLED, title, problem.summary, Remedies(*problem.remedies))
             self._kills[replica.identity.process] = self._clock(), warning
 
@@ -378,16 +380,18 @@ class MemoryRestarter:
 
     def _describe_wait(self, replica: Replica, measured: dict[Instance, ReplicaMemory]) -> str:
         """Return what the restart of a replica is waiting for, or "" for nothing or another restart."""
-        service, now = self._service, self._clock()
+        service, name, now = self._service, replica.hostname, self._clock()
 
         for old in replica.instances:
             if (restart := old.unattended_stop) is None:
                 continue
             if replica.is_worker and now - (restart.signaled_at or now) >= _BRIEF_STOP_SECONDS:
-                limit = f"{restart.stop_timeout / 60:g} minutes" if restart.stop_timeout else "stop-timeout"
-                return f"its old instance has got the stop signal, and may finish its job within {limit}"
+                limit = (
+                    f"{restart.stop_timeout / 60:g} minutes" if restart.stop_timeout else "its stop-timeout"
+                )
+                return f"the old instance of {name} has up to {limit} to finish its job and exit"
             if memory_waits.has_long_request(service, old, now):
-                return "its old instance is finishing a long request"
+                return f"the old instance of {name} is finishing a long request"
 
         instance = replica.serving_instance
         if instance is None or (memory := measured.get(instance)) is None:
@@ -398,9 +402,11 @@ class MemoryRestarter:
             return ""
 
         if memory_waits.runs_command(service, instance):
-            return "a command of `exec` is running in it"
+            return f"a command of `exec` is running in {name}"
         if is_due and memory_waits.has_long_request(service, instance, now):
-            return "it must stop before its successor starts, and serves until no long request is in flight"
+            return (
+                f"{name} must stop before its successor starts, and serves until no long request is in flight"
+            )
         if self._postponements:
             return "a backup is running"
 

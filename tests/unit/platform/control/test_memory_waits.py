@@ -11,6 +11,8 @@ import pytest
 
 from analysis.product_simulation import connections
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.app.hot_restart.control_switch import find_activity
+from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.model.update_order import list_declared_data
 from loadbalancer.platform.control.memory_waits import WORKER_STOP_SECONDS
@@ -347,6 +349,17 @@ async def test_single_replica_starts_first_if_it_may_have_two_writers(world, mem
 
 
 @scenario
+async def test_hot_restart_waits_while_visitors_wait_for_the_successor(world, memory):
+    await start(world, shop(volume="data:/data"))
+    await advance_time(8)
+    world.lb.backends["shop"].start_time = 20
+    memory.grow(world, "shop-1", 150)
+    await advance_time(15)
+    assert not running(world)
+    assert find_activity(world.controllers["shop"].service)
+
+
+@scenario
 async def test_command_of_exec_postpones_the_restart_of_its_replica(world, memory, monkeypatch):
     await start(world, shop(replicas=2))
     await advance_time(8)
@@ -392,6 +405,10 @@ async def test_up_and_rollback_warn_about_two_writers(world, options, warns):
 
     planned = await world.call("POST", "/shop/rollback", {"scope": "project", "check": True})
     assert count(planned["notes"]) == warns
+
+
+def test_volume_counts_before_its_image_is_uploaded():
+    assert list_declared_data(ServiceSpec(code="digest", volumes=("data:/data",)), (), []) == ["/data"]
 
 
 @pytest.mark.parametrize(("persist", "warns"), [(["data/"], True), ([], False)])
