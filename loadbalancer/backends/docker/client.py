@@ -196,7 +196,14 @@ class TunnelEngineClient(EngineClient):
     async def _do_query(self, *args: Any, **kwargs: Any) -> aiohttp.ClientResponse:
         if self.session.closed:
             raise EngineUnavailableError(self._closed_message)
-        return await super()._do_query(*args, **kwargs)
+
+        try:
+            return await super()._do_query(*args, **kwargs)
+        except AssertionError:
+            # aiohttp repeats a GET whose connection has broken, and asserts that its session is still open.
+            if not self.session.closed:
+                raise
+            raise EngineUnavailableError(self._closed_message) from None
 
 
 def connect(fence: Fence | None = None) -> Docker:

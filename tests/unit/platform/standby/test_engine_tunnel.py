@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
@@ -103,6 +104,24 @@ async def test_calls_fail_when_the_standby_is_gone(rig: Rig) -> None:
     await pending
     await call()
     assert rig.peers.by_node == {}
+
+
+async def test_pending_call_fails_when_the_standby_is_cut_off() -> None:
+    peers = PeerEngines()
+    near, far = socket.socketpair()
+
+    async def open_tunnel() -> socket.socket:
+        return near
+
+    with near, far:
+        far.setblocking(False)
+        async with peers.register("b", open_tunnel):
+            pending = asyncio.create_task(peers.by_node["b"].version())
+            await asyncio.get_running_loop().sock_recv(far, 1)
+
+        with pytest.raises(EngineUnavailableError):
+            async with engine_call("read the version"):
+                await pending
 
 
 async def test_rejects_a_wrong_key(rig: Rig) -> None:
