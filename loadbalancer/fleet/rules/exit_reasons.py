@@ -55,7 +55,9 @@ _STACK_TRACE_PATTERN = re.compile(
 )
 """Matches a Python, Go, Node, Java or Ruby stack trace line. Subsequent indented lines continue the trace."""
 
-_ERROR_LINE_PATTERN = re.compile(r"(?:Caused by: )?[\w.]*(?:Error|Exception)(?: \[\w+\])?(?::|$)|panic: ")
+_ERROR_LINE_PATTERN = re.compile(
+    r"(?:Caused by: )?[\w.]*(?:Error|Exception)(?: \[\w+\])?(?::|$)|panic: |FATAL ERROR: "
+)
 """Matches the line that states the error of a stack trace."""
 
 _LOG_RECORD_PATTERN = re.compile(r"\[?(?:\d+[-/:.\]]\d*[-/:. ]|DEBUG|INFO|WARN|ERROR|CRITICAL)")
@@ -78,6 +80,7 @@ _NOISE_PATTERN = re.compile(
             r"Worker exiting|Worker \(pid:\d+\) exited|Shutting down: Master",  # gunicorn
             r"Worker failed to boot",
             r"^Node\.js v\d|^Require stack:|^- /",  # Node
+            r"^ ?\d+: (?:0x)?[0-9a-fA-F]{6,} |^-+ Native stack trace|^<--- .+ --->$",  # Node's fatal errors
             r"^[\w/]+\.[\w.*()]+\([^()]*\)$|^exit status \d",  # Go
         )
     )

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 
 import structlog
@@ -25,6 +25,7 @@ from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.rollback import find_default_target
 from loadbalancer.platform.status.crash_suspects import CrashSuspects
 from loadbalancer.platform.status.diagnosis import (
+    CRASH_LOOP_THRESHOLD,
     CRASH_WINDOW_SECONDS,
     Diagnosis,
     DiagnosisInputs,
@@ -100,8 +101,8 @@ class StatusMonitor:
 
         self._problem_since: float | None = None
         """The event loop time at which the current problem began, or None if there is none."""
-        self._logged_states: set[ServiceStatus] = set()
-        """The statuses that were logged since the service was last healthy."""
+        self._logged_states: set[tuple[ServiceStatus, bool]] = set()
+        """The statuses logged since the service was last healthy, each with whether it had advice."""
         self._is_stopping = False
 
     def prepare_stop(self) -> None:
@@ -169,11 +170,10 @@ class StatusMonitor:
             return
 
         diagnosis = self.get_diagnosis()
-        has_problem = diagnosis.state.is_outage or diagnosis.state is ServiceStatus.IMPAIRED
 
         # A first `up` adds its service before it uploads the code, which is nothing to warn about.
         is_uploading = self._fleet.version is None and self._service.configured_spec.awaits_upload
-        self._recent_checks.append(has_problem and not is_uploading)
+        self._recent_checks.append(_is_problem(diagnosis) and not is_uploading)
         self._healthy_fingerprint = None if any(self._recent_checks) else fingerprint
         self._skipped_checks = 0
 
@@ -182,19 +182,40 @@ class StatusMonitor:
         elif self._problem_since is None:
             self._problem_since = self._estimate_problem_start()
 
+        if all(self._recent_checks):
+            self._log_problem(diagnosis)
+        elif self._logged_states and not any(self._recent_checks):
+            self._logged_states.clear()
+            fields = self._list_log_fields(diagnosis)
+            log.info(f"service is {diagnosis.state.label}", code=_LOG_CODES[diagnosis.state], **fields)
+
+    def _log_problem(self, diagnosis: Diagnosis) -> None:
+        """Log a lasting problem, unless it has been logged, or is only that a replica is starting again."""
+        restarting = {
+            each.hostname for each in self._fleet.replica_set.all_replicas if _needs_only_time(each)
+        }
+        if restarting:
+            other = diagnose(_ignore_restarts(self._collect_inputs(), restarting))
+            if _is_problem(other):
+                diagnosis = other
+            elif diagnosis.state.is_outage:
+                diagnosis = replace(diagnosis, hint="")
+            else:
+                return
+
+        if (key := (diagnosis.state, bool(diagnosis.hint))) not in self._logged_states:
+            self._logged_states.add(key)
+            fields = self._list_log_fields(diagnosis)
+            log.warning(f"service is {diagnosis.state}", code=_LOG_CODES[diagnosis.state], **fields)
+
+    def _list_log_fields(self, diagnosis: Diagnosis) -> dict[str, str]:
         details = {
             "service": self._fleet.name,
             "reason": diagnosis.problem,
             "output": diagnosis.output,
             "remedy": diagnosis.hint,
         }
-        fields = {key: text for key, text in details.items() if text}
-        if all(self._recent_checks) and diagnosis.state not in self._logged_states:
-            self._logged_states.add(diagnosis.state)
-            log.warning(f"service is {diagnosis.state}", code=_LOG_CODES[diagnosis.state], **fields)
-        elif self._logged_states and not any(self._recent_checks):
-            self._logged_states.clear()
-            log.info(f"service is {diagnosis.state.label}", code=_LOG_CODES[diagnosis.state], **fields)
+        return {key: text for key, text in details.items() if text}
 
     def _estimate_problem_start(self) -> float:
         """Return the event loop time at which a new problem began: when the first failed request of the last
@@ -340,6 +361,36 @@ class StatusMonitor:
 
         recent = self._rates.get_traffic(LATENCY_WINDOW_SAMPLES)
         return None if recent.requests and not recent.errors else failures[-1]
+
+
+def _is_problem(diagnosis: Diagnosis) -> bool:
+    return diagnosis.state.is_outage or diagnosis.state is ServiceStatus.IMPAIRED
+
+
+def _needs_only_time(replica: Replica) -> bool:
+    """Return whether a replica is restarting, and waits for nothing else, such as a volume or a network."""
+    return replica.is_restarting and not any(
+        not instance.id or Reason.from_source(instance.problem).code is ReasonCode.NODE_UNREACHABLE
+        for instance in replica.live_instances
+        if instance.problem
+    )
+
+
+def _ignore_restarts(inputs: DiagnosisInputs, hostnames: Collection[str]) -> DiagnosisInputs:
+    """Return the inputs without the problems of the given replicas, unless they are in a crash loop."""
+
+    def select(problems: Sequence[ReplicaProblem]) -> list[ReplicaProblem]:
+        return [
+            problem
+            for problem in problems
+            if problem.hostname not in hostnames or problem.crashes >= CRASH_LOOP_THRESHOLD
+        ]
+
+    return replace(
+        inputs,
+        replica_problems=select(inputs.replica_problems),
+        worker_problems=select(inputs.worker_problems),
+    )
 
 
 def _list_failing_healthchecks(replicas: Iterable[Replica]) -> list[ReplicaProblem]:

@@ -26,6 +26,11 @@ _HINTS = (
         r"no space left|ENOSPC|disk is full|quota exceeded",
     ),
     _Hint(
+        "Node's heap is full: raise --max-old-space-size in NODE_OPTIONS; if the replica leaks, set "
+        "--max-memory-restart",
+        pattern=r"JavaScript heap out of memory",
+    ),
+    _Hint(
         "the replica needs more memory: raise --memory, or free some memory; if it leaks, set "
         "--max-memory-restart",
         (ReasonCode.OUT_OF_MEMORY,),

@@ -49,6 +49,12 @@ const a = {;
 SyntaxError: Unexpected token ';'
     at wrapSafe (node:internal/modules/cjs/loader:1464:18)
 """
+NODE_HEAP = """<--- JS stacktrace --->
+
+FATAL ERROR: Reached heap limit
+----- Native stack trace -----
+
+""" + "".join(f"{frame:2}: 0xb78db3 node::OOMErrorHandler(char const*) [node]\n" for frame in range(1, 15))
 GO = "panic: no database\n\ngoroutine 1 [running]:\nmain.main()\n\t/app/main.go:12 +0x25\nexit status 2"
 
 NOT_FOUND_LINE = "127.0.0.1 - - [25/Dec/2026 02:00:00] code 404, message File not found"
@@ -60,6 +66,7 @@ HEARTBEAT = [NOT_FOUND_LINE, ACCESS_LINE.format("/heartbeat")]
     ("output", "expected"),
     [
         (NODE, "Error: Cannot find module 'express'"),
+        (NODE_HEAP, "FATAL ERROR: Reached heap limit"),
         (GUNICORN, "\n".join(GUNICORN.splitlines()[2:6])),
         (GO, "panic: no database\n /app/main.go:12 +0x25"),
         (
@@ -75,6 +82,7 @@ HEARTBEAT = [NOT_FOUND_LINE, ACCESS_LINE.format("/heartbeat")]
     ],
     ids=[
         "node",
+        "node heap",
         "gunicorn",
         "go",
         "own frame",
