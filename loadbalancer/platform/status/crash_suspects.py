@@ -25,8 +25,8 @@ _MIN_CRASHES = 3
 _MAX_RECENT_CRASHES, _RECENT_SECONDS = 10, 3600.0
 """The recent crashes are the last ones, up to this number and age."""
 
-_MAX_DETECTION_SECONDS = 5.0
-"""How far apart the close of a connection and the report of the crash can be. A Swarm has to be polled."""
+_MAX_DETECTION_SECONDS = 10.0
+"""How far apart the close of a connection and the report of the crash can be. A busy engine takes seconds."""
 
 _MAX_NAMED_REQUESTS = 3
 
@@ -54,7 +54,7 @@ class CrashSuspects:
             self._crashes.append(_Crash(wall_time(), replica.hostname, replica.failed_version.number))
 
     def log_new(self) -> None:
-        """Log the request that was in flight at most crashes, unless the log has named it already."""
+        """Log the requests that were in flight at several crashes, unless it has named them all before."""
         crashes = self._list_recent_crashes()
         if len(crashes) < _MIN_CRASHES:
             self._logged.clear()
@@ -65,10 +65,10 @@ class CrashSuspects:
             return
 
         suspects = _find_suspects(crashes, self._dropped)
-        if suspects and (request := suspects[0][0]) not in self._logged:
-            self._logged.add(request)
+        if unlogged := {name for name, _ in suspects} - self._logged:
+            self._logged |= unlogged
             log.warning(
-                "a request may be crashing replicas",
+                "the same request was in flight at several crashes",
                 code=LogCode.CRASHING_REQUEST_SUSPECTED,
                 reason=_describe(suspects, len(crashes)),
                 remedy=self._suggest_remedy(),
@@ -82,7 +82,7 @@ class CrashSuspects:
         if not suspects:
             return None
 
-        title = f"a request may be crashing the replicas of {self._fleet.name or 'the service'}"
+        title = f"the same request was in flight at several crashes of {self._fleet.name or 'the service'}"
         trouble = _describe(suspects, len(crashes))
         return StatusProblem(Severity.WARN, title, trouble, self._suggest_remedy(), services=(service,))
 
@@ -94,9 +94,10 @@ class CrashSuspects:
         return [crash for crash in self._crashes if crash.version == version.number and crash.at > oldest]
 
     def _suggest_remedy(self) -> str:
+        logs = Command("logs", service=self._fleet.name)
         return Remedies(
-            Remedy("to see why the replicas crash, run", Command("logs", service=self._fleet.name)),
-            "if that page is the cause, add its path to `private` until it is fixed",
+            Remedy("a popular or slow page can be innocent, so first run", logs),
+            "to block a page until it is fixed, add its path, up to any *, to the service's option `private`",
         )
 
 
@@ -118,7 +119,6 @@ def _find_suspects(crashes: Sequence[_Crash], dropped: Iterable[DroppedRequest])
 
 
 def _describe(suspects: Sequence[tuple[str, int]], crashes: int) -> str:
-    (first, count), *others = suspects
-    parts = [f"{first} was in flight at {count} of the last {crashes} crashes"]
-    parts += [f"{name} at {count}" for name, count in others]
-    return ", and ".join(parts)
+    return "; ".join(
+        f"{name} was in flight at {count} of the last {crashes} crashes" for name, count in suspects
+    )

@@ -304,6 +304,13 @@ class StatusMonitor:
         if target is None or self._is_rolling_back:
             return False
 
+        # A version that changes only settings keeps its replicas, and their crashes from before it.
+        if any(
+            self._list_recent_crashes(replica) and replica.failed_version.number != desired.current
+            for replica in members
+        ):
+            return False
+
         # An external server stays down if the earlier version sends it the same heartbeats.
         spec = self._fleet.running_spec
         down = [

@@ -206,7 +206,10 @@ def _take_open_channel(attempt: Attempt, pool: Http1Pool | Http2Pool) -> Upstrea
         and (pinned := session.take_pinned_connection(attempt.upstream)) is not None
     ):
         return pinned
-    if attempt.retry_state.needs_new_connection:
+
+    # A request that one replica has accepted has one attempt left. An idle connection could waste it, if its
+    # replica has just closed it or has died.
+    if attempt.retry_state.needs_new_connection or attempt.retry_state.accepted_by:
         return None
     return pool.take_idle(not session.is_retryable)
 

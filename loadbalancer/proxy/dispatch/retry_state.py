@@ -118,8 +118,8 @@ class RetryState:
         """Whether the request may go to a replica that has not accepted it yet."""
         return len(self.accepted_by) < MAX_ACCEPTING_REPLICAS
 
-    def may_leave(self, upstream: Upstream) -> bool:
-        """Return whether the request may go to another replica while `upstream` is still working on it."""
+    def may_try_another_after(self, upstream: Upstream) -> bool:
+        """Return whether the request could still go to another replica, if `upstream` counted too."""
         return len({*self.accepted_by, upstream}) < MAX_ACCEPTING_REPLICAS
 
     def record_accepted(self, upstream: Upstream) -> None:

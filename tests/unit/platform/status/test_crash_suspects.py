@@ -12,6 +12,7 @@ from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
+    configure,
     now,
     run,
     running_service,
@@ -49,6 +50,10 @@ class Shop:
         self._sampler.sample()
 
     @property
+    def hint(self):
+        return self._sampler.monitor.get_diagnosis().hint
+
+    @property
     def warning(self):
         problem = self._sampler.monitor.crash_suspects.find_warning("shop")
         return "" if problem is None else problem.trouble
@@ -83,23 +88,26 @@ async def test_request_is_named_at_the_third_crash_and_logged_once():
 @scenario
 async def test_request_that_is_always_in_flight_does_not_hide_the_cause():
     async with running_shop() as shop:
-        await shop.crash("GET /events")
-        for _ in range(3):
-            await shop.crash("GET /events", "GET /report")
+        with capture_logs() as records:
+            await shop.crash("GET /events")
+            for _ in range(3):
+                await shop.crash("GET /events", "GET /report")
 
-        assert "GET /events" in shop.warning
-        assert "GET /report" in shop.warning
+        *_, last = (record for record in records if record.get("code") is LogCode.CRASHING_REQUEST_SUSPECTED)
+        for text in (shop.warning, last["reason"]):
+            assert "GET /events" in text
+            assert "GET /report" in text
 
 
 @pytest.mark.parametrize(
     ("hostname", "seconds_before", "is_named"),
-    [("Server-1", 2, True), ("Server-1", 8, False), ("Server-2", 0, False)],
+    [("Server-1", 2, True), ("Server-1", 12, False), ("Server-2", 0, False)],
 )
 def test_request_counts_only_for_a_crash_of_its_replica_at_that_time(hostname, seconds_before, is_named):
     async def main():
         async with running_shop() as shop:
             for _ in range(3):
-                await advance_time(20)
+                await advance_time(30)
                 shop.drop("GET /report", hostname)
                 await advance_time(seconds_before)
                 await shop.crash()
@@ -141,3 +149,18 @@ def test_warning_ends_and_a_relapse_is_logged_again(end):
             assert [record.get("code") for record in records].count(LogCode.CRASHING_REQUEST_SUSPECTED) == 2
 
     run(main())
+
+
+@scenario
+async def test_blocking_the_page_brings_no_advice_to_roll_back():
+    async with running_shop() as shop:
+        await shop.service.deployer.deploy(DeploymentRequest(bake=0.5, env={"A": "1"}))
+        await advance_time(60)
+        for _ in range(3):
+            await shop.crash("GET /report")
+        assert "rollback" in shop.hint
+
+        await configure(shop.service, private=["/report"])
+        await advance_time(5)
+        assert "rollback" not in shop.hint
+        assert not shop.warning

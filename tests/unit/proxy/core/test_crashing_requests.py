@@ -126,7 +126,8 @@ def test_at_most_two_replicas_read_the_request(is_warm, leaves_at_once, options)
     ("behaviors", "is_warm", "options"),
     [
         (["exits", "serves"], True, {}),
-        (["exits", "closes idle connections"], True, {"max_concurrency": 1}),
+        (["exits", "closes idle connections"], True, {}),
+        (["fails", "closes idle connections"], True, {"retry_on": [500]}),
         (["closes idle connections"], True, {}),
         (["is dead", "is dead", "exits", "serves"], False, {}),
         (["exits", "is dead", "is dead", "serves"], False, {}),

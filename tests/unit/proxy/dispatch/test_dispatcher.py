@@ -119,11 +119,13 @@ async def test_stale_connection_reconnects_to_same_replica() -> None:
     assert await dispatch_with_outcomes(FakePublisher(one), UpstreamStaleError, None) == ["S1", "S1!"]
     assert one.consecutive_failures == 0
     source = FakePublisher(make_upstream(1), make_upstream(2), make_upstream(3))
-    assert await dispatch_with_outcomes(source, UpstreamClosedError, UpstreamStaleError, None) == [
+    assert await dispatch_with_outcomes(source, UpstreamRefusedError, UpstreamStaleError, None) == [
         "S1",
         "S2",
         "S2!",
     ]
+    with pytest.raises(UpstreamStaleError):
+        await dispatch_with_outcomes(source, UpstreamClosedError, UpstreamStaleError, None)
     source = FakePublisher(make_upstream(1), make_upstream(2), make_upstream(3))
     assert await dispatch_with_outcomes(source, UpstreamStaleError, UpstreamClosedError, None) == [
         "S1",
