@@ -8,7 +8,7 @@ replica.
 
 import asyncio
 import itertools
-from collections.abc import Container, Mapping
+from collections.abc import Container, Mapping, Sequence
 
 from loadbalancer.backends.docker.state.leader_lock import LeaderLock
 from loadbalancer.config.values.types import parse_weights
@@ -21,6 +21,7 @@ from loadbalancer.fleet.health.probe.prober import (
 )
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica_load import ReportedLoad
+from loadbalancer.net.reachability import is_unreachable
 from loadbalancer.proxy.services.registry import RegisteredService
 from loadbalancer.workers.messages import RotationMember, RotationUpdate
 
@@ -44,6 +45,16 @@ def choose_instances(
         elif instance.address in in_rotation and _is_unresponsive(outcome):
             silent[instance.identity.number] = instance
     return [instance for _, instance in sorted((ready or silent).items())]
+
+
+async def drop_unreachable(
+    chosen: Sequence[Instance], heartbeats: Mapping[Instance, HeartbeatOutcome]
+) -> list[Instance]:
+    """Return the chosen instances without those to which no request could even connect."""
+    silent = [instance for instance in chosen if _is_unresponsive(heartbeats[instance])]
+    results = await asyncio.gather(*(is_unreachable(instance.host) for instance in silent))
+    unreachable = set(itertools.compress(silent, results))
+    return [instance for instance in chosen if instance not in unreachable]
 
 
 def _is_unresponsive(outcome: HeartbeatOutcome) -> bool:
@@ -84,9 +95,11 @@ class FallbackDiscovery:
             *(prober.probe(instance.host, instance.port, specs[instance]) for instance in running)
         )
         snapshot = registered.switch.snapshot
-        chosen = choose_instances(
-            dict(zip(running, outcomes, strict=True)), {upstream.address for upstream in snapshot.upstreams}
-        )
+        heartbeats = dict(zip(running, outcomes, strict=True))
+        chosen = choose_instances(heartbeats, {upstream.address for upstream in snapshot.upstreams})
+        if self._lock.spans_nodes:
+            chosen = await drop_unreachable(chosen, heartbeats)
+
         previous = self._leases.get(name, {})
         leases = self._leases[name] = {
             instance.id: previous.get(instance.id) or next(self._lease_ids) for instance in chosen
