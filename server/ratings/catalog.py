@@ -100,13 +100,14 @@ class FilmCatalog:
     def _search_among(self, text: str, films: list[_IndexedFilm], limit: int) -> tuple[list[str], int]:
         words = _split_words(_normalize(text))
 
+        # The longest word leaves the fewest titles for the others.
         matches = films
-        for word in set(words):
+        for word in sorted(set(words), key=len, reverse=True):
             matches = [film for film in matches if word in film.title]
 
         whole_words = iter(matches if words else ())
-        for padded in {f" {word} " for word in words}:
-            whole_words = _select_with_word(whole_words, padded)
+        for word in sorted(set(words), key=len):
+            whole_words = _select_with_word(whole_words, f" {word} ")
 
         # The films that the id or the title selects count only if `films`, which is sorted, has them.
         titled = sorted(self._films[movie] for movie in self._find_by_title(words))
