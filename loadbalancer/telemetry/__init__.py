@@ -6,6 +6,7 @@ The modules, in reading order:
 - `text_log`: words a log record for people. No I/O.
 - `log_stream`: non-blocking output to standard error.
 - `throttled_log`: rate limiting for log lines that clients can trigger.
+- `repeated_warnings`: counts a warning that keeps repeating.
 - `request_record`: the per-request data behind the access log and traces.
 - `access_log`: formats access log lines.
 - `access_log_file`: buffered output for the access log.
@@ -19,4 +20,5 @@ The modules, in reading order:
 - `event_stream`: the event stream of `/lb/events`.
 - `webhook`: delivers events to a webhook.
 - `chat`: turns events into messages for Slack and Discord.
+- `flood_limit`: limits how often a chat hears about one subject. No I/O.
 """
