@@ -584,9 +584,23 @@ async def test_story_fits_a_phone(simulator):
     await go_to_scene(simulator, "partition", 4, 362)
 
     await expect(simulator.locator("#story")).to_be_in_viewport(ratio=0.99)
-    world = await simulator.locator("#world").bounding_box()
-    buttons = await simulator.locator(".controls").bounding_box()
-    assert world["y"] + world["height"] <= buttons["y"]
+    await expect(simulator.locator("#world")).to_be_in_viewport(ratio=0.99)
+    await expect(simulator.locator("[data-collection=log]")).to_be_in_viewport(ratio=0.99)
+
+    await press(simulator, "playground")
+    await expect(simulator.locator(".state #collections")).to_have_count(1)
+
+
+async def test_clock_shows_whole_steps(simulator):
+    await simulator.locator("[data-story=election]").click()
+    await expect_run_action(simulator, "pause")
+
+    texts = await simulator.evaluate("""async () => {
+      const texts = [];
+      while (texts.length < 20) texts.push(await new Promise(requestAnimationFrame) && time.textContent);
+      return texts;
+    }""")
+    assert all(re.fullmatch(r"step \d+", text) for text in texts)
 
 
 async def test_types_keep_their_colors_between_the_raft_stories(simulator):
@@ -625,6 +639,7 @@ async def test_draws_raft_in_a_partition(simulator: Page) -> None:
 
     log = simulator.locator("[data-collection=log]")
     await expect(log.locator("tr:has(.behind) th")).to_have_text(["n1", "n2"])
+    await expect(log.locator(".behind")).to_contain_text([in_order(3, "committed")] * 2)
     await expect(log.locator("[data-node=n1] .uncommitted")).to_contain_text(["y = 3", "x = 4"])
     await expect(log.locator("[data-node=n5] .committed[data-color='1']")).to_have_count(3)
     await check_layout_and_accessibility(simulator)
@@ -719,6 +734,7 @@ async def test_says_once_that_python_cannot_load(browser, address, name, status,
         await expect(page.locator("#loading.wrong")).to_be_visible(timeout=LOAD_TIMEOUT_MS)
         await page.locator("[data-story=election]").click()
         await expect(page.locator("#run")).to_be_disabled()
+        await expect(page.locator("#story-next")).to_be_disabled()
         assert len(workers) <= worker_count
 
 

@@ -223,7 +223,8 @@ export class NodesView {
     const summary = make("td", "", { class: "summary" });
     const shape = variable?.shape(node, this.time);
     if (progress?.missing) {
-      const badge = make("span", `${progress.missing.toLocaleString("en")} behind`, { class: "badge behind" });
+      // A log with entries that conflict with the committed ones may be the longest, so "behind" would mislead.
+      const badge = make("span", `lacks ${progress.missing.toLocaleString("en")} committed`, { class: "badge behind" });
       summary.append(withTip(badge, [`${node} lacks ${progress.missing} of the committed entries.`]));
     } else if (shape && shape.kind !== "value") {
       summary.append(`${shape.length.toLocaleString("en")} ${shape.length === 1 ? "entry" : "entries"}`);

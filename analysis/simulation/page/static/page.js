@@ -32,8 +32,8 @@ const LEAP = 20;
 /** Pixels that stay free below the world for its legend. */
 const LEGEND_HEIGHT = 34;
 
-/** Pixels that the buttons cover at the bottom of a narrow window. */
-const BUTTON_BAR_HEIGHT = 48;
+/** The layout has a single column. `page.css` has the same width. */
+const narrowWindow = matchMedia("(max-width: 999px)");
 
 const [algorithms, exercises, storyData, replayTemplate] = await Promise.all(
   ["algorithms", "exercises", "stories", "replay"].map(async (name) => (await fetch(`${name}.json`)).json()),
@@ -68,6 +68,7 @@ const timeline = new Timeline(byId("timeline"), seek);
 const simulation = new WorkerClient({
   ready(ready) {
     page.ready = ready;
+    stories.enable(ready);
     enter(page.state);
     byId("loading").hidden = ready;
   },
@@ -161,6 +162,7 @@ function openDrafts(exercise) {
 /** Show the code and the options of the chosen exercise, or of the playground. */
 function chooseExercise() {
   stories.choose(null);
+  placeCollections();
   byId("layout").classList.toggle("exercise", Boolean(ladder.chosen));
   page.drafts = openDrafts(ladder.chosen);
   fillOptions(splitWords(page.drafts.options ?? ladder.chosen?.options ?? ""));
@@ -261,6 +263,7 @@ function beginStory() {
 async function playScene(scene, isAnimated) {
   examiner.stop();
   if (!page.scene) simulation.stop();
+  placeCollections();
   page.drafts.show(scene.run.algorithm);
   showDraft();
   fillOptions(splitWords(scene.run.options));
@@ -375,9 +378,19 @@ function revealStage() {
   if (top < 0 || (top + bottom) / 2 > innerHeight) byId("stage").scrollIntoView();
 }
 
-/** Scroll the header away if the caption and the whole world do not fit below it, as on a phone. */
+/** Put the logs of a story right below the world if they cannot be beside it, because the captions speak of them. */
+function placeCollections() {
+  const anchor = stories.story && narrowWindow.matches ? byId("world").parentElement : byId("request");
+  if (anchor.nextElementSibling !== byId("collections")) anchor.after(byId("collections"));
+}
+
+/** Scroll the header away if the caption, the world and the logs do not fit below it, as on a phone. */
 function revealStory() {
-  if (byId("world").getBoundingClientRect().bottom > innerHeight - BUTTON_BAR_HEIGHT) byId("story").scrollIntoView();
+  showAll();
+  const measure = (id) => byId(id).getBoundingClientRect();
+  if (narrowWindow.matches) world.fit(innerHeight - (measure("world").top - measure("story").top) - measure("collections").height);
+
+  if (measure(narrowWindow.matches ? "collections" : "world").bottom > innerHeight) byId("story").scrollIntoView();
 }
 
 /** Scroll to the verdict, and fit the world below it into the window. */
@@ -607,6 +620,7 @@ function showCode(isShown) {
 }
 
 function resize() {
+  placeCollections();
   if (world.run) world.layout();
   redraw();
 }
@@ -665,7 +679,7 @@ function frame(stamp) {
   if (!page.changed && page.state !== "running") return;
   if (page.changed) showAll();
   page.changed = false;
-  byId("time").textContent = `step ${showTime(Math.floor(page.shown * 10) / 10)}`;
+  byId("time").textContent = `step ${showTime(Math.floor(page.shown + 1e-9))}`;
   timeline.show(page.shown);
   if (world.run === page.run) world.draw(page.shown);
 }

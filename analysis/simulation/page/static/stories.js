@@ -9,6 +9,7 @@ export class Stories {
     this.story = null;
     this.scenes = [];
     this.place = 0;
+    this.isReady = false;
 
     for (const story of stories) {
       const button = make("button", story.title, { type: "button", "data-story": story.name });
@@ -44,10 +45,15 @@ export class Stories {
     this.place = place;
     this.say(scene ? `${place + 1} of ${this.scenes.length}` : "Your turn", scene?.caption ?? this.story.invitation);
 
-    byId("story-back").disabled = place === 0;
-    byId("story-again").disabled = !scene;
-    byId("story-next").disabled = !scene;
+    this.enable(this.isReady);
     this.act.play(scene ?? this.scenes.at(-1), Boolean(scene) && isAnimated);
+  }
+
+  /** Offer the buttons that lead to another scene. Until Python is ready, the stage could not show it. */
+  enable(isReady) {
+    this.isReady = isReady;
+    byId("story-back").disabled = !isReady || this.place === 0;
+    for (const id of ["story-again", "story-next"]) byId(id).disabled = !isReady || !this.scenes[this.place];
   }
 
   /** Withdraw the caption, because the user has changed the run that it describes. */
