@@ -7,6 +7,7 @@ The modules, in reading order:
 
 - `rules`: business rules for capacity and holds.
 - `cache`: a per-node LRU cache with bounded staleness.
+- `cache_journal`: the latest reads, writes and invalidations, for the page.
 - `retry_schedule`: the retry policy for outbox messages.
 - `database`: runs transactions with timeouts and retries on SQLite or PostgreSQL.
 - `sqlite_file`: detects a removed or replaced SQLite file.

@@ -11,6 +11,7 @@ The modules, in reading order:
 - `story`: records a sentence for everything that happens.
 - `lanes`: reports what is waiting at present, and which replicas are avoided.
 - `user_ring`: places the named users on the hash ring, and finds those who have moved.
+- `stretch`: explains a user's replica by the next virtual servers and the load bound.
 - `suggestions`: says what to click next.
 - `reset`: returns the sample to its first start.
 """
