@@ -6,13 +6,15 @@ import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.metrics import ServiceMetrics
+from tests.support.assertions import assert_mentions
+from tests.support.control.rig import run_scenario, service_table
 from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
-    configure,
     now,
     run,
     running_service,
@@ -48,10 +50,6 @@ class Shop:
         await advance_time(0.1)
         await wait_until(lambda: len(self.service.fleet.snapshot.upstreams) == 3, within=40)
         self._sampler.sample()
-
-    @property
-    def hint(self):
-        return self._sampler.monitor.get_diagnosis().hint
 
     @property
     def warning(self):
@@ -151,16 +149,28 @@ def test_warning_ends_and_a_relapse_is_logged_again(end):
     run(main())
 
 
-@scenario
-async def test_blocking_the_page_brings_no_advice_to_roll_back():
-    async with running_shop() as shop:
-        await shop.service.deployer.deploy(DeploymentRequest(bake=0.5, env={"A": "1"}))
-        await advance_time(60)
-        for _ in range(3):
-            await shop.crash("GET /report")
-        assert "rollback" in shop.hint
+def test_blocking_the_page_ends_the_warning_and_brings_no_advice_to_roll_back():
+    async def list_problems(world):
+        _, status = await world.admin_request("GET", "/lb/status")
+        return " ".join(f"{problem['trouble']} {problem['remedy']}" for problem in status["problems"])
 
-        await configure(shop.service, private=["/report"])
-        await advance_time(5)
-        assert "rollback" not in shop.hint
-        assert not shop.warning
+    async def body(world):
+        await world.start(service_table("shop"))
+        await world.settle()
+        await world.apply(service_table("shop", image="shop:2"))
+        await world.settle()
+
+        engine, counters = world.engines["shop"], world.lb.directory.services["shop"].metrics.counters
+        for _ in range(3):
+            (container,) = engine.running.values()
+            counters.record_dropped("GET", b"/report", container.identity.hostname)
+            engine.terminate(container, describe_exit(1))
+            await advance_time(15)
+        assert_mentions(await list_problems(world), "GET /report", "rollback")
+
+        await world.apply(service_table("shop", image="shop:2", private=["/report"]))
+        await world.settle()
+        assert "GET /report" not in await list_problems(world)
+        assert "rollback" not in await list_problems(world)
+
+    run_scenario(body)
