@@ -13,6 +13,7 @@ The modules, in reading order:
 - `handshake_queue`: paces the TCP handshakes with an upstream, whose listen backlog may be small.
 - `relay`: passes the other TCP ports of a Compose service on to a replica.
 - `loop_detection`: recognizes requests that return to the load balancer.
+- `reachability`: tells a host that the network does not reach from one whose program hangs.
 - `sockets`: sets TCP options, and connects sockets without blocking.
 - `fd_limit`: the file descriptor limit and budget.
 - `speedups`: loads the C extension for socket I/O, head scanning and HPACK.
