@@ -183,7 +183,7 @@ async def check_switch(service: Service, current: ServiceVersion, target: Servic
         notes += await _check_folders(service, running, new, is_rollback=is_rollback)
 
     if not current.shares_replicas_with(target):
-        notes += check_switch_writers(service, running, new)
+        notes += check_switch_writers(service, running, planned)
         notes += check_interrupted_work("", service)
     return notes
 
