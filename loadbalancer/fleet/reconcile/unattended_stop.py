@@ -1,7 +1,7 @@
 """The steps by which the stop of an instance differs in an `UnattendedRestart`."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 import structlog
@@ -40,22 +40,27 @@ async def wait_for_long_requests(
 
 
 @contextmanager
-def kill_if_cut_short(instance: Instance, restart: UnattendedRestart, usual: float) -> Iterator[None]:
-    """Within the block, have a worker killed `usual` seconds after an operation has cut its wait short."""
+def kill_if_cut_short(
+    instance: Instance, restart: UnattendedRestart, get_stop_timeout: Callable[[], float]
+) -> Iterator[None]:
+    """Within the block, give a worker only its usual stop timeout once an operation cuts its wait short."""
     loop = asyncio.get_running_loop()
+    deadline = loop.time() + restart.stop_timeout
     timers: list[asyncio.TimerHandle] = []
 
-    def kill() -> None:
+    def kill(usual: float) -> None:
         if not instance.exited.done():
             instance.log_stop_timeout(usual)
             instance.request_kill()
 
     def start_timer(_: object) -> None:
-        _log_cut(instance, restart, f"it has {usual:g} s (stop-timeout) left to finish its job")
-        timers.append(loop.call_later(usual, kill))
+        # The operation may be a deployment that raises the timeout, for the sake of this very job.
+        usual = get_stop_timeout()
+        if loop.time() + usual < deadline:
+            _log_cut(instance, restart, f"it has {usual:g} s (stop-timeout) left to finish its job")
+            timers.append(loop.call_later(usual, kill, usual))
 
-    if restart.stop_timeout > usual:
-        restart.cut_short.add_done_callback(start_timer)
+    restart.cut_short.add_done_callback(start_timer)
     try:
         yield
     finally:

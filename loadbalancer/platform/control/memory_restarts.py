@@ -70,6 +70,8 @@ class _InstanceRecord:
     warning: _Warning | None = None
     due: ReplicaMemory | None = None
     """The sample that has decided on a restart, while that waits for a moment without a long request."""
+    quiet_since: float = 0.0
+    """The later of the times of that decision and of the last long request."""
     retry_at: float = 0.0
     delays: Iterator[float] = field(default_factory=lambda: backoff_delays(*_RETRY_SECONDS))
 
@@ -224,14 +226,16 @@ class MemoryRestarter:
         if not all(map(_is_finishing_job, self._restart_tasks)):
             return
 
-        waiting = self._list_waiting()
+        waiting, now = self._list_waiting(), self._clock()
         measured = self._describe_replicas()
         for instance in measured:
-            if (due := self._records[instance].due) is None:
+            record = self._records[instance]
+            if (due := record.due) is None:
                 continue
 
-            is_free = not memory_waits.has_long_request(self._service, instance, self._clock())
-            if is_free and due.hostname not in waiting:
+            if memory_waits.has_long_request(self._service, instance, now):
+                record.quiet_since = now
+            if now - record.quiet_since >= memory_waits.QUIET_SECONDS and due.hostname not in waiting:
                 self._start_restart(instance, due)
                 return
             waiting.add(due.hostname)
@@ -241,10 +245,11 @@ class MemoryRestarter:
             if memory is not chosen:
                 continue
 
-            # The request that has caused the excess may be young. At the next step, it counts as long.
+            # The request that has caused the excess may be young. At a later step, it counts as long.
             replica = self._replica_set.get_member(memory.hostname, or_worker=True)
-            if not replica.is_worker and memory_waits.must_stop_first(self._service, replica, instance):
-                self._records[instance].due = memory
+            if memory_waits.choose_terms(self._service, replica, instance).blocks_visitors:
+                record = self._records[instance]
+                record.due, record.quiet_since = memory, now
             else:
                 self._start_restart(instance, memory)
 
@@ -311,7 +316,7 @@ class MemoryRestarter:
             return
 
         terms = memory_waits.choose_terms(self._service, replica, instance)
-        if terms.stops_first and memory_waits.has_long_request(self._service, instance, self._clock()):
+        if terms.blocks_visitors and memory_waits.has_long_request(self._service, instance, self._clock()):
             return
 
         self._restarted[instance.identity] = instance
@@ -354,12 +359,8 @@ class MemoryRestarter:
         for replica in self._replica_set.all_members():
             if wait := self._describe_wait(replica, measured):
                 title = f"the memory restart of {replica.hostname} is waiting"
-                warning = _Warning(
-                    LogCode.MEMORY_RESTART_WAITING,
-                    title,
-                    wait,
-                    "it continues by itself; act only if this wait does not end",
-                )
+                remedy = Remedies("wait, because the restart continues by itself", *wait.remedies)
+                warning = _Warning(LogCode.MEMORY_RESTART_WAITING, title, wait.summary, remedy)
                 warnings.setdefault((replica.identity.process, warning.code), warning)
 
         for instance, limit in self._find_limits().items():
@@ -378,8 +379,8 @@ class MemoryRestarter:
                 )
         return warnings
 
-    def _describe_wait(self, replica: Replica, measured: dict[Instance, ReplicaMemory]) -> str:
-        """Return what the restart of a replica is waiting for, or "" for nothing or another restart."""
+    def _describe_wait(self, replica: Replica, measured: dict[Instance, ReplicaMemory]) -> Problem | None:
+        """Return what the restart of a replica is waiting for, or None for nothing or another restart."""
         service, name, now = self._service, replica.hostname, self._clock()
 
         for old in replica.instances:
@@ -389,29 +390,30 @@ class MemoryRestarter:
                 limit = (
                     f"{restart.stop_timeout / 60:g} minutes" if restart.stop_timeout else "its stop-timeout"
                 )
-                return f"the old instance of {name} has up to {limit} to finish its job and exit"
+                return Problem(f"the old instance of {name} has up to {limit} to finish its job and exit")
             if memory_waits.has_long_request(service, old, now):
-                return f"the old instance of {name} is finishing a long request"
+                return Problem(f"the old instance of {name} is finishing a long request")
 
         instance = replica.serving_instance
         if instance is None or (memory := measured.get(instance)) is None:
-            return ""
+            return None
 
-        is_due = self._records[instance].due is not None
-        if not is_due and choose_restart([memory]) is None:
-            return ""
+        record = self._records[instance]
+        if record.due is None and choose_restart([memory]) is None:
+            return None
 
         if memory_waits.runs_command(service, instance):
-            return f"a command of `exec` is running in {name}"
-        if is_due and memory_waits.has_long_request(service, instance, now):
-            return (
-                f"{name} must stop before its successor starts, and serves until no long request is in flight"
+            return Problem(f"a command of `exec` is running in {name}")
+        if record.due is not None and now - record.quiet_since < memory_waits.QUIET_SECONDS:
+            return Problem(
+                f"{name} is the only replica and must stop first, so it serves until its long requests end",
+                "if the wait never ends, and the program supports two writers, run a second replica",
             )
         if self._postponements:
-            return "a backup is running"
+            return Problem("a backup is running")
 
         down = [other.hostname for other in self._replica_set.select(memory.process) if other.is_recovering]
-        return f"{down[0]} is down, and must come up first" if down else ""
+        return Problem(f"{down[0]} is down, and must come up first") if down else None
 
     def _log_new_warnings(self) -> None:
         warnings = self.find_warnings()

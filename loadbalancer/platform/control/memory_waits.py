@@ -13,15 +13,22 @@ WORKER_STOP_SECONDS = 900.0
 LONG_REQUEST_SECONDS = 1.0
 """A request that has been in flight for this long may not end within `drain-timeout`."""
 
+QUIET_SECONDS = 3.0
+"""How long the only replica must have had no long request before it stops. A client often sends one long
+request after another, and the next one does not count as long at first.
+"""
+
 
 def choose_terms(service: Service, replica: Replica, instance: Instance) -> UnattendedRestart:
     """Return how the serving instance of a replica is to stop."""
     if replica.is_worker:
         return UnattendedRestart(0.0 if has_stop_timeout(service, instance) else WORKER_STOP_SECONDS)
-    return UnattendedRestart(stops_first=must_stop_first(service, replica, instance))
+
+    stops_first = _must_stop_first(service, replica, instance)
+    return UnattendedRestart(stops_first=stops_first, blocks_visitors=stops_first and service.fleet.size < 2)
 
 
-def must_stop_first(service: Service, replica: Replica, instance: Instance) -> bool:
+def _must_stop_first(service: Service, replica: Replica, instance: Instance) -> bool:
     """Return whether a memory restart stops the instance before its successor starts."""
     replica_set = service.fleet.replica_set
     orders = UpdateOrders(replica_set.all_replicas, replica_set.options.start_first)

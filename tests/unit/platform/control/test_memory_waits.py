@@ -217,6 +217,18 @@ async def test_deployment_cuts_the_wait_and_says_so(world, memory, jobs, order):
 
 @ORDERS
 @scenario
+async def test_deployment_that_raises_the_stop_timeout_spares_the_job(world, memory, jobs, order):
+    await start(world, shop() + process_table("worker", update_order=order))
+    old = await begin_large_job(world, memory, jobs, 120)
+
+    await world.apply(shop(bake=0) + process_table("worker", update_order=order, stop_timeout=300))
+    await advance_time(150)
+    assert (jobs.finished, jobs.killed) == ([old], [])
+    assert running(world) == {("web", 2): 1, ("worker", 2): 1}
+
+
+@ORDERS
+@scenario
 async def test_change_that_restarts_nothing_cuts_no_wait(world, memory, jobs, order):
     worker = process_table("worker", update_order=order)
     await start(world, shop() + worker)
@@ -318,6 +330,36 @@ async def test_request_that_begins_with_the_sample_is_waited_for(world, memory):
     memory.by_age = begin_request
     await advance_time(8)
     assert await requests[0] == "shop"
+
+
+@scenario
+async def test_only_replica_cuts_no_long_request_that_follows_another(world, memory):
+    await start(world, shop(volume="data:/data"))
+    await advance_time(8)
+    memory.grow(world, "shop-1", 150)
+    for _ in range(4):
+        assert await world.request("shop", seconds=25) == "shop"
+
+    await assert_waiting(world)
+    assert len(world.logged(LogCode.MEMORY_RESTART_WAITING)) == 1
+
+    await advance_time(10)
+    assert list_restarts(world) == ["shop-1"]
+
+
+@scenario
+async def test_long_requests_do_not_delay_a_stop_while_another_replica_serves(world, memory):
+    await start(world, shop(replicas=2, update_order="stop-first"))
+    await advance_time(8)
+    watch_overlap(world, "web", peaks := [])
+    memory.grow(world, "shop-1", 150)
+
+    requests = []
+    for _ in range(30):
+        requests.append(asyncio.ensure_future(world.request("shop", seconds=25)))
+        await advance_time(2)
+    assert peaks == [2]
+    assert set(await asyncio.gather(*requests)) == {"shop"}
 
 
 @scenario
