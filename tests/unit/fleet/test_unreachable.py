@@ -65,8 +65,8 @@ class OverlayBackend(FakeBackend):
         async def find_network_failure():
             if container.id not in self.cut:
                 return ""
-            await advance_time(1.25)
-            return UNREACHABLE
+            await advance_time(1)  # The kernel then repeats its SYN.
+            return UNREACHABLE if container.id in self.cut else ""
 
         super()._watch(instance, container)
         if self.is_cutting_new:
