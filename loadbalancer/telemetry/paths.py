@@ -5,7 +5,10 @@ import re
 _IDENTIFIER = re.compile(r"(?<=/)(?:\d+|(?=[^/]*\d)[^/]{20,})(?=/|$)")
 """A path segment that looks like an ID, which would split one endpoint into many, or like a secret token."""
 
+_GRPC_METHOD = re.compile(r"/(?:[a-z_]+\.)+v\d[a-z\d]*\.(?:[a-z_]+\.)*[A-Z][A-Za-z]*/[A-Za-z]+")
+"""A path such as `/shop.v1.OrderService/Create`, whose version would make the service look like a token."""
+
 
 def mask_identifiers(path: str) -> str:
     """Return the path with `*` in place of each segment that looks like an ID or a token."""
-    return _IDENTIFIER.sub("*", path)
+    return path if _GRPC_METHOD.fullmatch(path) else _IDENTIFIER.sub("*", path)

@@ -4,6 +4,7 @@ Each upstream remembers its last failed attempts anyway, so a deployment adds no
 """
 
 from collections import Counter
+from itertools import takewhile
 
 from loadbalancer.platform.deploy.verdict.evidence import EndpointFailures, FailedEndpoint, FailureHistory
 from loadbalancer.platform.deploy.version_stats import VersionStats
@@ -26,6 +27,7 @@ class FailureTracker:
         self._are_both_serving = False
         self._counted: Counter[Upstream] = Counter()
         """How many failures of each upstream the history includes."""
+        self._last_read: dict[Upstream, FailedAttempt] = {}
 
     def observe(self, stats: VersionStats, now: float) -> FailureHistory:
         """Bring the history up to the event loop time `now`, and return it."""
@@ -45,7 +47,7 @@ class FailureTracker:
         self._counted[upstream] = upstream.failures
 
         # A standby of an earlier release reports only the number of its failures.
-        attempts = list(upstream.failed_attempts)[-unread:]
+        attempts = self._take_attempts(upstream, unread)
         located = [(each.at, self._find_endpoint(each)) for each in attempts] or [(now, None)]
 
         # The attempts that the upstream still remembers stand in for the others.
@@ -57,6 +59,16 @@ class FailureTracker:
             else:
                 failures.add_new(at, weight, is_warm_up=is_first)
             is_first = False
+
+    def _take_attempts(self, upstream: Upstream, limit: int) -> list[FailedAttempt]:
+        last = self._last_read.get(upstream)
+        newest_first = list(takewhile(lambda each: each is not last, reversed(upstream.failed_attempts)))
+
+        # An ejection can ask for a verdict while only a part of a proxy process's report has been counted.
+        attempts = newest_first[::-1][:limit]
+        if attempts:
+            self._last_read[upstream] = attempts[-1]
+        return attempts
 
     def _find_endpoint(self, attempt: FailedAttempt) -> FailedEndpoint | None:
         endpoint = FailedEndpoint(attempt.method, mask_identifiers(attempt.path), attempt.status)

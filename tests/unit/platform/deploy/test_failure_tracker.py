@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from loadbalancer.platform.deploy.failure_tracker import FailureTracker
 from loadbalancer.platform.deploy.version_stats import VersionStats
 from loadbalancer.routing.failed_attempts import MAX_FAILED_ATTEMPTS, FailedAttempt
@@ -69,6 +71,41 @@ def test_failures_that_an_earlier_standby_reports_count_without_an_endpoint():
     rollout = Rollout()
     rollout.new.failures = 7
     assert rollout.observe(rollout.new).endpoints[None].new == 7
+
+
+def test_failures_that_an_earlier_standby_reports_do_not_repeat_a_known_one():
+    rollout = Rollout()
+    fail(rollout.new, 0)
+    rollout.observe(rollout.new)
+    rollout.new.failures += 7
+
+    endpoints = rollout.observe(rollout.new).endpoints
+    assert (endpoints[FORM].new, endpoints[None].new) == (1, 7)
+
+
+def test_verdict_in_the_middle_of_a_report_counts_each_attempt_once():
+    rollout = Rollout()
+    rollout.new.failed_attempts.extend(FailedAttempt(0, "POST", path, 500) for path in ("/form", "/other"))
+    for _ in range(2):
+        rollout.new.record_failure()
+        endpoints = rollout.observe(rollout.new).endpoints
+
+    assert {key.path: each.new for key, each in endpoints.items()} == {"/form": 1, "/other": 1}
+
+
+@pytest.mark.parametrize(
+    ("path", "expected"),
+    [
+        ("/shop.v1.OrderService/Create", "/shop.v1.OrderService/Create"),
+        ("/acme.shop.v2beta1.Orders/Get", "/acme.shop.v2beta1.Orders/Get"),
+        ("/eyJhbGci.v1.Qm9iIHNlY3JldA/Confirm", "/*/Confirm"),
+        ("/shop.v1.OrderService/1234", "/*/*"),
+    ],
+)
+def test_version_in_a_grpc_method_is_no_token(path, expected):
+    rollout = Rollout()
+    fail(rollout.new, 0, path=path)
+    assert list(rollout.observe(rollout.new).endpoints) == [("POST", expected, 500)]
 
 
 def test_scanner_cannot_fill_the_memory():
