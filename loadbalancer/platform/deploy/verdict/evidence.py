@@ -22,7 +22,7 @@ class FailedEndpoint(NamedTuple):
     status: int
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class EndpointFailures:
     """The failures of both versions at one endpoint. Times are those of the event loop.
 

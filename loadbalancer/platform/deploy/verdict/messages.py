@@ -4,6 +4,7 @@ from collections import Counter
 
 from loadbalancer.api.problems import Problem
 from loadbalancer.fleet.rules.reason_codes import Reason
+from loadbalancer.platform.deploy.verdict.error_rates import list_suspects
 from loadbalancer.platform.deploy.verdict.evidence import Evidence
 from loadbalancer.util.printable import make_printable
 
@@ -26,7 +27,7 @@ def explain_rollback(evidence: Evidence) -> str:
     if not evidence.has_old_served:
         return compare_failures(evidence)
 
-    remedy = "if the old version now fails in the same way, deploy again"
+    remedy = "if the old version now fails in the same way, deploy again, if need be with `bake = 0`"
     return Reason(Problem(compare_failures(evidence), remedy))
 
 
@@ -49,13 +50,18 @@ def explain_refusals(evidence: Evidence) -> Reason:
 
 
 def _name_endpoints(evidence: Evidence) -> str:
-    """Return a clause with the new version's most frequent failures, or "" if none is known."""
-    known = evidence.history.endpoints.items()
-    endpoints = Counter({endpoint: each.new for endpoint, each in known if endpoint and each.new})
+    """Return a clause with the worst suspects, or else with any failures, or "" if none is known."""
+    # A bot's errors, which the old version has too, would crowd out the endpoints that the verdict is about.
+    suspects = set(list_suspects(evidence))
+    known = ((key, each) for key, each in evidence.history.endpoints.items() if key and each.new)
+    endpoints = Counter({key: each.new for key, each in known if each in suspects or not suspects})
+
     names = [
         make_printable(f"{method} {path} got {status}")
         for (method, path, status), _ in endpoints.most_common(_MAX_NAMED_ENDPOINTS)
     ]
     if len(endpoints) > len(names):
         names.append("and others failed too")
-    return f"; {', '.join(names)}" if names else ""
+
+    label = "new or more frequent: " if suspects else ""
+    return f"; {label}{', '.join(names)}" if names else ""

@@ -158,6 +158,16 @@ def test_rollback_says_what_to_do_after_an_outage():
     assert "deploy again" in judge_version(make_evidence(3, 3)).reason
 
 
+def test_reason_names_the_suspect_instead_of_a_bots_more_frequent_errors():
+    bots = [fail(20, 5, old=100) for _ in range(3)]
+    reason = judge_version(combine([*bots, fail(5, 5)], old=RequestOutcomes(1000, 300))).reason
+    assert [f"/order{number}" in reason for number in range(4)] == [False, False, False, True]
+
+
+def test_reason_names_all_failures_if_there_can_be_no_suspect():
+    assert "/order0" in judge_version(replace(make_evidence(50, 5), bake=0)).reason
+
+
 def test_path_cannot_control_a_terminal():
     reason = judge_version(make_evidence(3, 3, path="/a\x1b[2J\x9b")).reason
     assert "/a" in reason
