@@ -74,9 +74,14 @@ def is_only_new_failing(evidence: Evidence, since: float) -> bool:
     If the old version has had few requests, no wait can make the difference significant. This weaker test
     decides when the time is up.
     """
-    limit = max(_TOLERATED_RATE, _WORSE_FACTOR * _choose_baseline(evidence).failure_rate)
     suspects = [each for each in list_suspects(evidence) if not each.old]
     is_still_failing = any(each.last_at > since for each in suspects)
+
+    # The old version's errors on other paths can explain scattered failures, but not many at one endpoint.
+    limit = _TOLERATED_RATE
+    if all(each.new <= _MAX_FEW_FAILURES for each in suspects):
+        limit = max(limit, _WORSE_FACTOR * _choose_baseline(evidence).failure_rate)
+
     return is_still_failing and evidence.new.failure_rate > limit and _keeps_failing(suspects)
 
 

@@ -135,6 +135,13 @@ LAST_SECONDS = range(20)
         pytest.param(
             combine([fail(5, 5, quiet=40)], old=UNVISITED), 60, Promote, id="unvisited, quiet again"
         ),
+        pytest.param(make_evidence(16, 9, old=RequestOutcomes(0, 3)), 60, RollBack, id="only bots visited"),
+        pytest.param(
+            combine([fail(8, 4), fail(8, 4)], old=RequestOutcomes(0, 3)),
+            60,
+            Promote,
+            id="bots, and scattered",
+        ),
         pytest.param(replace(make_evidence(5, 5), bake=0), 0, Promote, id="no bake time"),
         pytest.param(replace(make_evidence(5, 5), has_old_served=False), 0, Promote, id="first version"),
         pytest.param(replace(make_evidence(50, 5), is_old_down=True), 0, Promote, id="old version is down"),
