@@ -17,6 +17,7 @@ from tests.support.releases import (
     WITH_GRID,
     WITH_HEDGING,
     WITH_LIVE_BACKUPS,
+    WITH_MEMORY_RESTARTS,
     WITH_MIDDLEWARE,
     WITH_POLICY_FILES,
     WITH_PROBATION,
@@ -40,6 +41,7 @@ TUTORIAL_TESTS = {
         WITH_HEDGING: "tests/docker/test_django_tutorial.py",
         WITH_POLICY_FILES: "tests/docker/test_django_tutorial.py",
         WITH_GRID: "tests/docker/test_django_tutorial.py",
+        WITH_MEMORY_RESTARTS: "tests/docker/test_django_tutorial.py",
     },
     "without Docker": {
         WITH_PROCESS_TYPES: "tests/extended/test_django_tutorial.py",
@@ -52,6 +54,7 @@ TUTORIAL_TESTS = {
         WITH_HEDGING: "tests/e2e/guides/test_django_tutorial.py",
         WITH_POLICY_FILES: "tests/e2e/guides/test_django_tutorial.py",
         WITH_GRID: "tests/e2e/guides/test_django_tutorial.py",
+        WITH_MEMORY_RESTARTS: "tests/e2e/guides/test_django_tutorial.py",
     },
 }
 """For each variant of the Django tutorial, the test file of each release that has that variant."""

@@ -58,6 +58,9 @@ WITH_POLICY_FILES = "565fcb13"
 WITH_GRID = "bcea5158"
 """1.9.0, the first release with `make grid`."""
 
+WITH_MEMORY_RESTARTS = "e347dd27"
+"""1.10.0, the first release with `max-memory-restart`."""
+
 WITH_HOT_RESTART = (
     WITH_PROJECTS,
     WITH_BACKUPS,
@@ -68,6 +71,7 @@ WITH_HOT_RESTART = (
     WITH_HEDGING,
     WITH_POLICY_FILES,
     WITH_GRID,
+    WITH_MEMORY_RESTARTS,
 )
 """The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
 
