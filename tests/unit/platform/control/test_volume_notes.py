@@ -99,6 +99,8 @@ async def test_rollback_names_the_volumes_that_the_running_spec_lacks(
     target = ServiceVersion(number=2, spec=make_spec(volume))
     service = mock.Mock(backend=make_backend(seeded, [declared, []]))
     service.desired.served = {1: None, 2: None}
+    service.fleet.replica_set.options.start_first = ()
+    service.fleet.replica_set.list_instances.return_value = []
 
     notes = await check_switch(service, running, target)
 
