@@ -56,7 +56,7 @@ class ProcessTypeState(TypedDict):
     Args:
         name: `web`, or the name of a `[process.NAME]` table.
         desired: The desired replica count.
-        up: The number of replicas that are healthy.
+        up: The number of replicas that are healthy, including workers that finish a job in a memory restart.
     """
 
     name: str

@@ -223,7 +223,7 @@ class MemoryRestarter:
 
         # Restarts run one at a time, except that a worker which is finishing its job delays no other.
         self._restart_tasks = {old: task for old, task in self._restart_tasks.items() if not task.done()}
-        if not all(map(_is_finishing_job, self._restart_tasks)):
+        if not all(old.is_finishing_job for old in self._restart_tasks):
             return
 
         waiting, now = self._list_waiting(), self._clock()
@@ -265,7 +265,7 @@ class MemoryRestarter:
         absent = [
             replica
             for replica in members
-            if replica.serving_instance is None and not any(map(_is_finishing_job, replica.instances))
+            if replica.serving_instance is None and not any(old.is_finishing_job for old in replica.instances)
         ]
         is_replacing = any(replica.successor_version is not None for replica in members) or any(
             replica.is_in_gap for replica in absent
@@ -390,7 +390,9 @@ class MemoryRestarter:
                 limit = (
                     f"{restart.stop_timeout / 60:g} minutes" if restart.stop_timeout else "its stop-timeout"
                 )
-                return Problem(f"the old instance of {name} has up to {limit} to finish its job and exit")
+                return Problem(
+                    f"{name} has exceeded max-memory-restart, and has up to {limit} to finish its job"
+                )
             if memory_waits.has_long_request(service, old, now):
                 return Problem(f"the old instance of {name} is finishing a long request")
 
@@ -424,10 +426,6 @@ class MemoryRestarter:
                     warning.title, code=warning.code, reason=warning.problem, remedy=warning.remedy
                 )
         self._logged = set(warnings)
-
-
-def _is_finishing_job(instance: Instance) -> bool:
-    return instance.identity.is_worker and instance.unattended_stop is not None and not instance.exited.done()
 
 
 def _has_previous_instance(replica: Replica) -> bool:

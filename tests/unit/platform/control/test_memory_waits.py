@@ -12,6 +12,7 @@ import pytest
 from analysis.product_simulation import connections
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.app.hot_restart.control_switch import find_activity
+from loadbalancer.cli.follow.verdict import is_starting
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.model.update_order import list_declared_data
@@ -127,6 +128,18 @@ async def test_worker_finishes_its_job_and_is_then_replaced(world, memory, jobs,
     assert (jobs.finished, jobs.killed) == ([old], [])
     assert peaks == [2 if order == "start-first" else 1]
     assert not await list_problems(world)
+
+
+@ORDERS
+@scenario
+async def test_command_does_not_wait_for_a_finishing_worker(world, memory, jobs, order):
+    await start(world, shop() + process_table("worker", update_order=order))
+    await begin_large_job(world, memory, jobs, 600)
+
+    status = await world.call("GET", "/shop/status")
+    (row,) = status["services"]
+    assert row["workers"][0]["up"] == 1
+    assert not is_starting(row, status["problems"])
 
 
 @scenario
