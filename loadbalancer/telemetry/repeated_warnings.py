@@ -24,6 +24,9 @@ passes without any.
 _INCIDENTAL_FIELDS = frozenset({"address", "addresses", "id", "method", "request_id", "target"})
 """The fields in which two reports of one problem differ."""
 
+_INCIDENTAL_NUMBER = re.compile(r"(?<=[ :(])\d+(?:\.\d+)?(?!\.?\d)")
+"""Matches a port, a duration or a count in a reason. The digits of `Server-2` or `10.0.0.2` are a name."""
+
 _EXEMPT_CODES = frozenset({LogCode.ADMIN_TOKEN_REJECTED, LogCode.PASSWORD_REJECTED, LogCode.REPLICA_DOWN})
 """These have limits of their own. Tools such as fail2ban count the lines about credentials."""
 
@@ -97,9 +100,8 @@ class RepeatedWarningFilter:
 
 
 def _make_key(record: EventDict) -> _Key:
-    # A reason has numbers that change from one repeat to the next, such as ports and durations.
     fields = {name: str(value) for name, value in record.items() if name not in _INCIDENTAL_FIELDS}
-    fields["reason"] = re.sub(r"\d+", "", fields.get("reason", ""))
+    fields["reason"] = _INCIDENTAL_NUMBER.sub("", fields.get("reason", ""))
     return tuple(fields.items())
 
 

@@ -53,6 +53,19 @@ async def test_other_warnings_errors_and_refused_passwords_are_all_logged():
 
 
 @scenario
+async def test_failures_of_one_replica_do_not_hide_those_of_another():
+    names = ("Server-1", "Server-2", "10.0.0.1", "10.0.0.2")
+    with filtered_log() as (log, records):
+        for name in names:
+            for number in range(8):
+                fail_request(log, number, reason=f"no response from {name}:800{number} in 1.{number} s")
+        await advance_time(31)
+
+    for name in names:
+        assert [record.get("more") for record in records if name in record["reason"]] == [None] * 5 + [3]
+
+
+@scenario
 async def test_count_is_logged_once_before_a_shutdown():
     with filtered_log() as (log, records):
         for number in range(8):
@@ -87,6 +100,33 @@ async def test_crash_loop_is_counted_and_its_end_is_logged():
     (end,) = records[len(during) :]
     assert (end["code"], end["failures"]) == (LogCode.REPLICA_UP, 300)
     assert events.last_number == 1500
+
+
+@scenario
+async def test_crash_loop_hides_no_new_reason():
+    recorder = EventRecorder(EventStream(), ServiceMetrics())
+    await crash(recorder, 9, uptime=1)
+
+    with capture_logs() as records:
+        for reason in ("exited with code 1", "ran out of memory", "ran out of memory"):
+            recorder.on_replica_event("down", Replica(ReplicaIdentity("Server-1", 1)), reason)
+        await advance_time(1)
+
+    assert [record["reason"] for record in records] == ["ran out of memory"]
+
+
+@scenario
+async def test_new_version_ends_a_crash_loop_at_once():
+    recorder = EventRecorder(EventStream(), ServiceMetrics())
+    await crash(recorder, 9, uptime=1)
+    replica = Replica(ReplicaIdentity("Server-1", 1))
+    replica.set_target(replica.target.model_copy(update={"number": 2}))
+
+    with capture_logs() as records:
+        recorder.on_replica_event("up", replica)
+        await advance_time(1)
+
+    assert [(record["code"], record["version"]) for record in records] == [(LogCode.REPLICA_UP, 2)]
 
 
 @scenario
