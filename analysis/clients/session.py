@@ -162,7 +162,7 @@ class InteractiveSession:
                 if name in ("exit", "quit"):
                     return all(results)
 
-                if name:
+                if name and not name.startswith("#"):  # A comment must not fail a script.
                     results.append(False)  # The input may end in the middle of a command's own prompts.
                     get_arguments = partial(split_arguments, name, "".join(rest))
                     results[-1] = self._run_command(commands, name, get_arguments)

@@ -1,6 +1,9 @@
 """What the interactive clients print."""
 
+import io
+import json
 from urllib.parse import parse_qs
+from urllib.response import addinfourl
 
 import pytest
 from click.testing import CliRunner
@@ -46,6 +49,28 @@ def test_help_repeats_the_commands(monkeypatch: pytest.MonkeyPatch, service: str
     output = CliRunner().invoke(client, [service], input="help\nexit\n").output
     at_start, after_help, _ = output.split(f"{service}> ")
     assert after_help.removeprefix("help") == at_start.removeprefix("greeting")
+
+
+@pytest.mark.parametrize(
+    ("script", "exit_code"),
+    [
+        ("# Set up\n\nlike dogs\nhelp\n", 0),
+        ("like refused\nlike dogs\n", 1),
+        ("lik dogs\nexit\n", 1),
+        ("like dogs -1\n", 1),
+    ],
+)
+def test_script_runs_to_its_end_and_fails_if_a_command_has(monkeypatch, script, exit_code):
+    def respond(request):
+        message = "no" if "refused" in request.full_url else {"topic": "dogs", "likes": 1}
+        body = io.BytesIO(json.dumps({"message": message}).encode())
+        return addinfourl(body, {}, request.full_url, 400 if message == "no" else 200)
+
+    monkeypatch.setattr("analysis.clients.session._open", respond)
+    result = CliRunner().invoke(client, ["likes"], input=script, catch_exceptions=False)
+
+    assert result.exit_code == exit_code
+    assert ("dogs: 1" in result.output) == ("like dogs\n" in script)
 
 
 def record_requests(monkeypatch, service, line, *options):
