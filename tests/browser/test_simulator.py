@@ -591,6 +591,13 @@ async def test_story_fits_a_phone(simulator):
     await expect(simulator.locator(".state #collections")).to_have_count(1)
 
 
+async def test_next_waits_for_the_first_scene(simulator):
+    begin = "(story) => { story.click(); return document.getElementById('story-next').disabled; }"
+    assert await simulator.locator("[data-story=election]").evaluate(begin)
+
+    await expect(simulator.locator("#story-next")).to_be_enabled()
+
+
 async def test_clock_shows_whole_steps(simulator):
     await simulator.locator("[data-story=election]").click()
     await expect_run_action(simulator, "pause")

@@ -10,6 +10,7 @@ export class Stories {
     this.scenes = [];
     this.place = 0;
     this.isReady = false;
+    this.isOpening = false;
 
     for (const story of stories) {
       const button = make("button", story.title, { type: "button", "data-story": story.name });
@@ -24,11 +25,19 @@ export class Stories {
     });
   }
 
-  begin(story) {
+  async begin(story) {
     this.act.begin();
     this.choose(story);
     this.scenes = story.runs.flatMap((run) => run.scenes.map((scene, place) => ({ ...scene, run, from: run.scenes[place - 1]?.until ?? run.start ?? 0 })));
-    this.go(0, true);
+
+    // The stage is empty until the algorithm has been loaded, which takes seconds on a slow machine.
+    const { scenes } = this;
+    this.isOpening = true;
+    await this.go(0, true);
+    if (scenes !== this.scenes) return; // Another story has begun.
+
+    this.isOpening = false;
+    this.enable(this.isReady);
   }
 
   /** Show the panel of a story, or hide it if the story is null. */
@@ -46,14 +55,16 @@ export class Stories {
     this.say(scene ? `${place + 1} of ${this.scenes.length}` : "Your turn", scene?.caption ?? this.story.invitation);
 
     this.enable(this.isReady);
-    this.act.play(scene ?? this.scenes.at(-1), Boolean(scene) && isAnimated);
+    return this.act.play(scene ?? this.scenes.at(-1), Boolean(scene) && isAnimated);
   }
 
-  /** Offer the buttons that lead to another scene. Until Python is ready, the stage could not show it. */
+  /** Offer the buttons that lead to another scene. Until Python is ready and the story is open, the stage could not show it. */
   enable(isReady) {
     this.isReady = isReady;
-    byId("story-back").disabled = !isReady || this.place === 0;
-    for (const id of ["story-again", "story-next"]) byId(id).disabled = !isReady || !this.scenes[this.place];
+    const isWaiting = !isReady || this.isOpening;
+
+    byId("story-back").disabled = isWaiting || this.place === 0;
+    for (const id of ["story-again", "story-next"]) byId(id).disabled = isWaiting || !this.scenes[this.place];
   }
 
   /** Withdraw the caption, because the user has changed the run that it describes. */
