@@ -201,6 +201,7 @@ function drawNode({ node, copy }, y, event) {
 
   let [state, text] = ["empty", "no copy"];
   if (copy?.is_expired) [state, text] = ["dropped", `expired: version ${copy.version}`];
+  else if (copy && event?.kind === "miss") [state, text] = ["cached", `fetched: version ${copy.version}`];
   else if (copy) [state, text] = ["cached", `cache: version ${copy.version}`];
   else if (event?.kind === "invalidated") [state, text] = ["dropped", `cache: version ${event.version}`];
 

@@ -26,6 +26,9 @@ import { drawStretch } from "./ring-pictures.js";
 
 const DETOUR_REASONS = { load_bound: "was at its load bound", failures: "kept failing" };
 
+/** @param {Stretch} stretch */
+const getOwner = ({ servers, chosen }) => servers[chosen].number;
+
 /**
  * Name the time before a change.
  * @param {import("./playground-ring.js").Change} change
@@ -46,7 +49,7 @@ export function describeTimeBefore({ joined, left }, isReturn) {
  */
 export function renderStretches({ name, stretch, earlier }, hostnames, earlierTime, detour) {
   const renderRow = (/** @type {string} */ id, /** @type {string} */ time, /** @type {Stretch} */ row) => {
-    const owner = row.servers[row.chosen].number;
+    const owner = getOwner(row);
     const caption = `${time}: ${name} → ${hostnames[owner]}`;
     return element(
       "div",
@@ -56,11 +59,12 @@ export function renderStretches({ name, stretch, earlier }, hostnames, earlierTi
     );
   };
 
+  const reason = explain(name, stretch, earlier, hostnames, detour);
   return [
-    element("b", { text: `The ring after ${name}'s key, magnified` }),
+    element("b", { text: `The ring at ${name}'s key, magnified` }),
     ...(earlier ? [renderRow("earlier", earlierTime, earlier)] : []),
     renderRow("now", "Now", stretch),
-    element("p", { class: "reason", "data-detour": detour?.reason, text: explain(name, stretch, earlier, detour) }),
+    element("p", { class: "reason", "data-detour": detour?.reason, text: reason }),
   ];
 }
 
@@ -68,19 +72,24 @@ export function renderStretches({ name, stretch, earlier }, hostnames, earlierTi
  * @param {string} name
  * @param {Stretch} stretch
  * @param {Stretch | null} earlier
+ * @param {Record<number, string>} hostnames - by replica number
  * @param {Detour | null} detour
  */
-function explain(name, stretch, earlier, detour) {
+function explain(name, stretch, earlier, hostnames, detour) {
   if (detour) {
     const { owner, target, reason } = detour;
     return `But ${owner} ${DETOUR_REASONS[reason]}, so ${name}'s latest request went on to ${target}.`;
   }
 
   const rows = earlier ? [stretch, earlier] : [stretch];
-  const rule = rows.some((row) => row.is_outweighed)
-    ? "Each dot is a virtual server. A replica with more weight can win a key from further away."
-    : "Each dot is a virtual server of a replica. A key goes clockwise to the first one.";
+  const weighted = rows.find((row) => row.is_outweighed);
+  const rule = weighted
+    ? `${hostnames[getOwner(weighted)]} has more weight, so it reaches further.`
+    : "A key goes clockwise to the first one.";
 
   const hasCrosses = rows.some((row) => row.servers.some((server) => server.is_out));
-  return `${rule} ${hasCrosses ? "It skips those of a replica that is out of rotation (✕)." : "Click a user to follow it."}`;
+  const ending = hasCrosses ? "Keys skip those out of rotation (✕)." : "Click a user to follow it.";
+
+  // The users on the ring above are numbered dots too.
+  return `Each dot on the strip is a virtual server. ${rule} ${ending}`;
 }
