@@ -12,6 +12,7 @@ from loadbalancer.platform.playground.suggestions import suggest_comparison
 from loadbalancer.platform.playground.traffic import USERS, TrafficGenerator
 from loadbalancer.platform.playground.user_ring import UserRing
 from loadbalancer.routing.keys import RequestIdKey
+from loadbalancer.routing.penalty import PenaltyCause
 from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
@@ -122,6 +123,15 @@ def test_detour_names_the_load_bound(load_factor, waiting, is_moved):
 
     expected = Detour(f"r{owner}", f"r{successor}", "load_bound") if is_moved else None
     assert find_detour(snapshot, "alice") == expected
+
+
+def test_detour_from_a_failing_owner_does_not_blame_the_load_bound():
+    snapshot = make_snapshot({1: 1, 2: 1, 3: 1})
+    owner, successor, _ = snapshot.ring.walk("alice")
+    for _ in range(6):
+        snapshot.upstreams[owner - 1].add_penalty(lambda: 0.0, PenaltyCause.FAILURES, has_key=True)
+
+    assert find_detour(snapshot, "alice") == Detour(f"r{owner}", f"r{successor}", "failures")
 
 
 @pytest.mark.parametrize("replica", ["a", "b"])

@@ -72,6 +72,17 @@ async def test_advice_comes_once_the_restart_has_failed(world, replicas, early):
 
 
 @scenario
+async def test_start_of_another_version_is_no_plain_restart(world):
+    engine, replica = await start_shop(world, 3)
+    kill_and_refuse(engine, replica)
+    await advance_time(2)
+    assert replica.is_restarting
+
+    replica.set_target(replica.target.model_copy(update={"number": 2}))
+    assert not replica.is_restarting
+
+
+@scenario
 async def test_shutdown_ends_the_status_checks(world):
     kill_and_refuse(*await start_shop(world, 1))
     world.controllers["shop"].prepare_stop()
