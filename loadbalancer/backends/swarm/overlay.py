@@ -7,7 +7,7 @@ without tasks, it knows nothing.
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime
 from ipaddress import ip_interface
@@ -20,6 +20,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.swarm.client import swarm_call
 from loadbalancer.backends.swarm.placement import SwarmNode
 from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.backend import BackendWarning
 from loadbalancer.fleet.rules.exit_reasons import OVERLAY_REMEDY
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.net.reachability import is_unreachable, shares_network_with
@@ -47,6 +48,22 @@ def describe_unreachable(node: SwarmNode) -> Reason:
         f"the node {node.name} cannot be reached over the overlay network, although Swarm calls it ready",
         ReasonCode.NODE_UNREACHABLE,
     )
+
+
+def build_overlay_warning(node: SwarmNode, web_node_ids: Collection[str]) -> BackendWarning:
+    """Return what `status` and a deployment say about an unreachable node.
+
+    Args:
+        web_node_ids: The nodes on which the service has web instances.
+    """
+    problem, remedy = describe_unreachable(node), OVERLAY_REMEDY
+
+    # A load balancer there reaches only the replicas on its own node, and a deployment stops those.
+    is_manager = node.attributes.get("node.role") == "manager"
+    if is_manager and web_node_ids and node.id not in web_node_ids:
+        problem = problem.wrap(suffix="; no replica runs there, so requests to that node can fail with 503")
+        remedy += "; until then, send visitors only to the other nodes"
+    return BackendWarning("a node is unreachable", problem, remedy)
 
 
 def select_addresses(tasks: Iterable[Mapping[str, Any]], now: float) -> dict[str, list[str]]:

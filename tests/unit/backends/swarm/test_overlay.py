@@ -86,6 +86,20 @@ def test_only_settled_tasks_on_own_networks_are_probed(engine):
     assert select_addresses(tasks, 102) == {}
 
 
+@pytest.mark.parametrize(
+    ("role", "web_nodes", "loses_visitors"),
+    [("manager", "12", True), ("manager", "13", False), ("manager", "", False), ("worker", "12", False)],
+)
+def test_warning_says_when_an_unreachable_node_has_nothing_to_serve(engine, role, web_nodes, loses_visitors):
+    node = replace(engine.get_nodes()["3"], attributes={"node.role": role})
+    warning = overlay.build_overlay_warning(node, set(web_nodes))
+
+    assert "n3" in warning.problem
+    assert "4789/udp" in warning.remedy
+    assert ("503" in warning.problem) is loses_visitors
+    assert ("other nodes" in warning.remedy) is loses_visitors
+
+
 def test_node_is_avoided_at_once_and_reported_after_a_second_check(engine):
     monitor = OverlayMonitor(engine.get_nodes)
 
