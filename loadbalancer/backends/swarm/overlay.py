@@ -61,7 +61,7 @@ def build_overlay_warning(node: SwarmNode, web_node_ids: Collection[str]) -> Bac
     # A load balancer there reaches only the replicas on its own node, and a deployment stops those.
     is_manager = node.attributes.get("node.role") == "manager"
     if is_manager and web_node_ids and node.id not in web_node_ids:
-        problem = problem.wrap(suffix="; no replica runs there, so requests to that node can fail with 503")
+        problem = problem.wrap(suffix="; no replica runs there, so requests to that node can fail")
         remedy += "; until then, send visitors only to the other nodes"
     return BackendWarning("a node is unreachable", problem, remedy)
 

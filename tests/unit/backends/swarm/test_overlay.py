@@ -96,7 +96,7 @@ def test_warning_says_when_an_unreachable_node_has_nothing_to_serve(engine, role
 
     assert "n3" in warning.problem
     assert "4789/udp" in warning.remedy
-    assert ("503" in warning.problem) is loses_visitors
+    assert ("can fail" in warning.problem) is loses_visitors
     assert ("other nodes" in warning.remedy) is loses_visitors
 
 
