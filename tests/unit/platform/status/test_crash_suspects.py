@@ -6,6 +6,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler
@@ -36,6 +39,7 @@ class Shop:
         self._metrics = ServiceMetrics()
         self._sampler = TrafficSampler(service, self._metrics)
         self._sampler.start()
+        self.monitor = self._sampler.monitor
 
     def drop(self, request, hostname="Server-1"):
         method, target = request.split()
@@ -53,7 +57,7 @@ class Shop:
 
     @property
     def warning(self):
-        problem = self._sampler.monitor.crash_suspects.find_warning("shop")
+        problem = self.monitor.crash_suspects.find_warning("shop")
         return "" if problem is None else problem.trouble
 
 
@@ -123,6 +127,25 @@ async def test_request_counts_for_only_one_of_several_quick_crashes():
         await shop.crash()
 
         assert not shop.warning
+
+
+@pytest.mark.parametrize(
+    ("process", "upstream", "is_named"),
+    [("web", [], True), ("web", ["http://127.0.0.1:9"], False), ("worker", [], False)],
+)
+def test_only_crashes_of_our_own_web_replicas_count(process, upstream, is_named):
+    async def main():
+        async with running_shop() as shop:
+            version = ServiceVersion(number=1, spec=ServiceSpec(upstream=upstream))
+            replica = Replica(ReplicaIdentity("Server-1", 1, process=process), failed_version=version)
+            for _ in range(3):
+                shop.drop("GET /report")
+                shop.monitor.on_replica_event("hung", replica)
+                await advance_time(1)
+
+            assert bool(shop.warning) is is_named
+
+    run(main())
 
 
 @pytest.mark.parametrize("end", ["an hour", "a deployment"])

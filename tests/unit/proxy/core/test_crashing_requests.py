@@ -8,7 +8,7 @@ from itertools import product
 import pytest
 
 from loadbalancer.telemetry.counters import Counters
-from tests.support.fleet.fakes import advance_time, make_snapshot, run
+from tests.support.fleet.fakes import advance_time, make_snapshot, run, scenario
 from tests.support.proxy.rig import proxy_rig
 from tests.support.proxy.skew import response
 from tests.support.raw import parse_statuses
@@ -47,7 +47,7 @@ class Site:
         for _ in range(12):
             await advance_time(0.5)
             for upstream in self.rig.upstreams:
-                if self._behaviors.get(upstream) == "blocks":
+                if self._behaviors.get(upstream) in ("blocks", "serves late"):
                     upstream.work.shed(has_oldest=False)
 
         client.disconnect()
@@ -82,6 +82,8 @@ class Site:
         self.readers.append(upstream)
         if behavior in ("serves", "closes idle connections"):
             wire.send(response(200, b"ok"))
+        elif behavior == "serves late":
+            asyncio.get_running_loop().call_later(2, wire.send, response(200, b"ok"))
         elif behavior == "lacks the page":
             wire.send(response(404, b"no"))
         elif behavior == "fails":
@@ -143,6 +145,28 @@ def test_refusals_and_idle_connections_do_not_count(behaviors, is_warm, options)
             assert await site.fetch() == [200]
 
     run(main())
+
+
+@scenario
+async def test_retried_request_keeps_waiting_for_a_busy_replica():
+    async with serve(["exits", "serves late"]) as site:
+        assert await site.fetch() == [200]
+
+
+@scenario
+async def test_request_gets_no_second_hedge_while_the_first_connects():
+    async with serve(["blocks"] * REPLICAS) as site:
+        client = site.rig.connect_client()
+        client.send(PAGE)
+        await advance_time(0.1)
+
+        (attempt,) = site.readers[0].work.held
+        attempt.hedge()
+        attempt.hedge()
+        await advance_time(0.1)
+
+        assert len(site.readers) == 2
+        client.disconnect()
 
 
 @pytest.mark.parametrize(

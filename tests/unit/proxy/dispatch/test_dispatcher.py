@@ -113,6 +113,13 @@ async def test_retries_once_after_closed_connection() -> None:
 
 
 @scenario
+async def test_declined_request_may_try_every_replica() -> None:
+    source = FakePublisher(make_upstream(1), make_upstream(2), make_upstream(3))
+    tried = await dispatch_with_outcomes(source, UpstreamDeclinedError, UpstreamDeclinedError, None)
+    assert tried == ["S1", "S2", "S3"]
+
+
+@scenario
 async def test_stale_connection_reconnects_to_same_replica() -> None:
     """RFC 9112, section 9.3.1: the connection failed, not the replica."""
     one = make_upstream(1)
