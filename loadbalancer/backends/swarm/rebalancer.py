@@ -204,7 +204,9 @@ class SwarmRebalancer:
         if self._find_data_loss is None or reason.code is ReasonCode.VOLUME_MOVED:
             return True
 
-        loss = await self._find_data_loss(instance)
+        # Some nodes can never be inspected. But a failed check does not refute data that was found earlier.
+        ignore_unreadable = instance not in self._warnings
+        loss = await self._find_data_loss(instance, ignore_unreadable)
         if loss is None:
             self._warnings.pop(instance, None)
             return instance.phase is InstancePhase.SERVING  # It may have been replaced during the check.

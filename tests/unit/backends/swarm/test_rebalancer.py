@@ -89,6 +89,7 @@ class Swarm:
 
         self.with_data = set(with_data)
         self.checks = 0
+        self.is_readable = True
         self.moved = []
 
     async def wait_for_snapshot(self):
@@ -101,8 +102,10 @@ class Swarm:
             if service.identity.hostname == hostname:
                 service.node_id = "c"
 
-    async def find_data_loss(self, instance):
+    async def find_data_loss(self, instance, ignore_unreadable):
         self.checks += 1
+        if not self.is_readable:
+            return None if ignore_unreadable else Problem("it cannot be inspected")
         return (
             Problem("it has db.sqlite3", "add a volume")
             if instance.identity.hostname in self.with_data
@@ -170,5 +173,19 @@ def test_warning_ends_with_the_drain_label():
             swarm.nodes["a"] = make_node("a")
             await asyncio.sleep(2)
             assert not rebalancer.list_warnings()
+
+    run_in_virtual_time(main())
+
+
+@pytest.mark.parametrize("was_readable", [True, False])
+def test_failed_check_permits_a_move_only_if_no_data_was_found_before(was_readable):
+    async def main():
+        swarm = Swarm("aab")
+        swarm.with_data = {instance.identity.hostname for instance in swarm.services}
+        swarm.is_readable = was_readable
+        async with swarm.rebalance():
+            swarm.is_readable = False
+            await asyncio.sleep(100)
+            assert bool(swarm.moved) is not was_readable
 
     run_in_virtual_time(main())
