@@ -71,7 +71,7 @@ class _InstanceRecord:
     due: ReplicaMemory | None = None
     """The sample that has decided on a restart, while that waits for a moment without a long request."""
     quiet_since: float = 0.0
-    """The later of the times of that decision and of the last long request."""
+    """When that decision was made, or a long request was last seen after it."""
     retry_at: float = 0.0
     delays: Iterator[float] = field(default_factory=lambda: backoff_delays(*_RETRY_SECONDS))
 
@@ -235,7 +235,8 @@ class MemoryRestarter:
 
             if memory_waits.has_long_request(self._service, instance, now):
                 record.quiet_since = now
-            if now - record.quiet_since >= memory_waits.QUIET_SECONDS and due.hostname not in waiting:
+            is_quiet = now - record.quiet_since >= memory_waits.QUIET_SECONDS
+            if due.hostname not in waiting and (is_quiet or not self._would_block_visitors(instance)):
                 self._start_restart(instance, due)
                 return
             waiting.add(due.hostname)
@@ -246,12 +247,15 @@ class MemoryRestarter:
                 continue
 
             # The request that has caused the excess may be young. At a later step, it counts as long.
-            replica = self._replica_set.get_member(memory.hostname, or_worker=True)
-            if memory_waits.choose_terms(self._service, replica, instance).blocks_visitors:
+            if self._would_block_visitors(instance):
                 record = self._records[instance]
                 record.due, record.quiet_since = memory, now
             else:
                 self._start_restart(instance, memory)
+
+    def _would_block_visitors(self, instance: Instance) -> bool:
+        replica = self._replica_set.get_member(instance.identity.hostname, or_worker=True)
+        return memory_waits.choose_terms(self._service, replica, instance).blocks_visitors
 
     def _start_restart(self, instance: Instance, memory: ReplicaMemory) -> None:
         restart = self._restart(instance, memory, self._records[instance])
@@ -408,7 +412,7 @@ class MemoryRestarter:
             return Problem(f"a command of `exec` is running in {name}")
         if record.due is not None and now - record.quiet_since < memory_waits.QUIET_SECONDS:
             return Problem(
-                f"{name} is the only replica and must stop first, so it serves until its long requests end",
+                f"{name} must stop first and no other replica serves, so its long requests must end first",
                 "if the wait never ends, and the program supports two writers, run a second replica",
             )
         if self._postponements:

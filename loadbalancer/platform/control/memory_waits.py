@@ -25,7 +25,10 @@ def choose_terms(service: Service, replica: Replica, instance: Instance) -> Unat
         return UnattendedRestart(0.0 if has_stop_timeout(service, instance) else WORKER_STOP_SECONDS)
 
     stops_first = _must_stop_first(service, replica, instance)
-    return UnattendedRestart(stops_first=stops_first, blocks_visitors=stops_first and service.fleet.size < 2)
+    others_serve = any(
+        other.is_in_rotation for other in service.fleet.replica_set.replicas if other is not replica
+    )
+    return UnattendedRestart(stops_first=stops_first, blocks_visitors=stops_first and not others_serve)
 
 
 def _must_stop_first(service: Service, replica: Replica, instance: Instance) -> bool:

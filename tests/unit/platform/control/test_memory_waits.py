@@ -15,6 +15,7 @@ from loadbalancer.app.hot_restart.control_switch import find_activity
 from loadbalancer.cli.follow.verdict import is_starting
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.settings import Settings
+from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady
 from loadbalancer.fleet.model.update_order import list_declared_data
 from loadbalancer.platform.control.memory_waits import WORKER_STOP_SECONDS
 from loadbalancer.platform.control.replica_notes import check_planned_writers
@@ -472,3 +473,44 @@ async def test_persistent_paths_count_as_a_volume_does(persist, warns):
     options = build_fleet_options(settings, random.Random(1))
     assert list_declared_data(options.spec, options.persistent_paths, []) == persist
     assert any(check_planned_writers("shop", settings, None)) == warns
+
+
+@scenario
+async def test_replica_keeps_serving_while_the_other_one_is_not_ready(world, memory):
+    await start(world, shop(replicas=2, update_order="stop-first"))
+    await advance_time(8)
+    world.engines["shop"].reports[get_id(world, "shop-2")] = HeartbeatNotReady("503")
+    await advance_time(5)
+
+    long_request = asyncio.ensure_future(world.request("shop", seconds=25))
+    memory.grow(world, "shop-1", 150)
+    await advance_time(16)
+
+    assert await world.request("shop") == "shop"
+    assert not list_restarts(world)
+    assert await long_request == "shop"
+
+
+@scenario
+async def test_second_replica_ends_the_wait_for_steady_long_requests(world, memory):
+    requests = []
+
+    async def send_long_requests():
+        for _ in range(10):
+            requests.append(asyncio.ensure_future(world.request("shop", seconds=9)))
+            await advance_time(3)
+
+    await start(world, shop(update_order="stop-first"))
+    await advance_time(8)
+    first = get_id(world, "shop-1")
+    memory.grow(world, "shop-1", 150)
+    await send_long_requests()
+    assert get_id(world, "shop-1") == first
+
+    requests.append(asyncio.ensure_future(world.request("shop", seconds=50)))
+    await advance_time(0.1)
+    await world.controllers["shop"].fleet.scale("web", 2)
+    await advance_time(20)
+
+    assert not world.controllers["shop"].fleet.replica_set.get_member("shop-1").is_in_rotation
+    assert set(await asyncio.gather(*requests)) == {"shop"}
