@@ -5,7 +5,7 @@ import re
 _IDENTIFIER = re.compile(r"(?<=/)(?:\d+|(?=[^/]*\d)[^/]{20,})(?=/|$)")
 """A path segment that looks like an ID, which would split one endpoint into many, or like a secret token."""
 
-_GRPC_METHOD = re.compile(r"/(?:[a-z_]+\.)+v\d[a-z\d]*\.(?:[a-z_]+\.)*[A-Z][A-Za-z]*/[A-Za-z]+")
+_GRPC_METHOD = re.compile(r"/(?:[a-z\d_]+\.)+v\d[a-z\d]*\.(?:[a-z\d_]+\.)*[A-Z]\w*/[A-Z]\w*")
 """A path such as `/shop.v1.OrderService/Create`, whose version would make the service look like a token."""
 
 

@@ -54,7 +54,7 @@ class CrashSuspects:
             self._crashes.append(_Crash(wall_time(), replica.hostname, replica.failed_version.number))
 
     def log_new(self) -> None:
-        """Log the requests that were in flight at several crashes, unless it has named them all before."""
+        """Log the requests that were in flight at several crashes, if one of them is new."""
         crashes = self._list_recent_crashes()
         if len(crashes) < _MIN_CRASHES:
             self._logged.clear()
@@ -96,8 +96,8 @@ class CrashSuspects:
     def _suggest_remedy(self) -> str:
         logs = Command("logs", service=self._fleet.name)
         return Remedies(
-            Remedy("a popular or slow page can be innocent, so first run", logs),
-            "to block a page until it is fixed, add its path, up to any *, to the service's option `private`",
+            Remedy("a popular or slow page may only have been in flight by chance; to check, run", logs),
+            "until it is fixed, the option `private` can block a path and all below it, but takes no *",
         )
 
 

@@ -119,7 +119,7 @@ class RetryState:
         return len(self.accepted_by) < MAX_ACCEPTING_REPLICAS
 
     def may_try_another_after(self, upstream: Upstream) -> bool:
-        """Return whether the request could still go to another replica, if `upstream` counted too."""
+        """Return whether the request may go to a further replica once `upstream` has accepted it."""
         return len({*self.accepted_by, upstream}) < MAX_ACCEPTING_REPLICAS
 
     def record_accepted(self, upstream: Upstream) -> None:

@@ -27,7 +27,9 @@ def explain_rollback(evidence: Evidence) -> str:
     if not evidence.has_old_served:
         return compare_failures(evidence)
 
-    remedy = "if the old version now fails in the same way, deploy again, if need be with `bake = 0`"
+    remedy = "if the old version now fails in the same way, deploy again"
+    if evidence.bake:
+        remedy += ", if need be with `bake = 0`"
     return Reason(Problem(compare_failures(evidence), remedy))
 
 

@@ -99,6 +99,7 @@ def test_verdict_in_the_middle_of_a_report_counts_each_attempt_once():
         ("/shop.v1.OrderService/Create", "/shop.v1.OrderService/Create"),
         ("/acme.shop.v2beta1.Orders/Get", "/acme.shop.v2beta1.Orders/Get"),
         ("/eyJhbGci.v1.Qm9iIHNlY3JldA/Confirm", "/*/Confirm"),
+        ("/k8s.v1.OAuth2TokenService/CreateV2", "/k8s.v1.OAuth2TokenService/CreateV2"),
         ("/shop.v1.OrderService/1234", "/*/*"),
     ],
 )
