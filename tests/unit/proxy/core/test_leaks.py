@@ -112,6 +112,7 @@ def count_resources(lane: ProxyRig) -> dict[str, int]:
                     value.total() if isinstance(value, Counter) else len(value)
                 )
     del counts["ProxyServer._request_infos"]  # A bounded cache: see `test_shared_header_cache.py`.
+    del counts["Upstream.failed_attempts"]  # A bounded history, which is meant to outlast its requests.
     return counts
 
 
