@@ -107,13 +107,18 @@ def test_reschedules_replicas_of_lost_node(lb: SwarmLoadBalancer) -> None:
     lost = next(node for node in places.values() if node != engines.manager)
     there = [name for name, node in places.items() if node == lost]
     replicas = len(lb.members())
+
+    def have_left_rotation() -> bool:
+        # Until Swarm calls the node down, its replicas are only unreachable.
+        codes = (LogCode.REPLICA_DOWN, LogCode.REPLICA_LOAD_CHANGED)
+        return set(there) <= {record["replica"] for record in lb.records[mark:] if record["code"] in codes}
+
     try:
         with LoadGenerator(lb) as load:
             mark = lb.mark()
             engines.run("crash", lost)
             ended = time.monotonic()
-            for name in there:
-                lb.wait_for(LogCode.REPLICA_DOWN, after=mark, replica=name)
+            eventually(have_left_rotation, "the lost replicas have left the rotation")
             left = time.monotonic()
             for name in there:
                 lb.wait_for(LogCode.REPLICA_UP, after=mark, replica=name)
@@ -121,7 +126,7 @@ def test_reschedules_replicas_of_lost_node(lb: SwarmLoadBalancer) -> None:
         late = [failure for failure in load.failures if failure[0] > left + 5]
         assert late == [], "requests fail although the lost replicas have left the ring"
         print(json.dumps({"left": left - ended, "back": back - ended, "failed": len(load.failures)}))
-        assert lost not in engines.task_nodes(fleet).values()
+        eventually(lambda: lost not in engines.task_nodes(fleet).values(), "the lost node has no task")
         assert [replica["state"] for replica in lb.state().values()] == ["up"] * replicas
     finally:
         engines.run("boot", lost)
