@@ -202,3 +202,6 @@ class SimulatedPool:
     def take_idle(self, require_fresh: bool = False) -> SimulatedChannel:
         del require_fresh
         return self._connection
+
+    async def acquire(self) -> SimulatedChannel:
+        return self._connection
