@@ -108,4 +108,5 @@ def _make_key(record: EventDict) -> _Key:
 def _log_count(repeats: _Repeats, now: float) -> None:
     if repeats.count and repeats.latest is not None:
         count, repeats.count = repeats.count, 0
-        log.warning(**{**repeats.latest, "more": count, "seconds": round(now - repeats.started_at, 1)})
+        fields = {**repeats.latest, "more": count, "seconds": round(now - repeats.started_at, 1)}
+        log.warning(code=fields.pop("code", None), **fields)
