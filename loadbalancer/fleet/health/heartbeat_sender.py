@@ -86,16 +86,13 @@ class HeartbeatSender:
         instance = self._instance
         self._network_failure = ""
 
-        async def send() -> HeartbeatOutcome:
-            return await self._probe.probe(instance.host, instance.port, instance.probe_spec)
-
         is_at_risk = instance.health.missed_heartbeats > 0 or timing.max_fail_count == 1
         if not (is_at_risk and instance.handle and instance.handle.find_network_failure):
-            return await send()
+            return await self._probe.probe(*instance.heartbeat_target)
 
         probe = start_task(instance.find_network_failure())
         try:
-            outcome = await send()
+            outcome = await self._probe.probe(*instance.heartbeat_target)
             if isinstance(outcome, HeartbeatMiss) and (outcome.timed_out or outcome.unreachable):
                 self._network_failure = await probe
             return outcome

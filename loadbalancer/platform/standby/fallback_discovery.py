@@ -19,7 +19,7 @@ from loadbalancer.fleet.health.probe.prober import (
     HeartbeatOutcome,
     HeartbeatUnsent,
 )
-from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.fleet.model.instance import HeartbeatTarget, Instance
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.net.reachability import is_unreachable
 from loadbalancer.proxy.services.registry import RegisteredService
@@ -87,13 +87,14 @@ class FallbackDiscovery:
         """
         name, settings = registered.service.name, registered.service.settings
         running = await self._lock.list_instances(settings.fleet)
-        specs = {
-            instance: instance.version.spec.with_defaults(settings.service_spec()) for instance in running
-        }
+
+        targets: dict[Instance, HeartbeatTarget] = {}
+        for instance in running:
+            spec = instance.version.spec.with_defaults(settings.service_spec())
+            targets[instance] = HeartbeatTarget(instance.host, instance.port, spec)
+
         prober = MultiProtocolProber(HeartbeatConfig(settings.heartbeat_path, settings.heartbeat_timeout))
-        outcomes = await asyncio.gather(
-            *(prober.probe(instance.host, instance.port, specs[instance]) for instance in running)
-        )
+        outcomes = await asyncio.gather(*(prober.probe(*targets[instance]) for instance in running))
         snapshot = registered.switch.snapshot
         heartbeats = dict(zip(running, outcomes, strict=True))
         chosen = choose_instances(heartbeats, {upstream.address for upstream in snapshot.upstreams})
@@ -118,7 +119,7 @@ class FallbackDiscovery:
                 port=instance.port,
                 weight=weights.get(instance.identity.hostname, 1),
                 share=1.0,
-                http2=specs[instance].is_http2,
+                http2=targets[instance].spec.is_http2,
                 request_headers=request_headers,
             )
             for instance in chosen
