@@ -13,12 +13,12 @@ class UnattendedRestart:
     Args:
         stop_timeout: The seconds that a worker gets after its stop signal, if the usual time is shorter.
         stops_first: Whether the successor must wait for the exit, even if the update order is `start-first`.
-        blocks_visitors: Whether no other replica serves meanwhile, so that the drain must be brief.
+        causes_downtime: Whether no other replica serves meanwhile, so that the drain must be brief.
     """
 
     stop_timeout: float = 0.0
     stops_first: bool = False
-    blocks_visitors: bool = False
+    causes_downtime: bool = False
 
     signaled_at: float | None = field(default=None, init=False)
     """The event loop time at which the instance got its stop signal, or was adopted after it."""

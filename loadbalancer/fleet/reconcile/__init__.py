@@ -6,6 +6,6 @@ The modules, in reading order:
 - `reconciler`: the loop that executes the actions.
 - `instance_runner`: one task per instance that starts, monitors and stops it.
 - `unattended_stop`: the steps by which that task waits for work in an unattended restart.
-- `last_words`: reads the output of an instance that has missed its heartbeats.
+- `hang_diagnosis`: reads the output of an instance that has missed its heartbeats.
 - `external_servers`: resolves the names of servers that run elsewhere.
 """

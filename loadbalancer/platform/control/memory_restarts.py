@@ -255,7 +255,7 @@ class MemoryRestarter:
 
     def _would_block_visitors(self, instance: Instance) -> bool:
         replica = self._replica_set.get_member(instance.identity.hostname, or_worker=True)
-        return memory_waits.choose_terms(self._service, replica, instance).blocks_visitors
+        return memory_waits.plan_restart(self._service, replica, instance).causes_downtime
 
     def _start_restart(self, instance: Instance, memory: ReplicaMemory) -> None:
         restart = self._restart(instance, memory, self._records[instance])
@@ -319,14 +319,14 @@ class MemoryRestarter:
         if not replica.is_served_by(instance) or hostname in self._list_waiting():
             return
 
-        terms = memory_waits.choose_terms(self._service, replica, instance)
-        if terms.blocks_visitors and memory_waits.has_long_request(self._service, instance, self._clock()):
+        restart = memory_waits.plan_restart(self._service, replica, instance)
+        if restart.causes_downtime and memory_waits.has_long_request(self._service, instance, self._clock()):
             return
 
         self._restarted[instance.identity] = instance
         try:
             with instance.moving(Reason(f"it used {excess}", ReasonCode.MAX_MEMORY_RESTART)):
-                await self._service.fleet.restart_unattended(instance, terms)
+                await self._service.fleet.restart_unattended(instance, restart)
         except BackendError as error:
             warning = _Warning(
                 LogCode.MEMORY_RESTART_FAILED,

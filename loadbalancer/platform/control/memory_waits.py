@@ -1,4 +1,4 @@
-"""Finds the work for which a memory restart waits, and the terms on which it then stops an instance."""
+"""Finds the work for which a memory restart waits, and plans how it then stops an instance."""
 
 from loadbalancer.config.container_template import COMPOSE_STOP_TIMEOUT_SECONDS
 from loadbalancer.fleet.model.instance import Instance
@@ -19,7 +19,7 @@ request after another, and the next one does not count as long at first.
 """
 
 
-def choose_terms(service: Service, replica: Replica, instance: Instance) -> UnattendedRestart:
+def plan_restart(service: Service, replica: Replica, instance: Instance) -> UnattendedRestart:
     """Return how the serving instance of a replica is to stop."""
     if replica.is_worker:
         return UnattendedRestart(0.0 if has_stop_timeout(service, instance) else WORKER_STOP_SECONDS)
@@ -28,7 +28,7 @@ def choose_terms(service: Service, replica: Replica, instance: Instance) -> Unat
     others_serve = any(
         other.is_in_rotation for other in service.fleet.replica_set.replicas if other is not replica
     )
-    return UnattendedRestart(stops_first=stops_first, blocks_visitors=stops_first and not others_serve)
+    return UnattendedRestart(stops_first=stops_first, causes_downtime=stops_first and not others_serve)
 
 
 def _must_stop_first(service: Service, replica: Replica, instance: Instance) -> bool:

@@ -48,7 +48,7 @@ def check_interrupted_work(name: str, service: Service) -> Iterator[PlanNote]:
         if (restart := instance.unattended_stop) is None or restart.cut_short.done():
             continue
 
-        if restart.stop_timeout or (instance.has_pending_requests and not restart.blocks_visitors):
+        if restart.stop_timeout or (instance.has_pending_requests and not restart.causes_downtime):
             option = "stop-timeout" if instance.identity.is_worker else "drain-timeout"
             message = (
                 f"{instance.identity.hostname} is finishing its work for a memory restart; "

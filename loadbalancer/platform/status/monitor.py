@@ -192,7 +192,7 @@ class StatusMonitor:
     def _log_problem(self, diagnosis: Diagnosis) -> None:
         """Log a lasting problem, unless it has been logged, or is only that a replica is starting again."""
         restarting = {
-            each.hostname for each in self._fleet.replica_set.all_replicas if _needs_only_time(each)
+            each.hostname for each in self._fleet.replica_set.all_replicas if _is_only_restarting(each)
         }
         if restarting:
             other = diagnose(_ignore_restarts(self._collect_inputs(), restarting))
@@ -374,7 +374,7 @@ def _is_problem(diagnosis: Diagnosis) -> bool:
     return diagnosis.state.is_outage or diagnosis.state is ServiceStatus.IMPAIRED
 
 
-def _needs_only_time(replica: Replica) -> bool:
+def _is_only_restarting(replica: Replica) -> bool:
     """Return whether a replica is restarting, and waits for nothing else, such as a volume or a network."""
     return replica.is_restarting and not any(
         not instance.id or Reason.from_source(instance.problem).code is ReasonCode.NODE_UNREACHABLE

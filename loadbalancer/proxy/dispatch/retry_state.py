@@ -118,7 +118,7 @@ class RetryState:
         """Whether the request may go to a replica that has not accepted it yet."""
         return len(self.accepted_by) < MAX_ACCEPTING_REPLICAS
 
-    def may_try_another_after(self, upstream: Upstream) -> bool:
+    def may_retry_if_accepted_by(self, upstream: Upstream) -> bool:
         """Return whether the request may go to a further replica once `upstream` has accepted it."""
         return len({*self.accepted_by, upstream}) < MAX_ACCEPTING_REPLICAS
 

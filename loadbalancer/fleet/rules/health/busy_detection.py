@@ -51,7 +51,7 @@ class ProbeHistory:
         expired: Whether the replica has been missing heartbeats for `--response-timeout`.
         reason: Why the last heartbeat was missed.
         first_missed_at: The event loop time of the first of these misses.
-        unreachable: Whether not even the kernel answered at the replica's address during the last heartbeat.
+        unreachable: Whether not even the kernel responded at the replica's address during the last heartbeat.
     """
 
     missed: int = 0

@@ -17,11 +17,11 @@ DATABASE = WrittenFile(PurePath("/data/db.sqlite3"), FileKind.DATABASE, PurePath
 @pytest.mark.parametrize("files", [[], [DATABASE]])
 @scenario
 async def test_only_files_that_were_found_prevent_a_move(world, monkeypatch, files, problem):
-    monkeypatch.setattr(ServiceBackend, "check_moves_with", check_moves_with := Mock())
+    monkeypatch.setattr(ServiceBackend, "set_data_loss_check", set_data_loss_check := Mock())
     await start(world, service_table("shop"))
     world.lb.backends["shop"].inspect_files = AsyncMock(return_value=ContainerData("shop-1", files, problem))
 
-    (find_data_loss,) = check_moves_with.call_args.args
+    (find_data_loss,) = set_data_loss_check.call_args.args
     instance = world.controllers["shop"].fleet.replica_set.get_member("shop-1").instance
     assert bool(await find_data_loss(instance, False)) is bool(files or problem)
 

@@ -90,9 +90,9 @@ async def test_shutdown_ends_the_status_checks(world):
     assert list_notices(world) == []
 
 
-@pytest.mark.parametrize("last_words", ["FATAL ERROR: JavaScript heap out of memory", ""])
+@pytest.mark.parametrize("log_tail", ["FATAL ERROR: JavaScript heap out of memory", ""])
 @scenario
-async def test_last_words_replace_the_missed_heartbeats(world, last_words):
+async def test_log_tail_replaces_the_missed_heartbeats(world, log_tail):
     engine, replica = await start_shop(world, 3)
     output = OutputBuffer()
     replica.instance.attach(InstanceInspector(output.read, recent_output=output.select_recent))
@@ -101,11 +101,11 @@ async def test_last_words_replace_the_missed_heartbeats(world, last_words):
 
     engine.hung.add(replica.instance.id)
     await advance_time(0.5)
-    output.append(last_words)
+    output.append(log_tail)
     await advance_time(20)
 
-    assert replica.reason.output == last_words
-    assert len(world.logged(LogCode.REPLICA_EXIT_EXPLAINED)) == bool(last_words)
+    assert replica.reason.output == log_tail
+    assert len(world.logged(LogCode.REPLICA_EXIT_EXPLAINED)) == bool(log_tail)
 
 
 @pytest.mark.parametrize(("signal", "is_explained"), [(6, True), (15, False)])

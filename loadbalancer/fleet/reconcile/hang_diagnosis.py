@@ -1,4 +1,4 @@
-"""Finds what a replica said before it was given up for its missed heartbeats.
+"""Explains from its log tail and its exit why a replica has missed its heartbeats.
 
 Missed heartbeats are only a symptom. Node, for example, stalls while its heap is full, and then prints that.
 The load balancer sees no exit if a wrapper such as nodemon keeps running, or sees it only after its verdict.
@@ -18,7 +18,7 @@ _SYMPTOMS = (ReasonCode.HEALTH_CHECK_BROKEN, ReasonCode.HEALTH_CHECK_REFUSED, Re
 """The reasons that name no cause, unlike that of an unreachable node."""
 
 
-async def read_last_words(instance: Instance) -> Reason | None:
+async def explain_hang(instance: Instance) -> Reason | None:
     """Return the failure of a hung instance with its output since it last passed a heartbeat, or None if it
     has printed nothing since. Call this before the stop signal, to which a program may reply.
     """
