@@ -14,7 +14,7 @@ PROBE_TIMEOUT_SECONDS = 1.25
 
 
 async def is_unreachable(host: str) -> bool:
-    """Return whether not even the kernel at an IP address answers, by accepting or refusing a connection.
+    """Return whether not even the kernel at an IP address responds, by accepting or refusing a connection.
 
     A local failure, such as a lack of file descriptors, says nothing about the host, and returns False.
     """
@@ -25,7 +25,7 @@ async def is_unreachable(host: str) -> bool:
                 async with asyncio.timeout(PROBE_TIMEOUT_SECONDS):
                     await asyncio.get_running_loop().sock_connect(probe, (host, UNUSED_PORT))
             except TimeoutError:
-                # If this process has stalled, the kernel may have had the answer for a long time.
+                # If this process has stalled, the kernel may have had the response for a long time.
                 if code := probe.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                     raise OSError(code, "") from None
                 return not _is_connected(probe)

@@ -93,7 +93,7 @@ def select_addresses(tasks: Iterable[Mapping[str, Any]], now: float) -> dict[str
 
 
 async def probe_nodes(docker: Docker, timeout: float) -> dict[str, bool]:
-    """Return whether each node answers, by ID. A node without a task to probe is left out.
+    """Return whether each node responds, by ID. A node without a task to probe is left out.
 
     Raises:
         BackendError: The tasks could not be listed within `timeout` seconds.
@@ -102,10 +102,10 @@ async def probe_nodes(docker: Docker, timeout: float) -> dict[str, bool]:
         tasks = await docker.tasks.list(filters={"desired-state": "running"})
     addresses = select_addresses(tasks, wall_time())
 
-    async def answers(hosts: list[str]) -> bool:
+    async def responds(hosts: list[str]) -> bool:
         return not all(await asyncio.gather(*map(is_unreachable, hosts)))
 
-    return dict(zip(addresses, await asyncio.gather(*map(answers, addresses.values())), strict=True))
+    return dict(zip(addresses, await asyncio.gather(*map(responds, addresses.values())), strict=True))
 
 
 class OverlayMonitor:
@@ -121,12 +121,12 @@ class OverlayMonitor:
         self._checked_at = -math.inf
 
         self._silent: set[str] = set()
-        """The nodes that have not answered in the last check."""
+        """The nodes that have not responded in the last check."""
         self._confirmed_at: dict[str, float] = {}
-        """When each node was last silent for the second time in a row, unless it has answered since."""
+        """When each node was last silent for the second time in a row, unless it has responded since."""
 
     def find_obstacles(self) -> dict[str, str]:
-        """Return why a node must get no new task, by node ID. One check without an answer is enough."""
+        """Return why a node must get no new task, by node ID. One check without a response is enough."""
         return {node.id: describe_unreachable(node) for node in self._select_ready(self._silent)}
 
     def list_unreachable(self) -> list[SwarmNode]:
@@ -148,11 +148,11 @@ class OverlayMonitor:
         clock = asyncio.get_running_loop().time
         async with self._lock:
             if len(self._get_nodes()) > 1 and clock() - self._checked_at >= MAX_RESULT_AGE_SECONDS:
-                answers = await probe_nodes(docker, CHECK_INTERVAL_SECONDS * 2)
-                self._record(answers, clock())
+                responses = await probe_nodes(docker, CHECK_INTERVAL_SECONDS * 2)
+                self._record(responses, clock())
 
-    def _record(self, answers: Mapping[str, bool], now: float) -> None:
-        silent = self._select_ready(node_id for node_id, has_answered in answers.items() if not has_answered)
+    def _record(self, responses: Mapping[str, bool], now: float) -> None:
+        silent = self._select_ready(node_id for node_id in responses if not responses[node_id])
         for node in silent:
             if node.id not in self._silent:
                 continue
@@ -166,13 +166,13 @@ class OverlayMonitor:
                 )
             self._confirmed_at[node.id] = now
 
-        for node in self._select_ready(filter(answers.get, self._confirmed_at)):
+        for node in self._select_ready(filter(responses.get, self._confirmed_at)):
             log.info("node reachable again", code=LogCode.NODE_REACHABLE, node=node.name)
 
         self._confirmed_at = {
             node_id: confirmed_at
             for node_id, confirmed_at in self._confirmed_at.items()
-            if not answers.get(node_id) and now - confirmed_at < AVOID_EMPTY_NODE_SECONDS
+            if not responses.get(node_id) and now - confirmed_at < AVOID_EMPTY_NODE_SECONDS
         }
         self._silent = {node.id for node in silent}
         self._checked_at = now

@@ -31,7 +31,7 @@ class Stretch:
     Args:
         servers: The next virtual servers, clockwise. They include the first one of the key's owner.
         chosen: The index of that one.
-        omitted: How many virtual servers just before it are left out for lack of room.
+        omitted: How many virtual servers just before it are left out for lack of space.
         is_outweighed: Whether a nearer virtual server in rotation has lost to the owner's weight.
     """
 

@@ -16,7 +16,7 @@ which the new leader detects.
     is killed                   a broken connection; the engine confirms    immediately
     is frozen                   2 s without a message                       1.25 s later
     receives SIGTERM            its request for a successor, for up to 5 s  1.25 s later
-    is cut off, in a Swarm      a third node answers, and its own does not  1.25 s later
+    is cut off, in a Swarm      a third node responds, but not its own      1.25 s later
     is otherwise unreachable    nothing: the fault may be the standby's
 
 **Replica state.** A standby receives the same messages from the leader as a proxy process does, because the

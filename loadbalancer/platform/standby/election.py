@@ -13,8 +13,9 @@ need not be synchronized; they only have to run at about the same rate. This is 
 (1989), renewed by reading.
 
 In a Swarm, silence may also mean that the standby's own network has failed, and it would then make a bad
-leader. It therefore needs evidence that the fault is the leader's: that address still answers, so the program
-hangs; or a third node answers while the leader's does not. A leader never steps down because it hears nobody.
+leader. It therefore needs evidence that the fault is the leader's: that address still responds, so the
+program hangs; or a third node responds while the leader's does not. A leader never steps down because it
+hears nobody.
 """
 
 import math
@@ -112,9 +113,9 @@ class LeaderElection:
         """Whether the current leader has asked a standby to take over."""
 
         self.network_problem = ""
-        """Why the current leader's address did not answer the last probe, unless it has been heard since."""
-        self._answers_despite_silence = False
-        """Whether that address has answered a probe after `LEADER_TIMEOUT_SECONDS` of silence."""
+        """Why the last probe of the current leader's address failed, unless it has been heard since."""
+        self._responds_despite_silence = False
+        """Whether that address has responded to a probe after `LEADER_TIMEOUT_SECONDS` of silence."""
         self._cut_off_probes = 0
         self._may_replace_cut_off = True
         """See `STABLE_LEADER_SECONDS`."""
@@ -163,7 +164,7 @@ class LeaderElection:
             self._may_replace_cut_off |= now - self._heard_since >= STABLE_LEADER_SECONDS
 
         is_silent = self._was_reached and self._silent_seconds >= LEADER_TIMEOUT_SECONDS
-        is_stuck = is_silent and (self._answers_despite_silence or not self._needs_evidence)
+        is_stuck = is_silent and (self._responds_despite_silence or not self._needs_evidence)
         is_cut_off = self._cut_off_probes >= CUT_OFF_PROBES and self._may_replace_cut_off
         is_free = self.holder is None and (now >= self._free_at or self.role is ElectionRole.ACTIVE)
         if is_free or self._is_holder_gone or self._is_holder_resigning or is_stuck or is_cut_off:
@@ -242,7 +243,7 @@ class LeaderElection:
 
         self.network_problem = probe.problem
         self._cut_off_probes = self._cut_off_probes + 1 if probe.is_cut_off else 0
-        self._answers_despite_silence = not probe.problem and self._silent_seconds >= LEADER_TIMEOUT_SECONDS
+        self._responds_despite_silence = not probe.problem and self._silent_seconds >= LEADER_TIMEOUT_SECONDS
 
         # When the network returns, the leader must accept a new connection before its silence counts again.
         if probe.problem:
@@ -265,7 +266,7 @@ class LeaderElection:
     def _end_silence(self) -> None:
         self._silent_seconds = 0.0
         self.network_problem = ""
-        self._answers_despite_silence = False
+        self._responds_despite_silence = False
         self._cut_off_probes = 0
 
     def _become_chosen(self, now: float, *, skip_grace: bool) -> None:

@@ -75,8 +75,8 @@ class LeaderProbe:
     """What a standby has found out about the network between itself and a silent leader.
 
     Args:
-        problem: Why the leader's address cannot be reached, or an empty string if it answers.
-        is_cut_off: Whether a third node answers, while the leader's node does not.
+        problem: Why the leader's address cannot be reached, or an empty string if it responds.
+        is_cut_off: Whether a third node responds, while the leader's node does not.
     """
 
     problem: str = ""

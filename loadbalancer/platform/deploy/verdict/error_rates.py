@@ -112,7 +112,7 @@ def _compute_rates(
 
 
 def _is_worse(new: Rate, old: Rate) -> bool:
-    # A rate that is high already has little room to double.
+    # A rate that is already high can hardly double.
     is_far_worse = is_higher_rate(new, old, ROLLBACK_LIKELIHOOD_RATIO, min_requests=1)
     return is_far_worse or new.fraction > _WORSE_FACTOR * old.fraction
 

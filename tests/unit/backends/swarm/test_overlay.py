@@ -160,7 +160,7 @@ def test_node_without_tasks_is_avoided_for_a_while_and_one_that_is_down_is_not_r
     ],
     ids=["none", "a task on its node", "only the leader", "its node", "all other nodes"],
 )
-def test_leader_is_cut_off_only_if_a_third_node_answers(engine, silent, has_problem, is_cut_off):
+def test_leader_is_cut_off_only_if_a_third_node_responds(engine, silent, has_problem, is_cut_off):
     engine.silent = {f"10.0.0.{number}" for number in silent}
     lock = SwarmLeaderLock(engine, "shop", replace(make_holder(1), where="1"), {})
     probe = run(lock.probe_leader(replace(make_holder(2), where="2", address="10.0.0.20:4000")))
