@@ -37,7 +37,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := overview
 .PHONY: overview help run load quick test test-extended test-all long test-long coverage fuzz fuzz-compiled fuzz-speedups fuzz-history fuzz-changes
-.PHONY: test-unlocked test-newest test-lowest
+.PHONY: mutants test-unlocked test-newest test-lowest
 .PHONY: grid grid-verdicts chaos soak compiled compile copy-compiled test-compiled wheels release bench analysis docs site pictures check check-js hooks format lock clean
 
 overview: TARGETS = run|load|test|docs
@@ -83,6 +83,9 @@ test-long: $(VENV)/.installed-dev
 
 coverage: $(VENV)/.installed-dev ## measure the coverage of make test-all
 	$(PYTEST_PARALLEL) --timeout 3600 -p pytest_cov --cov --cov-report=term:skip-covered $(ARGS)
+
+mutants: $(VENV)/.installed-dev ## list the conditions that no quick test holds (ARGS="--seed 2", or ARGS=FILE)
+	@$(BIN)/python -m tools.mutants $(ARGS)
 
 fuzz-compiled: $(VENV)/.installed-dev
 	FUZZ=$(or $(FUZZ),25) $(MAKE) compiled ARGS="--timeout 3600"

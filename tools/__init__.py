@@ -1,1 +1,1 @@
-"""Static checks of the project's source code, and the generators of some pages of the manual."""
+"""Static checks of the source code, mutation testing, and the generators of some pages of the manual."""
