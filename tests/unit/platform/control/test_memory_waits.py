@@ -17,6 +17,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady
 from loadbalancer.fleet.model.update_order import list_declared_data
+from loadbalancer.platform.backup.quiescing import keep_stopped
 from loadbalancer.platform.control.memory_waits import WORKER_STOP_SECONDS
 from loadbalancer.platform.control.replica_notes import check_planned_writers
 from loadbalancer.platform.control.service_settings import build_fleet_options
@@ -413,6 +414,16 @@ async def test_hot_restart_waits_while_visitors_wait_for_the_successor(world, me
     await advance_time(15)
     assert not running(world)
     assert find_activity(world.controllers["shop"].service)
+
+
+@scenario
+async def test_hot_restart_does_not_wait_for_a_service_that_has_moved(world):
+    await start(world, shop())
+    service = world.controllers["shop"].service
+    await keep_stopped(service)
+    await advance_time(10)
+    assert not running(world)
+    assert not find_activity(service)
 
 
 @scenario
