@@ -7,6 +7,7 @@ therefore names the instances that have got theirs.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 
+from loadbalancer.errors import ShuttingDownError
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
 from loadbalancer.fleet.model.unattended_restart import UnattendedRestart
@@ -40,6 +41,8 @@ async def restart_unattended(
         # With `start-first`, the stop has only just begun.
         if tasks and instance.unattended_stop is not None:
             await asyncio.wait(tasks)
+    except ShuttingDownError:
+        pass  # A replica that leaves needs no restart, and nobody is waiting for this one.
     finally:
         if instance.phase is not InstancePhase.STOPPING:
             instance.set_unattended_restart(None)

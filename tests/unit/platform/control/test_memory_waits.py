@@ -265,6 +265,14 @@ async def test_shutdown_cuts_the_wait_and_says_so(world, memory, jobs):
 
 
 @scenario
+async def test_shutdown_logs_no_rejected_change(world, memory, jobs):
+    await start(world, shop() + process_table("worker", update_order="stop-first"))
+    await begin_large_job(world, memory, jobs, 600)
+    await world.restart("stop")
+    assert not world.logged(LogCode.CHANGE_REJECTED)
+
+
+@scenario
 async def test_finishing_worker_delays_no_freeze_and_no_copy_for_long(world, memory, jobs):
     await start(world, shop() + process_table("worker"))
     old = await begin_large_job(world, memory, jobs, 600)
