@@ -15,6 +15,7 @@ from loadbalancer.app.hot_restart.control_switch import find_activity
 from loadbalancer.cli.follow.verdict import is_starting
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.settings import Settings
+from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady
 from loadbalancer.fleet.model.update_order import list_declared_data
 from loadbalancer.platform.backup.quiescing import keep_stopped
@@ -142,6 +143,15 @@ async def test_command_does_not_wait_for_a_finishing_worker(world, memory, jobs,
     (row,) = status["services"]
     assert row["workers"][0]["up"] == 1
     assert not is_starting(row, status["problems"])
+
+
+@scenario
+async def test_refused_restart_says_that_the_worker_is_finishing_its_job(world, memory, jobs):
+    await start(world, shop() + process_table("worker", update_order="stop-first"))
+    await begin_large_job(world, memory, jobs, 600)
+
+    with pytest.raises(BadRequestError, match="finish its job"):
+        await world.controllers["shop"].fleet.restart("shop-worker-1")
 
 
 @scenario
