@@ -90,7 +90,7 @@ class FallbackDiscovery:
 
         targets: dict[Instance, HeartbeatTarget] = {}
         for instance in running:
-            spec = instance.version.spec.with_defaults(settings.service_spec())
+            spec = instance.version.with_defaults(settings.service_spec()).heartbeat_spec
             targets[instance] = HeartbeatTarget(instance.host, instance.port, spec)
 
         prober = MultiProtocolProber(HeartbeatConfig(settings.heartbeat_path, settings.heartbeat_timeout))

@@ -7,6 +7,10 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.config.service_spec import ServiceVersion
+from loadbalancer.fleet.health.probe.prober import HeartbeatMiss
+from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.platform.standby.fallback_discovery import FallbackDiscovery
 from loadbalancer.platform.state import version_plan
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
 
@@ -55,3 +59,32 @@ async def test_only_new_replicas_get_another_default(world: ControlPlaneRig, pro
 
     await world.apply(service_table("shop", host="new.test", image="shop:2"))
     assert await record_hosts(world, probe) == {"new.test"}
+
+
+@pytest.fixture
+def strict_application(probe: mock.Mock) -> None:
+    """Let heartbeats pass only with the host `shop`, as with Django and `heartbeat-status = "200"`."""
+    send = probe.side_effect
+
+    async def check_host(world: ControlPlaneRig, host: str, port: int, spec: Any) -> Any:
+        return await send(world, host, port, spec) if spec.heartbeat_host == "shop" else HeartbeatMiss("400")
+
+    probe.side_effect = check_host
+
+
+@pytest.mark.smoke
+@pytest.mark.usefixtures("strict_application")
+@scenario
+async def test_start_and_fallback_discovery_name_the_default_host(world: ControlPlaneRig) -> None:
+    await world.start(service_table("shop"))
+    assert await world.request("shop") == "shop"
+
+    # A standby knows the version only from the container's label.
+    (container,) = world.engines["shop"].running.values()
+    version = ServiceVersion.from_label(container.version.to_label(), {})
+    assert version is not None
+    found = Instance(container.identity, version, id=container.id, host="shop", port=container.port)
+
+    lock = mock.Mock(list_instances=mock.AsyncMock(return_value=[found]), spans_nodes=False)
+    rotation = await FallbackDiscovery(lock).discover(world.lb.directory.services["shop"])
+    assert [member.hostname for member in rotation.members] == ["shop-1"]
