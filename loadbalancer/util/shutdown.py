@@ -1,6 +1,7 @@
 """Graceful shutdown: handles signals and applies deadlines to work in progress."""
 
 import asyncio
+import contextvars
 import signal
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -45,6 +46,8 @@ class ShutdownController:
 
     The controller also handles SIGHUP (reload), SIGUSR1 (reopen the access log) and SIGUSR2 (hot restart),
     which would otherwise terminate the process. If there is nothing to do, these signals only log a warning.
+
+    Call `close` before the event loop closes.
     """
 
     def __init__(self) -> None:
@@ -70,11 +73,12 @@ class ShutdownController:
         self._loop = asyncio.get_running_loop()
         self.successor_stopping: asyncio.Future[float] = self._loop.create_future()
         """Resolves with the drain timeout of the process that has replaced this one, when that shuts down."""
-        for signum in SHUTDOWN_SIGNALS:
-            self._loop.add_signal_handler(signum, self._handle_stop_signal)
-        self._loop.add_signal_handler(signal.SIGHUP, self._handle_sighup)
-        self._loop.add_signal_handler(signal.SIGUSR1, self._handle_sigusr1)
-        self._loop.add_signal_handler(signal.SIGUSR2, self._handle_sigusr2)
+
+        self._forward_signal: Callable[[int], None] | None = None
+        self._context_variables = contextvars.copy_context()
+        """The handling of a signal must not inherit the context of the request that it has interrupted."""
+
+        _set_signal_handlers(self._on_signal)
         # The CLI blocks these signals at startup, until their handlers are installed.
         signal.pthread_sigmask(signal.SIG_UNBLOCK, OTHER_SIGNALS)
 
@@ -85,15 +89,7 @@ class ShutdownController:
         status.
         """
         if not self.is_replaced:
-            self._replace_handlers(signal.SIG_IGN)
-
-    def _replace_handlers(self, handler: Callable[[int, object], None] | signal.Handlers) -> None:
-        handled = (*SHUTDOWN_SIGNALS, *OTHER_SIGNALS)
-        signal.pthread_sigmask(signal.SIG_BLOCK, handled)  # In between, a signal would kill the process.
-        for signum in handled:
-            self._loop.remove_signal_handler(signum)
-            signal.signal(signum, handler)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, handled)
+            _set_signal_handlers(signal.SIG_IGN)
 
     def fail(self, reason: str) -> None:
         """Start a graceful shutdown that ends with exit status 1, so that a supervisor such as systemd
@@ -113,13 +109,26 @@ class ShutdownController:
             self._reschedule_all()
 
     def mark_replaced(self, on_signal: Callable[[int], None]) -> None:
-        """Start the shutdown of a process that a hot restart has replaced. All later signals are meant for
-        the new process, and go to `on_signal`.
+        """Start the shutdown of a process that a hot restart has replaced. The signals that it has not yet
+        handled are meant for the new process, and go to `on_signal`, even after the event loop has closed.
         """
-        self._replace_handlers(lambda signum, _: on_signal(signum))
+        self._forward_signal = on_signal
         self.is_replaced = True
         self._request()
         self.on_replaced.notify()
+
+    def handle_signal(self, signum: int) -> None:
+        """Handle a signal that this process has received."""
+        if self._forward_signal is not None:
+            self._forward_signal(signum)
+        elif signum == signal.SIGHUP:
+            self._handle_sighup()
+        elif signum == signal.SIGUSR1:
+            self._handle_sigusr1()
+        elif signum == signal.SIGUSR2:
+            self._handle_sigusr2()
+        else:
+            self._handle_stop_signal()
 
     def handle_relayed_signal(self, signum: int) -> None:
         """Handle a signal that the first process has received (see `app.hot_restart.relay`)."""
@@ -178,6 +187,12 @@ class ShutdownController:
         elif self.requested.is_set() and deadline.grace_period is not None:
             deadline.timeout.reschedule(max(self._requested_at, deadline.started_at) + deadline.grace_period)
 
+    def _on_signal(self, signum: int, _frame: object) -> None:
+        if self._forward_signal is not None:
+            self._forward_signal(signum)
+        else:
+            self._loop.call_soon_threadsafe(self.handle_signal, signum, context=self._context_variables)
+
     def _handle_sighup(self) -> None:
         if not self.on_reload.notify():
             reason = "there is no certificate to reload"
@@ -210,3 +225,14 @@ class ShutdownController:
     def _reschedule_all(self) -> None:
         for deadline in self._deadlines:
             self._reschedule(deadline)
+
+
+def _set_signal_handlers(handler: Callable[[int, object], None] | signal.Handlers) -> None:
+    """Set the handler of all signals that the load balancer handles.
+
+    The event loop's own handlers cannot be replaced safely. Removing one drops a signal that has just
+    arrived, and restores the default action. Blocking the signal meanwhile only sends it to another thread.
+    """
+    for signum in (*SHUTDOWN_SIGNALS, *OTHER_SIGNALS):
+        signal.signal(signum, handler)
+        signal.siginterrupt(signum, False)

@@ -42,12 +42,46 @@ def become_relay(connection: socket.socket) -> int:
     """Replace this program with the relay. If that is impossible, do its work here, and return the exit
     status.
     """
-    signal.pthread_sigmask(signal.SIG_BLOCK, RELAYED_SIGNALS)
+    caught = _hold_signals()
+
     if os.path.exists(__file__):  # The upgrade may have moved it.
         connection.set_inheritable(True)
+        os.set_inheritable(caught, True)
+        arguments = [sys.executable, "-I", "-S", __file__, str(connection.fileno()), str(caught)]
         with suppress(OSError):
-            os.execv(sys.executable, [sys.executable, "-I", "-S", __file__, str(connection.fileno())])  # noqa: S606
+            os.execv(sys.executable, arguments)  # noqa: S606
+
+    signal.set_wakeup_fd(-1)
+    _raise_caught_signals(caught)
     return run_relay(connection)
+
+
+def _hold_signals() -> int:
+    """Keep the relayed signals for `run_relay`, and return the pipe for `_raise_caught_signals`.
+
+    A blocked signal stays pending across an `exec()`, but only this thread blocks it. Any other thread may
+    catch it, and its Python handler would then never run. The interpreter notes it in the pipe at once. A
+    signal is still lost if the `exec()` ends that thread in the few microseconds before its note.
+    """
+    signal.pthread_sigmask(signal.SIG_BLOCK, RELAYED_SIGNALS)
+
+    # The handlers must stop forwarding first. A signal that is raised twice is pending only once.
+    for signum in RELAYED_SIGNALS:
+        signal.signal(signum, lambda received, _: signal.raise_signal(received))
+
+    caught, wakeup = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    signal.set_wakeup_fd(wakeup)
+
+    signal.pthread_sigmask(signal.SIG_BLOCK, ())  # This runs the handlers of the signals caught so far.
+    return caught
+
+
+def _raise_caught_signals(caught: int) -> None:
+    """Make the signals pending that other threads have caught since `_hold_signals`."""
+    with suppress(BlockingIOError):
+        for signum in set(os.read(caught, 4096)).intersection(RELAYED_SIGNALS):
+            signal.raise_signal(signum)
+    os.close(caught)
 
 
 def _reap_children() -> None:
@@ -57,5 +91,8 @@ def _reap_children() -> None:
 
 
 if __name__ == "__main__":
+    if sys.argv[2:]:  # The process may have been of an earlier release, which passes no pipe.
+        _raise_caught_signals(int(sys.argv[2]))
+
     # At a normal exit, Python would restore the default handlers, and a late signal would change the status.
     os._exit(run_relay(socket.socket(fileno=int(sys.argv[1]))))
