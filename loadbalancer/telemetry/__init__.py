@@ -16,7 +16,7 @@ The modules, in reading order:
 - `metrics`: the Prometheus metrics of `/lb/metrics`.
 - `counters`: counters for connections, bytes, retries and event loop lag.
 - `request_counters`: the compiled part of `metrics` and `counters`.
-- `paths`: masks the IDs in a path, for reports.
+- `paths`: extracts a request's path and masks its IDs, for reports.
 - `rates`: recent request rates and latencies. No I/O.
 - `event_stream`: the event stream of `/lb/events`.
 - `webhook`: delivers events to a webhook.

@@ -16,6 +16,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.metrics_core import Metric
 
 from loadbalancer.routing.routing_file import RoutingFileError
+from loadbalancer.telemetry.paths import MAX_PATH_LENGTH, extract_path
 from loadbalancer.telemetry.request_counters import ByteCounters
 from loadbalancer.util.clock_and_random import wall_time
 
@@ -41,9 +42,6 @@ service.
 
 MAX_DROPPED_REQUESTS = 1000
 """Maximum length of the list of dropped requests. One crash of a busy replica can add hundreds."""
-
-MAX_PATH_LENGTH = 200
-"""Maximum length of the path in a `FailedRequest` or `UnmatchedRequest`. Longer paths are truncated."""
 
 
 class FailedRequest(NamedTuple):
@@ -218,12 +216,12 @@ class Counters(ByteCounters):
         """Count a request that ended with a status of 500 or above, and add it to `recent_failures` without
         its query string.
         """
-        path = _extract_path(target)
+        path = extract_path(target)
         self.recent_failures.append(FailedRequest(wall_time(), method, path, status, replica, seconds))
         self.failure_count += 1
 
     def record_dropped(self, method: str, target: bytes, replica: str) -> None:
-        self.dropped_requests.append(DroppedRequest(wall_time(), method, _extract_path(target), replica))
+        self.dropped_requests.append(DroppedRequest(wall_time(), method, extract_path(target), replica))
 
     def record_routing_failure(self, error: RoutingFileError) -> None:
         failure = RoutingFailure(wall_time(), error.file.checksum, error.summary, str(error))
@@ -231,7 +229,7 @@ class Counters(ByteCounters):
 
     def record_unmatched(self, host: bytes, target: bytes) -> UnmatchedRequest:
         """Record a request that matched no service, and return the stored entry."""
-        name, path = (part[:MAX_PATH_LENGTH].decode("latin-1") for part in (host, target.partition(b"?")[0]))
+        name, path = host[:MAX_PATH_LENGTH].decode("latin-1"), extract_path(target)
         self.unmatched_requests.append(UnmatchedRequest(wall_time(), name, path))
         return self.unmatched_requests[-1]
 
@@ -360,8 +358,3 @@ class Counters(ByteCounters):
         for process, lag in self._lags.items():
             lags.add_metric([process], list(zip(bounds, accumulate(lag.counts), strict=True)), lag.seconds)
         yield lags
-
-
-def _extract_path(target: bytes) -> str:
-    """Return a request's path without its query string, which may contain secrets."""
-    return target.partition(b"?")[0][:MAX_PATH_LENGTH].decode("latin-1")

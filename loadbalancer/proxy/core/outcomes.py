@@ -36,7 +36,7 @@ from loadbalancer.routing.latency import Clock
 from loadbalancer.routing.penalty import PenaltyCause
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.routing.work import STALL_SECONDS
-from loadbalancer.telemetry.counters import MAX_PATH_LENGTH
+from loadbalancer.telemetry.paths import extract_path
 
 TOO_MANY_REQUESTS: Final = 429
 
@@ -195,7 +195,7 @@ def record_endpoint(
     """Remember which request an upstream has failed. Call this before `record`, which may eject the replica,
     and so ask for a verdict.
     """
-    path = request.target.partition(b"?")[0][:MAX_PATH_LENGTH].decode("latin-1")
+    path = extract_path(request.target)
     status = result if isinstance(result, int) else result.status
     upstream.failed_attempts.append(FailedAttempt(now, request.method.decode(), path, status))
 
