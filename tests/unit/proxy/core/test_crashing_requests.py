@@ -154,6 +154,23 @@ async def test_retried_request_keeps_waiting_for_a_busy_replica():
 
 
 @scenario
+async def test_replica_that_a_hedge_has_overtaken_counts_as_one_of_the_two():
+    async with serve(["blocks", "serves"]) as site:
+        client = site.rig.connect_client()
+        client.send(PAGE)
+        await advance_time(0.1)
+
+        (attempt,) = site.readers[0].work.held
+        retry_state = attempt.retry_state
+        attempt.hedge()
+        await advance_time(0.1)
+
+        assert parse_statuses(client.written) == [200]
+        assert not retry_state.may_try_another_replica
+        client.disconnect()
+
+
+@scenario
 async def test_request_gets_no_second_hedge_while_the_first_connects():
     async with serve(["blocks"] * REPLICAS) as site:
         client = site.rig.connect_client()
