@@ -59,3 +59,8 @@ async def dispatch(
 
 async def stay_connected() -> None:
     """Stand in for a client that never disconnects."""
+
+
+def count_withdrawals(withdraw: Callable[[], bool]) -> int:
+    """Spend a budget, and return how much it held."""
+    return next(count for count in range(100_000) if not withdraw())

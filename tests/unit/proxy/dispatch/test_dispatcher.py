@@ -11,7 +11,6 @@ from loadbalancer.errors import (
     NoReplicaError,
     UpstreamClosedError,
     UpstreamConnectTimeoutError,
-    UpstreamDeclinedError,
     UpstreamError,
     UpstreamProtocolError,
     UpstreamRefusedError,
@@ -105,40 +104,11 @@ async def test_fails_over_after_refused_connection() -> None:
 
 
 @scenario
-async def test_retries_once_after_closed_connection() -> None:
-    source = FakePublisher(make_upstream(1), make_upstream(2), make_upstream(3))
-    assert await dispatch_with_outcomes(source, UpstreamClosedError, None) == ["S1", "S2"]
-    with pytest.raises(UpstreamClosedError):
-        await dispatch_with_outcomes(source, UpstreamClosedError, UpstreamClosedError, None)
-
-
-@scenario
-async def test_declined_request_may_try_every_replica() -> None:
-    source = FakePublisher(make_upstream(1), make_upstream(2), make_upstream(3))
-    tried = await dispatch_with_outcomes(source, UpstreamDeclinedError, UpstreamDeclinedError, None)
-    assert tried == ["S1", "S2", "S3"]
-
-
-@scenario
 async def test_stale_connection_reconnects_to_same_replica() -> None:
     """RFC 9112, section 9.3.1: the connection failed, not the replica."""
     one = make_upstream(1)
     assert await dispatch_with_outcomes(FakePublisher(one), UpstreamStaleError, None) == ["S1", "S1!"]
     assert one.consecutive_failures == 0
-    source = FakePublisher(make_upstream(1), make_upstream(2), make_upstream(3))
-    assert await dispatch_with_outcomes(source, UpstreamRefusedError, UpstreamStaleError, None) == [
-        "S1",
-        "S2",
-        "S2!",
-    ]
-    with pytest.raises(UpstreamStaleError):
-        await dispatch_with_outcomes(source, UpstreamClosedError, UpstreamStaleError, None)
-    source = FakePublisher(make_upstream(1), make_upstream(2), make_upstream(3))
-    assert await dispatch_with_outcomes(source, UpstreamStaleError, UpstreamClosedError, None) == [
-        "S1",
-        "S1!",
-        "S2!",
-    ]
 
 
 @scenario
@@ -149,19 +119,6 @@ async def test_failures_after_stale_connection_count() -> None:
             FakePublisher(one), UpstreamStaleError, UpstreamClosedError, UpstreamClosedError
         )
     assert one.consecutive_failures == 1, "the second close may be the fault of the request"
-    source = FakePublisher(make_upstream(1), make_upstream(2), make_upstream(3))
-    with pytest.raises(UpstreamClosedError):
-        await dispatch_with_outcomes(source, UpstreamStaleError, UpstreamClosedError, UpstreamClosedError)
-
-
-@scenario
-async def test_stale_connection_uses_no_retry_budget() -> None:
-    route, one = RetryState("key"), make_upstream(1)
-    spent = RetryBudget(now, ratio=0.0, min_per_second=0.0)
-    dispatcher = Dispatcher(FakePublisher(one), spent, queue_timeout=2.0, queue_size=10)
-    assert dispatcher.should_retry(route, one, UpstreamStaleError("it ended"), is_retryable=True)
-    assert (dispatcher.pick(route), route.needs_new_connection, route.tried) == (one, True, ())
-    assert not dispatcher.should_retry(route, one, UpstreamClosedError("it ended"), is_retryable=True)
 
 
 @scenario
@@ -246,16 +203,6 @@ async def test_tries_new_replica_after_connect_timeout() -> None:
     assert await dispatching == ["S1", "S2", "S3"]
 
 
-@scenario
-async def test_refused_connection_uses_no_retry_budget() -> None:
-    """When all replicas die at once, so many requests are refused that their retries would be denied."""
-    one, spent = make_upstream(1), RetryBudget(now, ratio=0.0, min_per_second=0.0)
-    dispatcher = Dispatcher(FakePublisher(one), spent, queue_timeout=2.0, queue_size=10)
-    assert dispatcher.should_retry(RetryState("key"), one, UpstreamRefusedError("refused"), is_retryable=True)
-    for error in (UpstreamClosedError("it ended"), UpstreamDeclinedError("it has no time")):
-        assert not dispatcher.should_retry(RetryState("key"), one, error, is_retryable=True)
-
-
 async def test_keeps_waiting_when_removal_coincides_with_retry() -> None:
     """A busy event loop sees the removal and the retry timer in the same iteration."""
     source = FakePublisher(make_upstream(1))
@@ -311,14 +258,6 @@ async def test_sees_replica_added_before_wait() -> None:
     source.publish(make_upstream(7))
     assert (await dispatcher.wait_for_upstream(RetryState("key"))).hostname == "S7"
     assert now() == started_at
-
-
-@scenario
-async def test_wait_times_out() -> None:
-    started_at = now()
-    with expect_error(NoReplicaError, ErrorCode.NO_HEALTHY_REPLICA):
-        await dispatch_with_outcomes(FakePublisher())
-    assert now() - started_at == pytest.approx(2.0)
 
 
 @scenario

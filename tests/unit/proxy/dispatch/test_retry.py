@@ -10,6 +10,7 @@ from loadbalancer.errors import (
 from loadbalancer.proxy.dispatch.retry import RetryBudget, can_retry
 from loadbalancer.proxy.message.header_forwarding import IDEMPOTENT_METHODS
 from loadbalancer.proxy.message.raw_head import Header, format_headers
+from tests.support.proxy.dispatch_rig import count_withdrawals
 from tests.support.proxy.rig import parse_request
 
 
@@ -60,10 +61,7 @@ def make_budget() -> tuple[RetryBudget, ManualClock]:
 
 
 def spend(budget: RetryBudget) -> int:
-    spent = 0
-    while budget.withdraw():
-        spent += 1
-    return spent
+    return count_withdrawals(budget.withdraw)
 
 
 def test_budget_has_minimum() -> None:
@@ -94,3 +92,28 @@ def test_budget_refills_over_time() -> None:
         for _ in range(500):
             retry_budget.requests += 1
         assert spend(retry_budget) <= 1_000, second
+
+
+def test_each_second_of_retries_leaves_the_window_by_itself() -> None:
+    retry_budget, clock = make_budget()
+    for _ in range(30):
+        retry_budget.withdraw()
+    clock.now += 1
+    assert spend(retry_budget) == 70
+
+    clock.now += 9
+    assert spend(retry_budget) == 30
+    clock.now += 1
+    assert spend(retry_budget) == 70
+
+
+def test_each_request_of_the_last_ten_seconds_counts_once() -> None:
+    retry_budget, clock = make_budget()
+    clock.now += 40
+    retry_budget.requests += 4_000
+    assert spend(retry_budget) == 200, "a quarter of them are recent"
+
+    for seconds in (0.5, 2):
+        clock.now += seconds
+        retry_budget.requests += 500
+        assert spend(retry_budget) == 100

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from loadbalancer.proxy.dispatch.skew import MAX_HELD_BYTES, pick_fallback
+from loadbalancer.proxy.dispatch.skew import MAX_HELD_BYTES, SkewRetry, pick_fallback
 from loadbalancer.routing.upstream import Upstream
 from tests.support.fleet.fakes import make_snapshot
 from tests.support.proxy.rig import proxy_rig
@@ -110,3 +110,18 @@ def test_prefers_the_same_replica_and_respects_limits() -> None:
     assert pick_fallback(snapshot, first, [2], []) is other
     other.share = 0.0
     assert pick_fallback(snapshot, first, [2], []) is None
+
+
+@pytest.mark.parametrize(("responds", "expected"), [(False, ["S2", "S3", "S4"]), (True, ["S2", "S4"])])
+def test_each_version_responds_once_within_three_attempts(responds: bool, expected: list[str]) -> None:
+    first, *others = [Upstream(f"S{n}", n, "fake", n, version=n // 2) for n in range(1, 6)]
+    snapshot = replace(make_snapshot([first]), fallbacks=(first, *others))
+    skew, asked = SkewRetry(first), []
+
+    while len(asked) < 10 and (upstream := skew.pick(snapshot)) is not None:
+        asked.append(upstream.hostname)
+        skew.record_attempt(upstream)
+        if responds:
+            skew.record_response(upstream)
+
+    assert asked == expected

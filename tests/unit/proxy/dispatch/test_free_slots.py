@@ -1,0 +1,139 @@
+"""Which queued request gets a concurrency slot that has become free."""
+
+import asyncio
+
+import pytest
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.net.poller import get_poller
+from loadbalancer.proxy.dispatch.concurrency_queue import MAX_SKIPPED, CallbackWaiter, ConcurrencyQueue
+from loadbalancer.proxy.dispatch.retry_state import RetryState
+from tests.support.fleet.fakes import advance_time, now, run, scenario
+from tests.support.proxy.scripted_service import cookie_for, get_outcomes, scripted_service, session_for
+
+
+@scenario
+async def test_late_client_takes_turns_with_a_flood():
+    async with scripted_service(max_concurrency=1, queue_timeout=60) as service:
+        for _ in range(8):
+            await service.send(seconds=1, client="192.0.2.1")
+        await advance_time(3.5)
+
+        late = [await service.send(seconds=1, client="192.0.2.2") for _ in range(3)]
+        assert await get_outcomes(*late) == [("S1", 6), ("S1", 8), ("S1", 10)]
+
+
+@scenario
+async def test_retry_does_not_block_the_replica_on_which_it_has_failed():
+    async with scripted_service("S1 S2", max_concurrency=1) as service:
+        await service.send(seconds=1.5)
+        service.faults["S2"] = "refuses"
+        retried = await service.send()
+        service.faults.clear()
+
+        others = [await service.send(seconds=0.5) for _ in range(2)]
+        assert await get_outcomes(retried, *others) == [("S1", 1.5), ("S2", 0.5), ("S2", 1)]
+
+
+@scenario
+async def test_clients_of_an_ejected_replica_take_turns_on_it():
+    async with scripted_service(max_concurrency=1, sticky="seat") as service:
+        service.publish("S1", ejected="S2")
+        await service.send(seconds=3)
+
+        replies = [await service.send(cookie_for("S2"), seconds=0.5) for _ in range(2)]
+        assert await get_outcomes(*replies) == [("S2", 0.5), ("S2", 1)]
+
+
+@scenario
+async def test_one_release_fills_every_free_slot():
+    async with scripted_service("S1 S2", max_concurrency=1) as service:
+        service.replicas["S2"].share = 0.0
+        await service.send(seconds=1)
+        replies = [await service.send(seconds=0.5) for _ in range(2)]
+        service.replicas["S2"].share = 1.0
+
+        assert sorted(await get_outcomes(*replies)) == [("S1", 1.5), ("S2", 1.5)]
+
+
+@scenario
+async def test_new_replica_serves_a_request_behind_many_sticky_ones():
+    async with scripted_service(max_concurrency=1, sticky="seat") as service:
+        await service.send(seconds=1)
+        for _ in range(MAX_SKIPPED):
+            await service.send(cookie_for("S1"))
+        reply = await service.send()
+
+        service.publish("S1 S2")
+        assert await get_outcomes(reply) == [("S2", 0)]
+
+
+@scenario
+async def test_session_leaves_the_queue_as_soon_as_its_replica_stalls():
+    async with scripted_service("S1 S2", max_concurrency=1, sticky="header:Session") as service:
+        for _ in range(4):
+            await service.send(seconds=1.5)
+        reply = await service.send(session_for("S2"))
+
+        await advance_time(1)
+        service.publish("S1 S3", stalled="S2")
+        assert await get_outcomes(reply) == [(ErrorCode.NO_HEALTHY_REPLICA, 1 + 5)]
+
+
+@scenario
+async def test_request_leaves_the_queue_as_soon_as_the_rotation_is_empty():
+    async with scripted_service(max_concurrency=1) as service:
+        await service.send(seconds=3)
+        reply = await service.send()
+
+        await advance_time(1)
+        service.publish(busy=True)
+        assert await get_outcomes(reply) == [(ErrorCode.NO_HEALTHY_REPLICA, 1 + 5)]
+
+
+@scenario
+async def test_only_a_request_with_a_preferred_replica_passes_the_queue():
+    async with scripted_service("S1 S2", max_concurrency=1, sticky="seat") as service:
+        dispatcher, (full, free, _) = service.rig.service.dispatcher, service.rig.upstreams
+        for _ in range(2):
+            await service.send(cookie_for("S1"), seconds=1)
+
+        assert dispatcher.pick_first(RetryState("key")) is None
+        assert dispatcher.pick_hedge(RetryState("key"), full) is None
+
+        retry_state = RetryState("key")
+        for preferred, picked in ((full, None), (free, free)):
+            retry_state.preferred = preferred
+            assert dispatcher.pick_first(retry_state) is picked
+
+        retry_state.preferred = free
+        assert dispatcher.join_queue(CallbackWaiter(retry_state, get_poller(), lambda _: None)) is None
+        assert (retry_state.reserved, dispatcher.metrics.waiting) == (free, 1)
+        retry_state.release_reserved()
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True], ids=["times out", "is cancelled"])
+def test_slot_is_not_lost_if_it_is_freed_as_a_wait_ends(is_cancelled):
+    async def main():
+        async with scripted_service(max_concurrency=1) as service:
+            replica, retry_state = service.replicas["S1"], RetryState("key", [b"any cookie"])
+            queue = ConcurrencyQueue(
+                1.0, service.source, lambda state: service.source.snapshot.pick(state.key)
+            )
+            replica.acquire()
+            assert queue.applies_to(retry_state)
+
+            if is_cancelled:
+                waiting = asyncio.create_task(queue.wait(retry_state, now() + 2))
+                await advance_time(1)
+                waiting.cancel()
+                replica.release()
+                await asyncio.wait([waiting])
+            else:
+                asyncio.get_running_loop().call_soon(replica.release)
+                await queue.wait(retry_state, now())
+
+            assert (retry_state.reserved, queue.queued) == (None if is_cancelled else replica, 0)
+            retry_state.release_reserved()
+
+    run(main())
