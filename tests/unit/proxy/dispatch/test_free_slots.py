@@ -137,3 +137,33 @@ def test_slot_is_not_lost_if_it_is_freed_as_a_wait_ends(is_cancelled):
             retry_state.release_reserved()
 
     run(main())
+
+
+@scenario
+async def test_request_keeps_its_place_when_the_deadline_of_another_passes():
+    async with scripted_service(max_concurrency=1) as service:
+        await service.send(seconds=1)
+        await service.send(seconds=1.2)
+        await advance_time(0.5)
+        reply = await service.send()
+
+        await advance_time(1)
+        later = RetryState("key")
+        await service.rig.service.dispatcher.wait_for_upstream(later)
+        await advance_time(0.1)
+        later.release_reserved()
+
+        assert await get_outcomes(reply) == [("S1", 2.2)]
+
+
+@scenario
+async def test_retry_takes_only_one_of_two_free_slots():
+    async with scripted_service("S1 S2", max_concurrency=2) as service:
+        service.faults["S2"] = "refuses"
+        for _ in range(2):
+            await service.send(seconds=3)
+        retried = await service.send()
+
+        service.publish("S1 S3")
+        assert await get_outcomes(retried) == [("S3", 0)]
+        assert service.replicas["S3"].in_flight == 0

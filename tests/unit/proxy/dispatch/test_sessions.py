@@ -65,10 +65,11 @@ def test_backup_on_trial_gets_only_the_cookies_of_a_failing_replica(
     async def main():
         async with scripted_service(sticky=sticky) as service:
             service.publish(**snapshot)
-            service.replicas["S1"].add_penalty(now, PenaltyCause.FAILURES, has_key=has_failed_clients)
 
-            reply = await service.fetch(cookie_for("S1") + session_for("S1"))
-            assert reply.outcome == (expected, 0)
+            for number in range(4):
+                service.replicas["S1"].add_penalty(now, PenaltyCause.FAILURES, has_key=has_failed_clients)
+                reply = await service.fetch(cookie_for("S1") + session_for("S1"), client=f"192.0.2.{number}")
+                assert reply.outcome == (expected, 0)
 
     run(main())
 
@@ -181,5 +182,27 @@ def test_only_a_session_or_a_hashed_client_key_has_an_owner(policy, kind, is_tie
             owners = [upstream for upstream in upstreams if dispatcher.is_owner(retry_state, upstream)]
             assert owners == ([dispatcher.pick_first(retry_state)] if is_tied else [])
             assert dispatcher.has_affinity(retry_state) == is_tied
+
+    run(main())
+
+
+def test_requests_without_a_session_are_told_apart_by_key_alone():
+    def compute_key(key, client):
+        return RetryState(key, client=client).compute_stall_key(b"GET / HTTP/1.1\r\n\r\n")
+
+    assert compute_key("alice", "192.0.2.1") == compute_key("alice", "192.0.2.2")
+    assert compute_key("alice", "192.0.2.1") != compute_key("bob", "192.0.2.1")
+
+
+@pytest.mark.parametrize("status", [200, 500])
+def test_service_without_sticky_sessions_sets_no_cookie(status):
+    async def main():
+        async with scripted_service(hsts=60) as service:
+            service.faults["S1"] = status
+            reply = await service.send(seconds=0.1)
+            service.publish(**EJECTED)
+
+            assert await get_outcomes(reply) == [("S1", 0.1)]
+            assert not reply.result().get_header("set-cookie")
 
     run(main())

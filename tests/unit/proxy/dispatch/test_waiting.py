@@ -5,11 +5,13 @@ import asyncio
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.errors import UpstreamConnectTimeoutError
 from loadbalancer.net.poller import get_poller
 from loadbalancer.proxy.dispatch.concurrency_queue import CallbackWaiter
 from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
 from loadbalancer.proxy.dispatch.retry import RetryBudget
 from loadbalancer.proxy.dispatch.retry_state import RetryState
+from loadbalancer.proxy.dispatch.sticky import compute_cookie_value
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from loadbalancer.telemetry.request_record import RequestTimeline
@@ -247,4 +249,34 @@ async def test_request_that_finds_a_free_slot_does_not_count_as_waiting():
 
         assert dispatcher.join_queue(CallbackWaiter(retry_state, get_poller(), lambda _: None)) is None
         assert (retry_state.reserved, dispatcher.metrics.waiting) == (service.replicas["S1"], 0)
+        retry_state.release_reserved()
+
+
+@scenario
+async def test_request_does_not_join_the_queue_of_a_service_that_has_just_been_paused():
+    async with scripted_service(max_concurrency=1, sticky="seat") as service:
+        await service.fetch()
+        service.source.pause(now() + 3)
+
+        dispatcher, retry_state = (
+            service.rig.service.dispatcher,
+            RetryState("key", [compute_cookie_value("S1")]),
+        )
+        assert dispatcher.join_queue(CallbackWaiter(retry_state, get_poller(), lambda _: None)) is None
+        assert retry_state.reserved is None
+
+
+@scenario
+async def test_request_outlasts_an_unreachable_replica_that_is_removed_at_the_last_moment():
+    async with scripted_service() as service:
+        dispatcher, retry_state = service.rig.service.dispatcher, RetryState("key")
+        dispatcher.should_retry(
+            retry_state, service.replicas["S1"], UpstreamConnectTimeoutError("slow"), True
+        )
+        retry_state.retry_all_at = now()
+
+        loop = asyncio.get_running_loop()
+        loop.call_soon(service.publish)
+        loop.call_later(1, service.publish, "S2")
+        assert await dispatcher.wait_for_upstream(retry_state) is service.replicas["S2"]
         retry_state.release_reserved()
