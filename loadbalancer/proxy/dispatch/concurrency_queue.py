@@ -228,7 +228,7 @@ class ConcurrencyQueue:
             upstream.on_release = self._on_released
         if not self._queue:
             return
-        if snapshot.paused or not snapshot.upstreams:
+        if snapshot.paused:
             self._wake_all()
         else:
             self._assign_slots(scan_all=True)
