@@ -283,6 +283,17 @@ async def test_shutdown_logs_no_rejected_change(world, memory, jobs):
 
 
 @scenario
+async def test_freeze_does_not_use_up_a_short_stop_timeout(world, memory, jobs):
+    await start(world, shop() + process_table("worker", stop_timeout=20))
+    await begin_large_job(world, memory, jobs, 15)
+    gate = world.controllers["shop"].fleet.replica_set.freeze_gate
+    assert not gate.is_idle
+
+    await advance_time(15)
+    assert gate.is_idle
+
+
+@scenario
 async def test_finishing_worker_delays_no_freeze_and_no_copy_for_long(world, memory, jobs):
     await start(world, shop() + process_table("worker"))
     old = await begin_large_job(world, memory, jobs, 600)
