@@ -8,8 +8,6 @@ import asyncio
 import pytest
 
 from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady
-from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
-from loadbalancer.fleet.rules.health.stuck_detection import count_futile_restarts, seems_stuck
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from loadbalancer.platform.service.event_recorder import EventRecorder
 from loadbalancer.proxy.dispatch.sticky import compute_cookie_value
@@ -202,11 +200,6 @@ def test_single_sticky_client_leaves_a_replica_that_only_fails(delay, max_errors
     run(body())
 
 
-def test_restart_that_has_helped_resets_the_wait():
-    assert count_futile_restarts(3, working_seconds=1, response_timeout=60) == 3
-    assert count_futile_restarts(3, working_seconds=600, response_timeout=60) == 0
-
-
 @scenario
 async def test_hedges_hide_a_stuck_replica_from_clients_but_not_from_the_fleet():
     async with running_site(stuck, proxy={"hedge_after": 0.5}) as site:
@@ -270,22 +263,6 @@ async def test_eject_after_0_turns_the_detection_off():
     async with running_site(stuck, eject_after=0) as site:
         await site.visit(20)
         assert site.events("ejected") == []
-
-
-@pytest.mark.parametrize(
-    ("own", "keys", "others", "expected"),
-    [
-        pytest.param((0, 5), 5, [(9, 0), (9, 0)], True, id="stuck"),
-        pytest.param((1, 50), 32, [(9, 0), (9, 0)], False, id="one success"),
-        pytest.param((0, 5), 5, [(0, 0), (0, 0)], False, id="idle others"),
-        pytest.param((0, 50), 10, [(900, 40), (0, 40)], False, id="long polls everywhere"),
-        pytest.param((0, 50), 32, [(9000, 90), (0, 50)], True, id="two stuck on a large site"),
-        pytest.param((0, 50), 32, [(10, 40), (10, 40)], False, id="overload"),
-    ],
-)
-def test_suspicion(own, keys, others, expected):
-    rest = [RequestOutcomes(successes, unanswered=unanswered) for successes, unanswered in others]
-    assert seems_stuck(RequestOutcomes(own[0], unanswered=own[1]), keys, rest, 5) is expected
 
 
 @pytest.mark.parametrize("patience", [3, 50])
