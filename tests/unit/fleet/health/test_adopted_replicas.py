@@ -2,11 +2,23 @@
 
 from contextlib import asynccontextmanager
 
+from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from tests.support.fleet.fakes import FakeBackend, advance_time, make_service, scenario, wait_until
 
 
+class PausedBackend(FakeBackend):
+    """The containers that it finds have been paused."""
+
+    async def find_instances(self):
+        instances = await super().find_instances()
+        for instance in instances:
+            self.engine.hung.add(instance.id)
+            instance.set_paused(True)
+        return instances
+
+
 @asynccontextmanager
-async def adopted_replica():
+async def adopted_replica(backend_type=FakeBackend):
     first_backend = FakeBackend()
     previous, _ = make_service(first_backend, replicas=1)
     await previous.open()
@@ -14,7 +26,7 @@ async def adopted_replica():
     (upstream,) = previous.fleet.snapshot.upstreams
     await previous.close(keep=True)
 
-    backend = FakeBackend(engine=first_backend.engine)
+    backend = backend_type(engine=first_backend.engine)
     service, _ = make_service(backend, replicas=1)
     await service.open([upstream.address])
     try:
@@ -48,3 +60,11 @@ async def test_replica_that_hangs_after_a_passed_heartbeat_is_replaced_at_once()
         await advance_time(2)
         backend.hang("Server-1")
         assert await wait_until(lambda: backend.started, within=65) < 5
+
+
+@scenario
+async def test_paused_replica_leaves_the_rotation_before_a_heartbeat_times_out():
+    async with adopted_replica(PausedBackend) as (_, fleet):
+        await advance_time(0.1)
+        assert not fleet.snapshot.upstreams
+        assert fleet.replica_set.get_member("Server-1").reason.code is ReasonCode.CONTAINER_PAUSED

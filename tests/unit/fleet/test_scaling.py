@@ -1,0 +1,471 @@
+"""How the number of replicas changes: by `scale`, by the autoscaler, and with a deployment."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.service_spec import WEB, ComposeService, ContainerTemplate, ProcessSpec, ServiceSpec
+from loadbalancer.errors import BackendError, BadRequestError, ConflictError
+from loadbalancer.fleet.autoscaler import RequestDemand
+from loadbalancer.fleet.model.inspector import InstanceInspector, empty_output
+from loadbalancer.fleet.model.version_gate import VersionGate
+from loadbalancer.fleet.rules.autoscale_policy import AutoscaleOptions
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from tests.support.container_templates import image_id
+from tests.support.error_assertions import raises_code
+from tests.support.fleet.fakes import (
+    MISSING_IMAGE,
+    FakeBackend,
+    advance_time,
+    configure,
+    make_service,
+    run,
+    running_fleet,
+    running_service,
+    scenario,
+    upstream_names,
+    wait_until,
+)
+
+SHOP = ServiceSpec(processes=(ProcessSpec(name="worker", command="work", replicas=2),))
+
+MAILER = ProcessSpec(
+    name="mailer",
+    container_template=ContainerTemplate(
+        image="mailer",
+        image_id=image_id(1),
+        compose_service=ComposeService(name="mailer", config_hash="", image_digest=""),
+    ),
+)
+"""A worker that is a service of a Compose project."""
+
+
+class VolumeBackend(FakeBackend):
+    """Each of its containers has data in an anonymous volume."""
+
+    async def start(self, instance):
+        await super().start(instance)
+        instance.attach(InstanceInspector(empty_output, anonymous_volumes=("/data",)))
+
+
+class LowerCounts(VersionGate):
+    """The gate of a running deployment that lowers the counts of some process types."""
+
+    def __init__(self, **limits):
+        self.limits = limits
+
+    def find_count_limits(self):
+        return self.limits
+
+
+def list_running(backend):
+    return sorted(container.name for container in backend.engine.running.values())
+
+
+async def set_limits(fleet, **limits):
+    fleet.replica_set.gate = LowerCounts(**limits)
+    await fleet.follow_versions()
+    await advance_time(1)
+
+
+async def set_configured_count(fleet, count):
+    fleet.replica_set.options = replace(fleet.replica_set.options, replicas=count)
+    await fleet.replica_count.update()
+
+
+async def eject(fleet, hostname):
+    for _ in range(5):
+        fleet.replica_set.get_member(hostname).upstream.record_failure()
+    await wait_until(lambda: hostname not in upstream_names(fleet), within=1)
+
+
+# Web replicas
+
+
+@scenario
+async def test_scale_returns_when_exactly_that_many_replicas_run():
+    backend = FakeBackend()
+    async with running_fleet(backend, capacity=5) as (fleet, _):
+        for count in (5, 5, 2, 0, 1):
+            await fleet.scale(WEB, count)
+            assert len(upstream_names(fleet)) == len(backend.engine.running) == count
+
+
+@scenario
+async def test_concurrent_scale_commands_take_turns():
+    async with running_fleet(FakeBackend()) as (fleet, _):
+        await asyncio.gather(fleet.scale(WEB, 5), fleet.scale(WEB, 4))
+
+        assert fleet.size == 4
+
+
+@scenario
+async def test_configured_count_fills_the_gaps_in_the_names():
+    async with running_fleet(FakeBackend()) as (fleet, _):
+        await fleet.remove(2, ["Server-1", "Server-2"])
+        await fleet.add(1, ["SERVER-2"])
+        await set_configured_count(fleet, 4)
+
+        assert await fleet.members() == ["SERVER-2", "Server-1", "Server-3", "Server-4"]
+
+
+@pytest.mark.parametrize(
+    ("backend_type", "fault", "remaining"),
+    [
+        (FakeBackend, "ejected", ["Server-2", "Server-3"]),
+        (VolumeBackend, "ejected", ["Server-1", "Server-2"]),
+        (VolumeBackend, "down", ["Server-2", "Server-3"]),
+    ],
+)
+def test_lower_configured_count_keeps_the_data_of_replicas_that_still_run(backend_type, fault, remaining):
+    async def body():
+        backend = backend_type()
+        async with running_fleet(backend) as (fleet, _):
+            if fault == "ejected":
+                await eject(fleet, "Server-1")
+            else:
+                backend.crash("Server-1")
+                await advance_time(0.01)
+            await set_configured_count(fleet, 2)
+
+            assert await fleet.members() == remaining
+
+    run(body())
+
+
+@scenario
+async def test_replicas_with_data_are_removed_by_number_but_the_last_healthy_one_only_by_name():
+    async with running_fleet(VolumeBackend()) as (fleet, _):
+        await fleet.remove(1, ["Server-2"])
+        await fleet.add(1, ["newest"])
+        await eject(fleet, "Server-1")
+        assert await fleet.remove(1) == ["Server-1", "newest"]
+
+        with raises_code(BadRequestError, ErrorCode.LAST_HEALTHY_REPLICA, "Server-1"):
+            await fleet.remove(1)
+        assert await fleet.remove(1, ["newest"]) == ["Server-1"]
+
+
+# Autoscaling
+
+SCALING = AutoscaleOptions(5.0, min_replicas=1, max_replicas=9, window=4, panic_window=1)
+
+
+@scenario
+async def test_removal_stops_at_min_replicas():
+    async with running_fleet(FakeBackend(), scaling=SCALING) as (fleet, _):
+        with raises_code(BadRequestError, ErrorCode.BELOW_MIN_REPLICAS, "--min-replicas"):
+            await fleet.remove(3)
+
+        assert await fleet.remove(2) == ["Server-1"]
+
+
+@scenario
+async def test_autoscaler_does_not_undo_an_add_at_once():
+    async with running_fleet(FakeBackend(), replicas=1, scaling=SCALING) as (fleet, _):
+        await advance_time(10)
+        await fleet.add(1)
+
+        assert await wait_until(lambda: fleet.size == 1, within=10) > 3
+
+
+@scenario
+async def test_autoscaler_keeps_the_last_healthy_replica_with_data():
+    async with running_fleet(VolumeBackend(), scaling=SCALING, eject=60) as (fleet, recorder):
+        await eject(fleet, "Server-1")
+        await advance_time(15)
+
+        assert await fleet.members() == ["Server-1", "Server-2"]
+        assert [scaling[:2] for scaling in recorder.scalings] == [(3, 2)]
+
+
+@scenario
+async def test_autoscaler_removes_replicas_with_data_by_number_whatever_their_weights():
+    async with running_fleet(VolumeBackend(), scaling=SCALING, weights={"Server-3": 0}) as (_, recorder):
+        await advance_time(10)
+
+        assert recorder.hostnames_for("draining")[0] == "Server-3"
+
+
+@scenario
+async def test_autoscaler_discards_a_decision_that_a_removal_has_overtaken():
+    demand = RequestDemand(10)
+    async with running_fleet(FakeBackend(), scaling=replace(SCALING, window=60), demand=lambda: demand) as (
+        fleet,
+        recorder,
+    ):
+        async with fleet.replica_set.lock.write():
+            removing = asyncio.create_task(fleet.remove(1))
+            demand = RequestDemand(40)
+            await advance_time(5)
+        await removing
+        await advance_time(3)
+
+        assert [scaling[:2] for scaling in recorder.scalings] == [(2, 8)]
+
+
+@scenario
+async def test_autoscaler_waits_for_the_first_version():
+    spec = ServiceSpec(image=MISSING_IMAGE)
+    service, _ = make_service(FakeBackend(), spec=spec, scaling=SCALING, demand=lambda: RequestDemand(10))
+    await service.open(may_wait=True)
+    await service.fleet.autoscaler.step()
+
+    assert service.fleet.size == 0
+    await service.close()
+
+
+# A deployment with lower counts
+
+
+@scenario
+async def test_surplus_of_a_failed_deployment_returns_with_its_names_and_numbers():
+    async with running_fleet(FakeBackend(), replicas=2) as (fleet, _):
+        await fleet.add(2, ["extra", "busy"])
+        busy = fleet.snapshot.upstreams[3]
+        busy.acquire()
+        await set_limits(fleet, web=2)
+        assert await fleet.members() == ["Server-1", "Server-2"]
+
+        await set_limits(fleet)
+        assert upstream_names(fleet) == ["Server-1", "Server-2", "extra"]
+        assert len((await fleet.describe())["replicas"]) == 4, "a draining replica does not run twice"
+
+        busy.release()
+        await advance_time(2)
+        assert [(upstream.hostname, upstream.number) for upstream in fleet.snapshot.upstreams[2:]] == [
+            ("extra", 3),
+            ("busy", 4),
+        ]
+
+
+@pytest.mark.parametrize("process", [WEB, "worker"])
+def test_scale_stays_within_the_count_of_a_running_deployment(process):
+    async def body():
+        async with running_fleet(FakeBackend(), spec=SHOP) as (fleet, _):
+            await set_limits(fleet, **{process: 1})
+            assert len(fleet.replica_set.select(process)) == 1
+
+            with raises_code(ConflictError, ErrorCode.DEPLOYMENT_IN_PROGRESS, process):
+                await fleet.scale(process, 2)
+            await fleet.scale(process, 0)
+            await fleet.scale(process, 1)
+
+            await set_limits(fleet)
+            assert len(fleet.replica_set.select(process)) == 1, "the user's count stays"
+
+    run(body())
+
+
+# Workers
+
+
+@asynccontextmanager
+async def running_shop(backend, spec=SHOP, **options):
+    async with running_service(backend, replicas=1, spec=spec, min_uptime=1, **options) as (service, _):
+        await advance_time(2)
+        yield service
+
+
+def list_workers(service):
+    """Return the version of each worker that is up, by hostname."""
+    workers = service.fleet.replica_set.workers
+    return {worker.hostname: worker.version.number for worker in workers if worker.serving_instance}
+
+
+@scenario
+async def test_scale_returns_when_exactly_that_many_workers_are_up():
+    backend = FakeBackend()
+    async with running_shop(backend, capacity=4) as service:
+        for count in (4, 1, 0, 2):
+            await service.fleet.scale("worker", count)
+
+            workers = [f"worker-{number + 1}" for number in range(count)]
+            assert list(list_workers(service)) == workers
+            assert list_running(backend) == ["Server-1", *workers]
+
+
+@pytest.mark.parametrize(
+    ("process", "count", "code"),
+    [("worker", 5, ErrorCode.CAPACITY_EXCEEDED), ("clock", 1, ErrorCode.UNKNOWN_PROCESS_TYPE)],
+)
+def test_rejects_invalid_scale(process, count, code):
+    async def body():
+        async with running_shop(FakeBackend(), capacity=4) as service:
+            with raises_code(BadRequestError, code, process):
+                await service.fleet.scale(process, count)
+
+            assert len(service.fleet.replica_set.workers) == 2
+
+    run(body())
+
+
+@scenario
+async def test_service_without_a_web_process_gets_no_web_replicas():
+    spec = SHOP.model_copy(update={"has_web": False})
+    async with running_service(FakeBackend(), spec=spec) as (service, _):
+        with raises_code(BadRequestError, ErrorCode.UNKNOWN_PROCESS_TYPE, WEB):
+            await service.fleet.add(1)
+
+
+@scenario
+async def test_worker_that_fails_to_start_is_reported_and_retried():
+    backend = FakeBackend()
+    async with running_shop(backend) as service:
+        backend.engine.refuse = lambda identity: "no memory"
+        with pytest.raises(BackendError, match="no memory"):
+            await service.fleet.scale("worker", 3)
+
+        backend.engine.start_normally()
+        await wait_until(lambda: len(list_workers(service)) == 3, within=5)
+
+
+@scenario
+async def test_scale_returns_if_a_later_one_removes_its_workers():
+    async with running_shop(FakeBackend()) as service:
+        scaling = asyncio.create_task(service.fleet.scale("worker", 3))
+        await advance_time(0.1)
+        await service.fleet.scale("worker", 2)
+
+        await asyncio.wait_for(scaling, 1)
+
+
+@scenario
+async def test_scale_keeps_the_last_healthy_worker_with_data():
+    backend = VolumeBackend()
+    async with running_shop(backend) as service:
+        backend.engine.refuse = lambda identity: "no memory"
+        backend.crash("worker-1")
+        await advance_time(1)
+        with raises_code(BadRequestError, ErrorCode.LAST_HEALTHY_REPLICA, "worker-1", "worker=0"):
+            await service.fleet.scale("worker", 1)
+
+        assert list(list_workers(service)) == ["worker-2"]
+
+
+@scenario
+async def test_workers_follow_the_process_types_of_a_deployment():
+    backend = FakeBackend()
+    async with running_shop(backend, spec=ServiceSpec()) as service:
+        for spec, workers in [(SHOP, ["worker-1", "worker-2"]), (ServiceSpec(), [])]:
+            await configure(service, spec, bake=0)
+            await wait_until(lambda: not service.deployer.is_running, within=30)
+            await advance_time(2)
+
+            assert list_running(backend) == ["Server-1", *workers]
+
+
+@scenario
+async def test_stopping_the_workers_leaves_the_web_replicas_serving():
+    backend = FakeBackend()
+    async with running_shop(backend) as service:
+        await service.fleet.stop_workers()
+
+        assert list_running(backend) == upstream_names(service.fleet) == ["Server-1"]
+
+
+@scenario
+async def test_shutdown_leaves_the_workers_of_a_compose_project_running():
+    backend = FakeBackend()
+    service, _ = make_service(backend, replicas=1, spec=ServiceSpec(processes=(*SHOP.processes, MAILER)))
+    await service.open()
+    await advance_time(6)
+    await service.stop_background()
+    await service.close()
+
+    assert list_running(backend) == ["mailer-1"]
+
+
+class ComposeBackend(FakeBackend):
+    """Its workers wait for a `restart`, as they do after `docker compose stop`."""
+
+    async def start(self, instance):
+        while instance.identity.is_worker and not instance.generation:
+            instance.report_start_delay(Reason("it was stopped externally", ReasonCode.STOPPED_EXTERNALLY))
+            await advance_time(1)
+        await super().start(instance)
+
+
+@scenario
+async def test_restart_starts_a_worker_that_compose_has_stopped():
+    async with running_shop(ComposeBackend(), spec=ServiceSpec(processes=(MAILER,))) as service:
+        assert list_workers(service) == {}
+
+        await service.fleet.restart("mailer-1")
+        assert list_workers(service) == {"mailer-1": 1}
+
+
+# External servers
+
+
+def make_external_spec(servers):
+    return ServiceSpec(upstream=tuple(f"http://127.0.0.1:{port + 1}" for port in range(servers)))
+
+
+class ExternalBackend(FakeBackend):
+    """Its external servers pass all heartbeats."""
+
+    async def probe(self, host, port, spec):
+        return None if spec.upstream else await super().probe(host, port, spec)
+
+
+async def count_members_during_rollout(service, spec):
+    """Roll `spec` out, and return the number of members during the bake and after the end."""
+    await configure(service, spec, bake=3)
+    await wait_until(lambda: service.deployer.describe().state == "baking", within=5)
+    during = service.fleet.size
+
+    await wait_until(lambda: not service.deployer.is_running, within=30)
+    await advance_time(1)
+    assert service.deployer.describe().state == "done"
+    return during, service.fleet.size
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "expected"),
+    [
+        pytest.param(make_external_spec(1), make_external_spec(2), (2, 2), id="more servers"),
+        pytest.param(make_external_spec(2), make_external_spec(1), (2, 1), id="fewer servers"),
+        pytest.param(ServiceSpec(), make_external_spec(4), (3, 4), id="from own replicas to more servers"),
+        pytest.param(ServiceSpec(), make_external_spec(1), (3, 1), id="from own replicas to fewer servers"),
+    ],
+)
+def test_each_external_server_has_one_member(before, after, expected):
+    async def body():
+        async with running_service(ExternalBackend(), spec=before) as (service, _):
+            assert await count_members_during_rollout(service, after) == expected
+
+    run(body())
+
+
+@scenario
+async def test_external_servers_are_tested_even_if_the_service_has_no_replicas():
+    async with running_service(ExternalBackend()) as (service, _):
+        await service.fleet.remove(3)
+        await configure(service, make_external_spec(2), bake=3)
+        await advance_time(1)
+
+        assert service.deployer.is_running
+        assert service.fleet.size == 2
+
+
+@scenario
+async def test_own_replicas_return_with_the_configured_count():
+    async with running_service(ExternalBackend()) as (service, _):
+        await count_members_during_rollout(service, make_external_spec(1))
+        await count_members_during_rollout(service, ServiceSpec())
+
+        assert len(upstream_names(service.fleet)) == 3
+
+
+@scenario
+async def test_external_server_gets_another_name_if_its_own_is_taken():
+    async with running_service(ExternalBackend(), replicas=1) as (service, _):
+        await service.fleet.add(1, ["Server-3"])
+        await count_members_during_rollout(service, make_external_spec(3))
+
+        assert [upstream.number for upstream in service.fleet.snapshot.upstreams] == [1, 2, 3]
+        assert upstream_names(service.fleet)[:2] == ["Server-1", "Server-3"]
