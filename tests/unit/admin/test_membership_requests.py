@@ -4,6 +4,7 @@ import json
 from typing import Any
 
 import pytest
+from pydantic import ValidationError
 
 from loadbalancer.admin.common.add_remove_requests import AddRemoveReplicasRequest, parse_membership_request
 from loadbalancer.api.error_codes import ErrorCode
@@ -50,6 +51,8 @@ def test_hostnames_are_optional(body: str, query: str) -> None:
         ("n=1", "", ErrorCode.INVALID_JSON, []),
         ("[1]", "", ErrorCode.INVALID_BODY, []),
         ("[" * 60_000, "", ErrorCode.INVALID_JSON, []),
+        ("", "", ErrorCode.MISSING_PARAMETER, ["n"]),
+        ("", "n", ErrorCode.INVALID_QUERY, ["'n'"]),
         ("{}", "", ErrorCode.MISSING_PARAMETER, ["n"]),
         ('{"n": null}', "", ErrorCode.MISSING_PARAMETER, ["n"]),
         ('{"hostnames": []}', "", ErrorCode.MISSING_PARAMETER, ["n", "hostnames"]),
@@ -106,6 +109,19 @@ def test_rejects_invalid_request(body: str, query: str, code: ErrorCode, values:
     message = json.loads(response_for_error(raised.value).body)["message"]
     assert message.startswith("<Error> ")
     assert_mentions(message, *values)
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(("hostname", "reason"), [("", "empty"), ("a" * 64, "63 characters")])
+def test_says_why_a_hostname_has_the_wrong_length(hostname: str, reason: str) -> None:
+    with expect_error(BadRequestError, ErrorCode.INVALID_HOSTNAME, reason):
+        parse_change(json.dumps({"hostnames": [hostname]}))
+
+
+@pytest.mark.parametrize("value", [None, 2, ["a"]])
+def test_model_rejects_a_value_that_is_no_object(value: object) -> None:
+    with pytest.raises(ValidationError):
+        AddRemoveReplicasRequest.model_validate(value)
 
 
 async def test_openapi_matches_model() -> None:
