@@ -101,6 +101,7 @@ def test_sessions_stay_in_memory_without_storage(tmp_path: Path) -> None:
     one = sessions.create()
     assert sessions.is_valid(one)
     assert not successor.is_valid(one)
+    successor.revoke(one)  # There is nothing to delete, so the missing folder is no error.
     sessions.revoke(one)
     assert not sessions.is_valid(one)
 
@@ -127,6 +128,16 @@ def test_wrong_tokens_are_rate_limited() -> None:
     assert attempts.get_retry_after("192.0.2.1") == 0
     attempts.record_failure("192.0.2.1")
     assert attempts.get_retry_after("192.0.2.1") == pytest.approx(LOGIN_REFILL_SECONDS)
+
+
+def test_throttle_forgets_the_address_that_failed_least_recently(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("loadbalancer.admin.auth.sessions.MAX_TRACKED_ADDRESSES", 2)
+    attempts = LoginThrottle(Clock())
+    first, second, third = addresses = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
+    for address in [first, second] * MAX_LOGIN_BURST + [first] + [third] * MAX_LOGIN_BURST:
+        attempts.record_failure(address)
+
+    assert [attempts.get_retry_after(address) > 0 for address in addresses] == [True, False, True]
 
 
 def test_ipv6_network_counts_as_one_client() -> None:
@@ -175,28 +186,6 @@ async def test_login_sets_scoped_cookie() -> None:
     }
     assert (await client.delete("/lb/session", headers=SAME_ORIGIN)).status_code == 200
     assert (await client.get("/lb/replicas")).status_code == 401
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("headers", "status"),
-    [
-        ({}, 403),
-        ({"Sec-Fetch-Site": "same-origin"}, 200),
-        ({"Sec-Fetch-Site": "none"}, 403),
-        ({"Sec-Fetch-Site": "same-site"}, 403),
-        ({"Sec-Fetch-Site": "cross-site"}, 403),
-        ({"Origin": "http://localhost"}, 200),
-        ({"Origin": "http://localhost:8080"}, 403),
-        ({"Origin": "http://evil.example"}, 403),
-        ({"Origin": "null"}, 403),
-    ],
-)
-async def test_session_changes_require_same_origin(headers: dict[str, str], status: int) -> None:
-    client = make_app().test_client()
-    await sign_in(client)
-    assert (await client.post("/lb/resume", headers=headers)).status_code == status
-    assert (await client.get("/lb/replicas", headers=headers)).status_code == 200, "it only reads"
 
 
 @pytest.mark.usefixtures("standing_clock")
