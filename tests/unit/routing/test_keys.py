@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from loadbalancer.routing.keys import KeyRule
+from loadbalancer.routing.keys import KeyRule, key_finder
 
 RULES = ["request-id", "client-ip", "path", "header:X-User", "cookie:sid", "query:user"]
 
@@ -16,11 +16,20 @@ def key(
     query: bytes = b"",
     client: str = "192.0.2.7",
 ) -> str:
-    return KeyRule.parse(rule).key(headers or [], path, query, client, "the-id")
+    """Return the key of a request, which must be the same whether or not its head has been parsed."""
+    parsed_rule, headers = KeyRule.parse(rule), headers or []
+    result = parsed_rule.key(headers, path, query, client, "the-id")
+
+    target = path + b"?" + query
+    head = b"GET %b HTTP/1.1\r\n" % target + b"".join(b"%b: %b\r\n" % (n.title(), v) for n, v in headers)
+    if find_key := key_finder(parsed_rule):
+        assert find_key(head, target, client, "the-id") == result
+    return result
 
 
 def test_request_id_key() -> None:
     assert key("request-id", [(b"x-request-id", b"not looked at: the lane has it")]) == "the-id"
+    assert key_finder(KeyRule.parse("request-id")) is None
 
 
 def test_client_ip_key() -> None:
@@ -74,7 +83,8 @@ def test_header_key(headers: list[tuple[bytes, bytes]], expected: str) -> None:
     ],
 )
 def test_cookie_key(cookies: list[bytes], expected: str) -> None:
-    assert key("cookie:sid", [(b"cookie", cookie) for cookie in cookies]) == expected
+    headers = [(b"x-cookie", b"sid=other"), *((b"cookie", cookie) for cookie in cookies)]
+    assert key("cookie:sid", headers) == expected
 
 
 @pytest.mark.parametrize(
@@ -100,11 +110,16 @@ def test_query_key(query: bytes, expected: str) -> None:
     assert key("query:user", query=query) == expected
 
 
+@pytest.mark.parametrize("query", [b"a+b=1", b"a%2Bb=1"])
+def test_query_parameter_is_found_as_written_or_encoded(query: bytes) -> None:
+    assert key("query:a+b", query=query) == "1"
+
+
 @pytest.mark.parametrize("rule", RULES)
 @given(st.binary(), st.binary(), st.binary(), st.binary())
 def test_any_request_has_key(rule: str, one: bytes, other: bytes, path: bytes, query: bytes) -> None:
     headers = [(b"x-user", one), (b"cookie", b"sid=" + other), (b"cookie", one)]
-    assert key(rule, headers, path, b"user=" + query)
+    assert KeyRule.parse(rule).key(headers, path, b"user=" + query, "", "the-id")
 
 
 @pytest.mark.parametrize(

@@ -78,7 +78,19 @@ def test_picks_only_untried_upstreams(
 @every_policy
 def test_ignores_tried_upstreams_of_old_snapshot(name: str) -> None:
     upstreams = make_upstreams(3)
-    assert make(name, upstreams).pick("key", make_upstreams(3)) in upstreams
+    assert make(name, upstreams).pick("key", make_upstreams(4)) in upstreams
+
+
+@every_policy
+def test_retries_reach_each_upstream_once(name: str) -> None:
+    upstreams = make_upstreams(4, [1, 3, 1, 2])
+    policy, tried = make(name, upstreams), list[Upstream | None]()
+    for _ in upstreams:
+        tried.append(policy.pick("key", tried))
+
+    assert set(tried) == set(upstreams)
+    assert policy.pick("key", upstreams) is None
+    assert policy.pick("key") in upstreams
 
 
 def test_rejects_unknown_policy() -> None:
@@ -228,12 +240,14 @@ class ReferenceWeightedRoundRobin:
         return best
 
 
-@given(st.lists(st.integers(1, 6), min_size=1, max_size=9), st.data())
-def test_smooth_weighted_round_robin_matches_reference(weights: list[int], data: st.DataObject) -> None:
-    upstreams = make_upstreams(0, weights)
+@pytest.mark.parametrize(
+    "weights", [[3], [1, 1, 1], [1, 3], [3, 1], [2, 1, 2, 1], [6, 1, 4, 4, 1, 2, 6]], ids=str
+)
+def test_smooth_weighted_round_robin_matches_reference(weights: list[int]) -> None:
+    upstreams, rng = make_upstreams(0, weights), random.Random(1)
     policy, slow = SmoothWeightedRoundRobin(upstreams), ReferenceWeightedRoundRobin(upstreams)
-    failed = st.lists(st.sampled_from(upstreams), unique=True, max_size=3)
-    for tried in data.draw(st.lists(st.just([]) | failed, max_size=80)):
+    for _ in range(300):
+        tried = rng.sample(upstreams, rng.choice([0, rng.randint(1, len(upstreams))]))
         assert policy.pick("", tried) is slow.pick(tried)
 
 
@@ -277,12 +291,12 @@ def test_least_connections_picks_a_least_busy_upstream(loads: list[int]) -> None
     assert picked.in_flight == min(loads)
 
 
-@given(n=st.integers(1, 6), steps=st.lists(st.integers(0, 1 << 20), max_size=150))
-def test_least_connections_is_correct_after_any_events(n: int, steps: list[int]) -> None:
+@pytest.mark.parametrize("n", [1, 2, 6])
+def test_least_connections_is_correct_after_any_events(n: int) -> None:
     upstreams = make_upstreams(n)
     policy = LeastConnections(upstreams, random.Random(1))
     in_flight: list[Upstream] = []
-    for step in steps:
+    for step in random.Random(2).sample(range(1 << 20), 500):
         choice, number = step % 5, step // 5
         if choice == 0 and in_flight:
             in_flight.pop(number % len(in_flight)).release()

@@ -5,9 +5,12 @@ import os
 import random
 import subprocess
 import sys
-from collections.abc import Collection, Iterator
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from fractions import Fraction
+from functools import cache
 from itertools import compress, islice
 
 import pytest
@@ -161,13 +164,54 @@ def test_updated_ring_equals_rebuilt_ring(spec: tuple[str, set[int], Probing], d
         assert rings_equal(ring, Ring.build(spec[0], numbers, spec[2]))
 
 
-@pytest.mark.slow
-@given(st.sets(st.integers(245, 260), min_size=5), st.data())
-def test_incremental_updates_handle_shared_home_slots(numbers: set[int], data: st.DataObject) -> None:
-    ring = Ring.build("default", numbers)
-    for change in data.draw(st.lists(st.integers(245, 260), min_size=1, max_size=5)):
-        ring = ring.changed_to(set(ring.numbers) ^ {change})
-    assert rings_equal(ring, Ring.build("default", ring.numbers))
+CONTENDERS = frozenset({1, 251, 252, 253, 400, 500, 600, 700, 800, 1000})
+"""Members of the default ring that share many home slots, some of them among three members."""
+
+
+@cache
+def list_contested_slots() -> list[int]:
+    claims = Counter(slot for number in CONTENDERS for slot in slots_of(number))
+    return [slot for slot, count in claims.items() if count > 1]
+
+
+def describe_slots(ring: Ring, slots: Iterable[int]) -> list[tuple[bool, int]]:
+    return [(ring.is_held(slot), ring.slot_owner(slot)) for slot in slots]
+
+
+def test_shared_home_slot_goes_to_the_member_with_priority() -> None:
+    ring, expected = Ring.build("default", CONTENDERS), reference_default_placement(CONTENDERS)
+    assert describe_slots(ring, expected) == [(True, number) for number, _ in expected.values()]
+
+
+@pytest.mark.parametrize("changed", [{1}, {251}, {252}, {500}, {1000}, {1, 253, 700}], ids=str)
+def test_leaving_and_returning_give_the_same_ring_as_building_it(changed: set[int]) -> None:
+    slots = [*list_contested_slots(), *slots_of(min(changed))[:200]]
+    whole = Ring.build("default", CONTENDERS)
+    before = describe_slots(whole, slots)
+
+    rest = whole.changed_to(CONTENDERS - changed)
+    assert describe_slots(rest, slots) == describe_slots(Ring.build("default", CONTENDERS - changed), slots)
+    assert describe_slots(rest.changed_to(CONTENDERS), slots) == before
+    assert describe_slots(whole, slots) == before, "requests may still use the earlier ring"
+
+
+@pytest.mark.parametrize(
+    ("name", "numbers"),
+    [("classic", [1, 2, 3]), ("classic-sha256", [2, 7]), ("default", [1, 251]), ("default", [3, 252])],
+)
+def test_key_belongs_to_the_next_virtual_server_clockwise(name: str, numbers: list[int]) -> None:
+    preset = replace(PRESETS[name], hash_key=int)
+    held = reference_placement(preset, numbers, linear)
+    ring, occupied = Ring.build(preset, numbers), sorted(held)
+
+    # The slots are shuffled, because a lookup may cache its result in the slots around it.
+    edges = (0, Unshared.BLOCK)
+    slots = [slot % preset.slots for edge in edges for slot in range(edge - 256, edge + 256)]
+    random.Random(1).shuffle(slots)
+    for slot in slots:
+        owner, _ = held[occupied[bisect_left(occupied, slot) % len(occupied)]]
+        assert ring.owner(str(slot)) == owner
+        assert ring.is_held(slot) is (slot in held)
 
 
 @pytest.mark.slow
@@ -239,7 +283,8 @@ def test_ring_is_stable_across_processes() -> None:
 
 def test_empty_ring_has_no_owner() -> None:
     for name in PRESETS:
-        ring = Ring.build(name, [])
+        ring = Ring.build(name, [1]).changed_to([])
+        assert ring == Ring.build(name, [])
         assert (ring.slot_share(), ring.peak_to_mean, list(ring.walk("a"))) == ({}, 0.0, [])
         with pytest.raises(IndexError):
             ring.owner("a")

@@ -8,10 +8,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from loadbalancer.routing.keys import ClientKey
+from loadbalancer.routing.penalty import PenaltyCause
 from loadbalancer.routing.policies import RoundRobin
 from loadbalancer.routing.policy_table import POLICIES
 from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
+
+KEYS = [ClientKey(number) for number in range(60)]
+
+
+def make_snapshot(policy="consistent-hash", weights=(1, 1, 1), limit=0) -> Snapshot:
+    upstreams = [
+        Upstream(f"S{number}", number, "fake", 1, weight) for number, weight in enumerate(weights, 1)
+    ]
+    return snapshot_maker(policy, "default", 1.25, random.Random(1), limit)(upstreams)
 
 
 def test_slow_start_limits_share() -> None:
@@ -45,12 +56,104 @@ def test_zero_share_gets_no_requests(policy: str) -> None:
     assert snapshot.pick("key") is None
 
 
-def test_paused_snapshot_picks_nothing() -> None:
-    upstream = Upstream("S1", 1, "fake", 1)
-    snapshot = Snapshot((upstream,), RoundRobin([upstream]))
-    assert not snapshot.paused
-    paused = snapshot.pause(7.0)
-    assert (paused.pick("key"), paused.upstreams, paused.paused_until) == (None, (upstream,), 7.0)
+@pytest.mark.parametrize("policy", POLICIES)
+def test_full_upstream_gets_no_requests(policy: str) -> None:
+    snapshot = make_snapshot(policy, limit=2)
+    for _ in range(6):
+        snapshot.pick(KEYS[0]).acquire()
+
+    assert [upstream.in_flight for upstream in snapshot.upstreams] == [2, 2, 2]
+    assert snapshot.pick(KEYS[0]) is None
+
+    snapshot.upstreams[1].release()
+    assert {snapshot.pick(key) for key in KEYS} == {snapshot.upstreams[1]}
+
+
+def test_slow_start_leaves_no_requests_to_a_full_upstream() -> None:
+    snapshot = make_snapshot(weights=(1, 1), limit=1)
+    starting, full = snapshot.upstreams
+    starting.share = 0.1
+    full.acquire()
+    assert {snapshot.pick(key) for key in KEYS} == {starting}
+
+
+def test_each_upstream_in_slow_start_takes_its_share_of_what_others_leave() -> None:
+    snapshot = make_snapshot()
+    first, second, third = snapshot.upstreams
+    first.share, second.share = 0.0, 0.25
+
+    keys = [key for key in map(ClientKey, range(3000)) if list(snapshot.ring.walk(key)) == [1, 2, 3]]
+    picks = Counter(map(snapshot.pick, keys))
+    assert picks.keys() == {second, third}
+    assert picks[second] / len(keys) == pytest.approx(0.25, abs=0.06)
+
+
+def test_keys_keep_their_owners_if_all_upstreams_are_in_slow_start() -> None:
+    snapshot = make_snapshot()
+    for upstream in snapshot.upstreams:
+        upstream.share = 1e-6
+    assert all(snapshot.is_owner(key, snapshot.pick(key)) for key in KEYS)
+
+
+@pytest.mark.parametrize(("until", "maintenance"), [(7.0, False), (0.0, True)])
+def test_paused_snapshot_picks_nothing(until: float, maintenance: bool) -> None:
+    snapshot = make_snapshot(weights=(1, 0))
+    paused = snapshot.pause(until, maintenance=maintenance)
+    assert (snapshot.paused, paused.paused) == (False, True)
+    assert (paused.upstreams, paused.pausing) == (snapshot.upstreams, (until, maintenance))
+
+    assert paused.pick("key") is None
+    assert paused.pick_again("key", ()) is None
+    assert paused.pick_backup(snapshot.candidates) is None
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+def test_weight_zero_gets_requests_only_if_there_is_no_other_weight(policy: str) -> None:
+    for weights, expected in [((1, 0, 1), {1, 3}), ((0, 0), {1, 2})]:
+        snapshot = make_snapshot(policy, weights)
+        assert {snapshot.pick(key).number for key in KEYS} == expected
+
+
+def test_least_busy_backup_gets_a_request_that_has_failed_on_all_others() -> None:
+    snapshot = make_snapshot(weights=(1, 1, 0, 0), limit=2)
+    *regular, busy, idle = snapshot.upstreams
+    busy.acquire()
+    assert snapshot.pick_backup(regular[:1]) is None
+    assert snapshot.pick_backup(regular) is idle
+    assert snapshot.pick_backup([*regular, idle]) is busy
+
+    idle.share = 0.0
+    assert snapshot.pick_backup(regular) is busy
+    busy.acquire()
+    assert snapshot.pick_backup(regular) is None
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+def test_retry_avoids_an_upstream_whose_last_request_has_failed(policy: str) -> None:
+    snapshot = make_snapshot(policy)
+    tried, penalized, working = snapshot.upstreams
+    penalized.add_penalty(float, PenaltyCause.FAILURES)
+
+    assert {snapshot.pick_again(key, {tried}) for key in KEYS} == {working}
+    assert snapshot.pick_again("key", {tried, working}) is penalized
+
+
+@pytest.mark.parametrize(("policy", "owners"), [("consistent-hash", 1), ("round-robin", 0)])
+def test_key_has_an_owner_only_if_the_policy_hashes(policy: str, owners: int) -> None:
+    snapshot = make_snapshot(policy)
+    assert snapshot.uses_keys is bool(owners)
+    assert sum(snapshot.is_owner("key", upstream) for upstream in snapshot.upstreams) == owners
+    assert not make_snapshot(policy, weights=()).is_owner("key", snapshot.upstreams[0])
+
+
+@pytest.mark.parametrize(("policy", "cause"), [("consistent-hash", "rate_limits"), ("round-robin", None)])
+def test_says_why_this_or_another_process_avoids_an_upstream(policy: str, cause: str | None) -> None:
+    snapshot = make_snapshot(policy)
+    here, elsewhere, _ = snapshot.upstreams
+    here.add_penalty(float, PenaltyCause.RATE_LIMITS)
+    elsewhere.reported_avoidance["a lease"] = PenaltyCause.UNANSWERED
+
+    assert list(map(snapshot.explain_avoidance, snapshot.upstreams)) == [cause, "unanswered", None]
 
 
 def test_on_retired_is_called_once_when_the_last_request_ends() -> None:

@@ -5,8 +5,9 @@ from collections import Counter
 
 import pytest
 
-from loadbalancer.routing.keys import ClientKey, RandomKey
-from loadbalancer.routing.penalty import PENALTY_SECONDS
+from loadbalancer.routing.keys import ClientKey, RandomKey, RequestIdKey
+from loadbalancer.routing.penalty import PENALTY_SECONDS, PenaltyCause
+from loadbalancer.routing.policies import MAX_CHOICES
 from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.steering import FAILING_STREAK, LAST_PLACE_SECONDS, MAX_BASELINE
 from loadbalancer.routing.upstream import Upstream
@@ -27,6 +28,10 @@ class Rotation:
     def penalize(self, *numbers, times=FAILING_STREAK, is_failure=True):
         for number in numbers * times:
             self.upstreams[number].penalize(lambda: self.now, is_failure=is_failure)
+
+    def fail_own_keys(self, *numbers, times=FAILING_STREAK):
+        for number in numbers * times:
+            self.upstreams[number].add_penalty(lambda: self.now, PenaltyCause.FAILURES, has_key=True)
 
     def fail_and_recover(self, *numbers, times):
         self.penalize(*numbers, times=times)
@@ -129,6 +134,58 @@ def test_key_keeps_its_owner(key_type, load_factor):
     assert rotation.route(make_keys(key_type)) == rotation.list_owners()
 
 
+def test_owner_wins_a_tie_between_busy_replicas():
+    rotation = Rotation()
+    for upstream in rotation.upstreams.values():
+        upstream.add_in_flight(3)
+    assert rotation.route(make_keys()) == rotation.list_owners()
+
+
+def test_idle_replica_gets_no_request_that_a_much_larger_one_serves_sooner():
+    rotation = Rotation(weights=(8, 1))
+    rotation.upstreams[1].add_in_flight(6)
+    assert rotation.route(make_keys()) == rotation.list_owners()
+
+    rotation.upstreams[1].acquire()
+    assert set(rotation.route(make_keys())) == {2}
+
+
+@pytest.mark.parametrize(("distance", "is_found"), [(MAX_CHOICES - 1, True), (MAX_CHOICES, False)])
+def test_request_without_a_key_compares_a_limited_number_of_replicas(distance, is_found):
+    rotation = Rotation(weights=(1,) * 12)
+    key = next(key for key in make_keys() if rotation.snapshot.ring.owner(key) == 1)
+    idle = 1 + distance
+    for number in rotation.upstreams.keys() - {idle}:
+        rotation.upstreams[number].acquire()
+
+    assert rotation.route([key]) == [idle if is_found else 1]
+
+
+@pytest.mark.parametrize("policy", LOAD_AWARE)
+def test_retry_does_not_return_to_an_idle_replica(policy):
+    rotation = Rotation(policy)
+    idle, *busy = upstreams = rotation.snapshot.upstreams
+    for upstream in busy:
+        upstream.add_in_flight(5)
+
+    assert {rotation.snapshot.pick(key, {idle}) for key in make_keys()} == set(busy)
+    assert rotation.snapshot.pick(RandomKey(1), upstreams) is None
+
+
+def test_request_id_leaves_only_an_owner_that_fails_all_its_keys():
+    rotation, keys = Rotation(), make_keys(RequestIdKey)
+    rotation.fail_own_keys(2, times=FAILING_STREAK - 1)
+    assert rotation.route(keys) == rotation.list_owners()
+
+    rotation.fail_own_keys(2, times=1)
+    without_failing = rotation.snapshot.ring.changed_to([1, 3])
+    assert rotation.route(keys) == [without_failing.owner(key) for key in keys]
+    assert rotation.route(make_keys(ClientKey)) == rotation.list_owners()
+
+    rotation.fail_own_keys(1, 3)
+    assert rotation.route(keys) == rotation.list_owners(), "no replica is better"
+
+
 def test_the_others_share_the_requests_of_an_avoided_replica():
     rotation = Rotation()
     rotation.penalize(2, times=1)
@@ -153,6 +210,13 @@ def test_hot_key_spills_only_onto_working_replicas():
     assert Counter(rotation.route([key] * 80, overlap=True)) == {owner: 50, working: 30}
 
 
+def test_hot_key_spills_past_a_replica_whose_penalty_fills_it():
+    rotation, key = Rotation(), "hot"
+    owner, penalized, working = rotation.snapshot.ring.walk(key)
+    rotation.penalize(penalized, times=1, is_failure=False)
+    assert rotation.route([key] * 2, overlap=True) == [owner, working]
+
+
 def test_slow_start_moves_each_key_once():
     rotation, history = Rotation(), []
     for step in range(1, 21):
@@ -175,3 +239,14 @@ def test_overloaded_replica_gets_half_its_share(policy):
     rotation.upstreams[3].share = 0.5
     numbers = rotation.route(map(RandomKey, range(600)), overlap=True)
     assert numbers.count(3) / 600 == pytest.approx(0.18, abs=0.03)
+
+
+def test_least_connections_follows_a_share_that_falls_and_rises():
+    rotation = Rotation("least-connections", weights=(1, 1))
+    first, second = rotation.snapshot.upstreams
+    first.add_in_flight(2)
+    second.add_in_flight(3)
+
+    for share, expected in [(1.0, first), (0.5, second), (1.0, first)]:
+        first.share = share
+        assert rotation.snapshot.policy.pick("") is expected

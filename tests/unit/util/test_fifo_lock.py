@@ -3,7 +3,7 @@ import asyncio
 import pytest
 
 from loadbalancer.util.fifo_lock import MAX_STORE_WAIT_SECONDS, FifoReadWriteLock
-from tests.support.fleet.fakes import advance_time, run, scenario
+from tests.support.fleet.fakes import advance_time, now, run, scenario
 
 
 def test_readers_share_and_writers_exclude_in_order() -> None:
@@ -93,3 +93,75 @@ def test_cancelled_update_keeps_the_order_of_the_others(cancelled: int, delay: f
         return applied
 
     assert run(main()) == [number for number in range(3) if number != cancelled]
+
+
+async def save(lock: FifoReadWriteLock, seconds: float, timeout: float | None = None) -> float:
+    """Make an update whose storage takes `seconds`, and return the time at which it takes effect."""
+    async with lock.update() as update:
+        await update.wait_for(asyncio.create_task(advance_time(seconds)), timeout)
+        lock.check_writer()
+        return now()
+
+
+async def get_write_time(lock: FifoReadWriteLock) -> float:
+    async with lock.write():
+        return now()
+
+
+@pytest.mark.parametrize(
+    ("saves", "timeout", "applied_at", "written_at"),
+    [
+        ([0.05], None, [0.05], 0.05),
+        ([0.03, 0.03], None, [0.03, 0.06], 0.06),
+        ([5], None, [5], MAX_STORE_WAIT_SECONDS),
+        ([5], 2, [2], MAX_STORE_WAIT_SECONDS),
+        ([0.08, 0.08], None, [0.08, 0.16], MAX_STORE_WAIT_SECONDS),
+        ([5, 1, 0], None, [5, 6, 6], MAX_STORE_WAIT_SECONDS),
+    ],
+)
+def test_updates_keep_their_order_and_delay_a_writer_only_briefly(
+    saves: list[float], timeout: float | None, applied_at: list[float], written_at: float
+) -> None:
+    async def main() -> list[float]:
+        lock = FifoReadWriteLock()
+        await advance_time(100)
+        start = now()
+
+        updates = [save(lock, seconds, timeout) for seconds in saves]
+        times = await asyncio.wait_for(asyncio.gather(*updates, get_write_time(lock)), 60)
+        return [time - start for time in times]
+
+    assert run(main()) == pytest.approx([*applied_at, written_at], abs=0.002)
+
+
+@scenario
+async def test_update_is_pending_while_it_has_stepped_aside() -> None:
+    lock = FifoReadWriteLock()
+    update = asyncio.create_task(save(lock, 5))
+    await advance_time(1)
+    assert lock.has_pending_update
+
+    await update
+    assert not lock.has_pending_update
+
+
+@scenario
+async def test_only_the_task_that_holds_the_write_lock_may_write() -> None:
+    lock = FifoReadWriteLock()
+
+    async def is_writer() -> bool:
+        try:
+            lock.check_writer()
+        except RuntimeError:
+            return False
+        return True
+
+    async with lock.read():
+        assert lock.is_held
+        assert not await is_writer()
+
+    async with lock.write():
+        assert await is_writer()
+        assert not await asyncio.create_task(is_writer())
+
+    assert not await is_writer()
