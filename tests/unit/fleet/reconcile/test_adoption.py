@@ -9,6 +9,7 @@ from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.unattended_restart import UnattendedRestart
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from loadbalancer.workers.upstream_leases import UpstreamLease
 from tests.support.fleet.fakes import advance_time, run, scenario, wait_until
 from tests.support.fleet.reconciler_rig import reconciler_rig
 
@@ -126,6 +127,14 @@ async def test_unreachable_survivor_gets_no_requests():
         assert (rig.rotation, rig.take_events()) == ({}, ["adopted S1", "load S1"])
 
 
+class PreviousProcess:
+    """Leases each replica that is up, and reports no request for it."""
+
+    def on_replica_event(self, event, replica, reason=None):
+        if event == "up":
+            UpstreamLease(replica.upstream)
+
+
 @pytest.mark.parametrize("is_leased", [True, False])
 def test_silent_survivor_counts_as_busy_unless_the_previous_load_balancer_reports_its_requests(is_leased):
     async def main():
@@ -134,13 +143,9 @@ def test_silent_survivor_counts_as_busy_unless_the_previous_load_balancer_report
             survivor.attach(InstanceInspector(empty_output))
             rig.engine.hung.add(survivor.id)
 
-            def lease():
-                for upstream in rig.snapshot.upstreams:
-                    upstream.leases = int(is_leased)
-
-            rig.replica_set.publisher.on_change.append(lease)
-            with rig.replica_set.watch(rig.replica_set.publish):
-                await adopt(rig, [survivor], survivor, [survivor.address])
+            if is_leased:
+                rig.replica_set.observers.append(PreviousProcess())
+            await adopt(rig, [survivor], survivor, [survivor.address])
 
             await advance_time(6)
             assert ("down S1" in rig.take_events()) is is_leased

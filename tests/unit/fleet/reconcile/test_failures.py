@@ -298,3 +298,30 @@ async def test_replica_that_is_added_during_an_outage_backs_off_like_the_others(
         await rig.add("S6")
         await advance_time(25)
         assert list_start_gaps(rig, "S6") == [0, 20]
+
+
+@scenario
+async def test_recovery_of_one_replica_does_not_shorten_the_backoff_of_another():
+    async with reconciler_rig("S1", "S2", timing=STEADY_BACKOFF) as rig:
+        crash_for_good(rig, ["S1"])
+        await advance_time(2)
+
+        rig.backend.crash("S2")
+        await advance_time(10)
+        assert list_start_gaps(rig, "S1") == [10]
+
+
+@scenario
+async def test_replica_that_is_up_keeps_its_backoff_when_others_crash():
+    async with reconciler_rig("S1", "S2", "S3", timing={"backoff": 1, "stable": 100}) as rig:
+        for _ in range(2):
+            rig["S1"].upstream.record_answer(200)
+            rig.backend.crash("S1")
+            await advance_time(2)
+
+        rig.backend.crash("S2")
+        rig.backend.crash("S3")
+        await advance_time(1)
+
+        crash_for_good(rig, ["S1"])
+        assert await wait_until(lambda: rig.backend.started, within=3) == pytest.approx(2, abs=0.02)

@@ -267,6 +267,17 @@ async def test_skew_window_survives_the_replacement_of_another_instance_of_its_v
         assert (rig.running, list_fallbacks(rig)) == ([1, 2, 2], [1, 2])
 
 
+@scenario
+async def test_replacement_does_not_interrupt_the_start_of_another_replica():
+    async with reconciler_rig("S1", "S2") as rig:
+        rig.backend.start_time = 2
+        await rig.deploy(2, "S1")
+        await rig.deploy(2, "S2")
+
+        await advance_time(1.6)
+        assert rig.rotation == {"S1": 2, "S2": 2}
+
+
 class SwitchingGate(FirstVersionGate):
     """Promotes any version, as during a switch to other request settings."""
 
@@ -370,6 +381,23 @@ async def test_action_that_raises_is_logged_and_retried_after_a_second():
         del replica.create_instance
         await advance_time(1)
         assert rig.rotation == {"S1": 1}
+
+
+def test_actions_that_keep_raising_do_not_starve_the_others(monkeypatch):
+    monkeypatch.setattr(reconciler, "is_slice_exhausted", lambda: True)
+    broken = [f"S{number}" for number in range(1, 17)]
+
+    async def main():
+        async with reconciler_rig() as rig:
+            await rig.add(*broken, "S17")
+            for hostname in broken:
+                rig[hostname].promote = None
+
+            await advance_time(0.5)
+            assert rig.rotation == {"S17": 1}
+
+    with capture_logs():
+        run(main())
 
 
 @scenario
