@@ -1,0 +1,186 @@
+"""Which address of an external server's name gets the requests."""
+
+import asyncio
+import socket
+import threading
+
+import pytest
+
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.fleet.reconcile import external_servers
+from loadbalancer.fleet.rules.reason_codes import ReasonCode
+from tests.support.error_assertions import get_reason_code
+from tests.support.fleet.fakes import FakeBackend, advance_time, make_service, running_fleet
+from tests.support.fleet.programs import (
+    NO_ROUTE,
+    REFUSED,
+    STATUS_500,
+    STATUS_503,
+    TIMED_OUT,
+    UNSENT,
+    get_status,
+    in_virtual_time,
+    list_reasons,
+)
+
+A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
+SHOP = ServiceSpec(upstream=("http://shop.test",))
+
+
+class Network(FakeBackend):
+    """The addresses of `shop.test`, or None while lookups fail, and the outcomes of their heartbeats."""
+
+    def __init__(self):
+        super().__init__()
+        self.addresses = [A, B]
+        self.heartbeats = {}
+
+    async def look_up(self, name):
+        if self.addresses is None:
+            raise socket.gaierror(socket.EAI_NONAME, "unknown name")
+        return self.addresses
+
+    async def probe(self, host, port, spec):
+        outcome = self.heartbeats.get(host)
+        return outcome() if callable(outcome) else outcome
+
+
+@pytest.fixture
+def network(monkeypatch):
+    network = Network()
+    monkeypatch.setattr(external_servers, "resolve_name", network.look_up)
+    return network
+
+
+def list_hosts(fleet):
+    return [upstream.host for upstream in fleet.snapshot.upstreams]
+
+
+@in_virtual_time
+async def test_first_address_that_passes_gets_the_requests(network):
+    network.addresses, network.heartbeats = [A, B, C], {A: STATUS_503}
+    async with running_fleet(network, replicas=1, spec=SHOP) as (fleet, _):
+        assert list_hosts(fleet) == [B]
+
+    assert (network.started, network.stops) == ([], []), "the backend has nothing to do with it"
+
+
+@pytest.mark.parametrize(
+    ("less", "more"),
+    [(NO_ROUTE, REFUSED), (REFUSED, TIMED_OUT), (STATUS_500, STATUS_503), (STATUS_503, UNSENT)],
+)
+@pytest.mark.parametrize("order", [[A, B], [B, A]])
+@in_virtual_time
+async def test_status_shows_the_failure_that_says_the_most(network, less, more, order):
+    network.addresses, network.heartbeats = order, {A: less, B: more}
+    service, _ = make_service(network, replicas=1, spec=SHOP)
+    await service.open()
+    await advance_time(6)
+
+    assert f"http://shop.test: {more.reason}" in get_status(service.fleet)["reason"]
+    await service.close()
+
+
+@pytest.mark.parametrize("addresses", [None, []])
+@in_virtual_time
+async def test_name_without_an_address_is_reported_and_retried(network, addresses):
+    network.addresses = addresses
+    service, _ = make_service(network, replicas=1, spec=SHOP)
+    await service.open()
+    await advance_time(6.5)
+    assert get_reason_code(get_status(service.fleet)["reason"]) is ReasonCode.NAME_NOT_RESOLVED
+
+    network.addresses = [B]
+    await advance_time(1)
+    assert list_hosts(service.fleet) == [B]
+    await service.close()
+
+
+@pytest.mark.parametrize(
+    ("heartbeat", "was_serving", "fail_open", "expected"),
+    [
+        (STATUS_503, B, True, [B]),
+        (STATUS_500, B, True, [B]),
+        (REFUSED, B, True, []),
+        (STATUS_503, C, True, []),
+        (STATUS_503, B, False, []),
+    ],
+)
+@in_virtual_time
+async def test_fail_open_survives_a_restart_of_the_load_balancer(
+    network, heartbeat, was_serving, fail_open, expected
+):
+    first, _ = make_service(network, replicas=1, spec=SHOP, fail_open=fail_open)
+    await first.open()
+    await advance_time(1)
+    await first.close(keep=True)
+
+    network.heartbeats = {A: heartbeat, B: heartbeat}
+    second, events = make_service(network, replicas=1, spec=SHOP, fail_open=fail_open)
+    await second.open([f"{was_serving}:80"])
+    await advance_time(0.5)
+    assert (list_hosts(second.fleet), len(events.hostnames_for("up"))) == (expected, len(expected))
+    await second.close()
+
+
+@pytest.mark.parametrize(
+    ("lookups", "expected"),
+    [
+        ([[B], [B], [B]], [A, A, B]),
+        ([[B], [B], [B, A], [B], [B], [B]], [A, A, A, A, A, B]),
+        ([[B], [B], None, None, [B]], [A, A, A, A, B]),
+    ],
+)
+@in_virtual_time
+async def test_address_is_given_up_when_three_lookups_in_a_row_lack_it(network, lookups, expected):
+    async with running_fleet(network, replicas=1, spec=SHOP) as (fleet, events):
+        await advance_time(0.5)
+        for network.addresses, host in zip(lookups, expected, strict=True):
+            await advance_time(5)
+            assert list_hosts(fleet) == [host]
+
+        assert [reason.code for reason in list_reasons(events, "replaced")] == [ReasonCode.ADDRESS_CHANGED]
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "expected"), [(STATUS_503, None, [B]), (STATUS_503, STATUS_503, []), (None, None, [A])]
+)
+@in_virtual_time
+async def test_address_that_is_not_ready_gives_way_only_to_one_that_is(network, own, other, expected):
+    async with running_fleet(network, replicas=1, spec=SHOP) as (fleet, events):
+        network.heartbeats = {A: own, B: other}
+        await advance_time(5.5)
+
+        assert list_hosts(fleet) == expected
+        assert fleet.replica_set.get_member("Server-1").successor_version is None
+        assert len(events.hostnames_for("replaced")) == (expected == [B])
+
+
+@in_virtual_time
+async def test_address_that_has_just_recovered_keeps_its_connections(network):
+    async with running_fleet(network, replicas=1, spec=SHOP, interval=3.0) as (fleet, events):
+        network.heartbeats = {A: STATUS_503, B: REFUSED}
+        await advance_time(4.9)
+        assert not list_hosts(fleet)
+
+        # The lookup comes before the next heartbeat.
+        network.heartbeats = {B: REFUSED}
+        await advance_time(4)
+        assert (list_hosts(fleet), events.hostnames_for("replaced")) == ([A], [])
+
+
+async def test_slow_name_server_gets_one_lookup_at_a_time(monkeypatch):
+    may_respond, answers = threading.Event(), iter([A, B])
+
+    def get_address_info(*_, **__):
+        may_respond.wait()
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (next(answers), 0))] * 2
+
+    monkeypatch.setattr(socket, "getaddrinfo", get_address_info)
+    lookups = [asyncio.create_task(external_servers.resolve_name("shop.test")) for _ in range(3)]
+    await asyncio.sleep(0)
+    lookups.pop().cancel()
+    may_respond.set()
+
+    assert await asyncio.gather(*lookups) == [[A], [A]]
+    assert await external_servers.resolve_name("shop.test") == [B]
