@@ -222,7 +222,7 @@ async def test_hang_is_explained_by_its_output(heartbeat, output, keeps_summary)
         assert (reason.summary == symptom.summary) == keeps_summary
 
 
-@pytest.mark.parametrize("earlier_output", [[]])
+@pytest.mark.parametrize("earlier_output", [[], ["collecting garbage"]])
 @pytest.mark.parametrize(
     ("exit_reason", "is_cause"),
     [(OUT_OF_MEMORY, True), (describe_kill(signal.SIGABRT), True), (describe_kill(signal.SIGTERM), False)],
