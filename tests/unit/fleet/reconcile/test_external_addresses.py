@@ -10,7 +10,15 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.reconcile import external_servers
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from tests.support.error_assertions import get_reason_code
-from tests.support.fleet.fakes import FakeBackend, advance_time, make_service, running_fleet
+from tests.support.fleet.deployments import get_stage
+from tests.support.fleet.fakes import (
+    FakeBackend,
+    advance_time,
+    configure,
+    make_service,
+    running_fleet,
+    running_service,
+)
 from tests.support.fleet.programs import (
     NO_ROUTE,
     REFUSED,
@@ -167,6 +175,18 @@ async def test_address_that_has_just_recovered_keeps_its_connections(network):
         network.heartbeats = {B: REFUSED}
         await advance_time(4)
         assert (list_hosts(fleet), events.hostnames_for("replaced")) == ([A], [])
+
+
+@in_virtual_time
+async def test_stale_address_does_not_prolong_a_failing_deployment(network):
+    async with running_service(network, replicas=1, spec=SHOP, start=5.0) as (service, _):
+        network.addresses, network.heartbeats = [B], {C: REFUSED}
+        await advance_time(12)
+
+        # The third lookup falls into the start timeout of the new server.
+        await configure(service, ServiceSpec(upstream=(f"http://{C}",), start_timeout=5.0))
+        await advance_time(6)
+        assert get_stage(service) == "rolled-back"
 
 
 async def test_slow_name_server_gets_one_lookup_at_a_time(monkeypatch):

@@ -2,7 +2,9 @@
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 from itertools import pairwise
+from unittest import mock
 
 import pytest
 from structlog.testing import capture_logs
@@ -12,14 +14,30 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.freeze import freeze
+from loadbalancer.fleet.model.dependencies import DependencyState
+from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.reconcile.instance_runner import InstanceRunner
 from loadbalancer.fleet.reconcile.planner import MAX_CONCURRENT_STARTS
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.net.hostnames import LOOPBACK, LOOPBACK_V6
+from loadbalancer.platform.service.builder import ServiceContext
 from loadbalancer.routing.server_kind import ServerKind
 from tests.support.error_assertions import assert_mentions, raises_code
+from tests.support.fleet import fakes
 from tests.support.fleet.deployments import QUICK_DEPLOYMENT, get_stage
-from tests.support.fleet.fakes import advance_time, make_service, now, running_fleet, running_service
+from tests.support.fleet.fakes import (
+    FakeEventRecorder,
+    advance_time,
+    make_service,
+    make_snapshot,
+    now,
+    running_fleet,
+    running_service,
+)
 from tests.support.fleet.programs import (
     COMPOSE,
     NO_ROUTE,
@@ -115,6 +133,67 @@ async def test_start_timeout_gives_only_the_advice_that_fits(program, code, expe
 async def test_network_is_blamed_only_for_five_seconds_of_silence(heartbeat, timeout, is_blamed):
     reason, _ = await fail_to_add(Program(heartbeat, inspector=LOST_NODE), start=timeout)
     assert (reason.code is ReasonCode.NODE_UNREACHABLE, OVERLAY_PORTS in reason) == (is_blamed, is_blamed)
+
+
+@pytest.mark.parametrize("is_known", [False, True], ids=["found by a heartbeat", "found by the backend"])
+@in_virtual_time
+async def test_adopted_instance_that_the_network_does_not_reach_is_kept(is_known):
+    class Backend(ProgramBackend):
+        async def find_instances(self):
+            instances = await super().find_instances()
+            if is_known:
+                instances[0].mark_unreachable("its node is lost")
+            return instances
+
+    backend = ProgramBackend()
+    first, _ = make_service(backend, replicas=1, start=3.0)
+    await first.open()
+    await advance_time(1)
+    await first.close(keep=True)
+
+    program = backend.program()
+    program.heartbeat = TIMED_OUT
+    program.inspector = {**LOST_NODE, "check_ready": returning("no response" if is_known else "")}
+
+    second, _ = make_service(Backend(previous=backend), replicas=1, start=3.0)
+    await second.open()
+    await advance_time(10)
+    assert (program.removed_at, get_status(second.fleet)["id"]) == (None, "Server-1#2")
+    await second.close()
+
+
+@in_virtual_time
+async def test_started_and_adopted_instances_are_passed_on_for_their_output():
+    backend, reported = ProgramBackend(), []
+    replica_set = ReplicaSet(FakeEventRecorder(), FleetOptions(make_snapshot))
+    runner = InstanceRunner(backend, backend, replica_set, reported.append, check_pages=mock.AsyncMock())
+
+    replica = Replica(ReplicaIdentity("Server-1", 1))
+    adopted, new = replica.create_instance(), replica.create_instance()
+    await backend.start(adopted)
+    for instance in (adopted, new):
+        runner.launch(replica, instance)
+
+    await advance_time(1)
+    assert reported == [adopted, new]
+    await runner.detach_all()
+
+
+@in_virtual_time
+async def test_start_waits_for_a_dependency_and_says_so(monkeypatch):
+    database = [DependencyState("database", is_healthy=False)]
+    monkeypatch.setattr(fakes, "ServiceContext", partial(ServiceContext, list_dependencies=lambda: database))
+    backend = ProgramBackend()
+    service, _ = make_service(backend, replicas=0, start=1.0)
+    await service.open()
+
+    adding = asyncio.create_task(service.fleet.add(1, ["new"]))
+    await advance_time(2)
+    assert ("database" in get_status(service.fleet, "new")["reason"], backend.started) == (True, [])
+
+    database.clear()
+    assert await adding == ["new"]
+    await service.close()
 
 
 @pytest.mark.parametrize("command", ["restart", "deploy"])

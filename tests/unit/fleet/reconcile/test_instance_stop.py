@@ -254,6 +254,19 @@ async def test_external_stop_is_not_explained_as_a_hang():
 
 
 @in_virtual_time
+async def test_kill_by_docker_stop_is_not_blamed_on_the_stop_timeout():
+    backend = ProgramBackend()
+    async with running_fleet(backend, replicas=1):
+        container = backend.stop_externally("Server-1")
+        await advance_time(1)
+
+        with capture_logs() as logs:
+            backend.engine.terminate(container, describe_kill(signal.SIGKILL))
+            await advance_time(4)
+        assert LogCode.STOP_TIMEOUT_EXCEEDED not in [record["code"] for record in logs]
+
+
+@in_virtual_time
 async def test_removal_does_not_wait_for_a_docker_restart():
     backend = ProgramBackend()
     async with running_fleet(backend, replicas=1) as (fleet, _):

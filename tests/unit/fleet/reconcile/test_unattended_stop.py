@@ -61,15 +61,15 @@ async def test_request_in_flight_extends_the_drain_to_the_response_timeout(
         assert count_records(logs, LogCode.MEMORY_RESTART_CUT_SHORT) == is_cut_logged
 
 
-async def restart_busy_worker(backend, job_seconds):
-    """Start a worker with a `stop-timeout` of 5 s, and restart it with 30 s for its job."""
+async def restart_busy_worker(backend, job_seconds, limit=30):
+    """Start a worker with a `stop-timeout` of 5 s, and restart it with `limit` seconds for its job."""
     service, events = make_service(backend, replicas=0, spec=with_worker(), stop=5.0, min_uptime=1.0)
     await service.open()
     await advance_time(2)
 
     program = backend.program("worker-1")
     program.stop_seconds = job_seconds
-    await service.fleet.restart_unattended(backend.instance("worker-1"), UnattendedRestart(30))
+    await service.fleet.restart_unattended(backend.instance("worker-1"), UnattendedRestart(limit))
     return service, events, program
 
 
@@ -135,9 +135,10 @@ async def test_next_load_balancer_waits_for_the_job_without_a_second_signal(
     await second.close()
 
 
+@pytest.mark.parametrize(("limit", "frozen_at"), [(100, 10), (101, 2)])
 @in_virtual_time
-async def test_freeze_waits_only_for_the_signal_of_a_worker_that_finishes_its_job():
-    service, _, program = await restart_busy_worker(ProgramBackend(), 20)
+async def test_freeze_waits_for_a_job_only_if_its_time_is_short(limit, frozen_at):
+    service, _, program = await restart_busy_worker(ProgramBackend(), 10, limit)
     async with freeze([service.fleet.freezer]):
-        assert now() - program.signaled_at == pytest.approx(2, abs=0.2)
+        assert now() - program.signaled_at == pytest.approx(frozen_at, abs=0.2)
     await service.close()
