@@ -256,7 +256,8 @@ async def test_sees_replica_added_before_wait() -> None:
     dispatcher, started_at = make_dispatcher(source, size=0), now()
     assert dispatcher.pick_first(RetryState("key")) is None
     source.publish(make_upstream(7))
-    assert (await dispatcher.wait_for_upstream(RetryState("key"))).hostname == "S7"
+    upstream = await dispatcher.wait_for_upstream(RetryState("key"))
+    assert (upstream.hostname, upstream.in_flight) == ("S7", 1)
     assert now() == started_at
 
 

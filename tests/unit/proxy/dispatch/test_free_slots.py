@@ -5,9 +5,11 @@ import asyncio
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.errors import NoReplicaError
 from loadbalancer.net.poller import get_poller
 from loadbalancer.proxy.dispatch.concurrency_queue import MAX_SKIPPED, CallbackWaiter, ConcurrencyQueue
 from loadbalancer.proxy.dispatch.retry_state import RetryState
+from loadbalancer.proxy.dispatch.sticky import compute_cookie_value
 from tests.support.fleet.fakes import advance_time, now, run, scenario
 from tests.support.proxy.scripted_service import cookie_for, get_outcomes, scripted_service, session_for
 
@@ -157,13 +159,51 @@ async def test_request_keeps_its_place_when_the_deadline_of_another_passes():
 
 
 @scenario
-async def test_retry_takes_only_one_of_two_free_slots():
-    async with scripted_service("S1 S2", max_concurrency=2) as service:
-        service.faults["S2"] = "refuses"
-        for _ in range(2):
-            await service.send(seconds=3)
-        retried = await service.send()
+async def test_request_that_has_waited_through_an_outage_takes_only_one_slot():
+    async with scripted_service("", max_concurrency=2) as service:
+        replies = [await service.send(seconds=1) for _ in range(3)]
+        service.publish("S1")
+        await advance_time(0.5)
+        service.publish("S1 S2")
 
-        service.publish("S1 S3")
-        assert await get_outcomes(retried) == [("S3", 0)]
-        assert service.replicas["S3"].in_flight == 0
+        assert await get_outcomes(*replies) == [("S1", 1), ("S1", 1), ("S2", 1.5)]
+        assert service.replicas["S2"].in_flight == 0
+
+
+@pytest.mark.parametrize("waits_in_task", [False, True])
+def test_request_that_has_timed_out_holds_up_no_other(waits_in_task):
+    async def main():
+        async with scripted_service("S1 S2", max_concurrency=1, sticky="seat") as service:
+            dispatcher = service.rig.service.dispatcher
+            await service.send(cookie_for("S1"), seconds=4.5)
+
+            for deadline in (2, 4):
+                if waits_in_task:
+                    with pytest.raises(NoReplicaError):
+                        await dispatcher.wait_for_upstream(RetryState("key", [compute_cookie_value("S1")]))
+                else:
+                    await service.fetch(cookie_for("S1"))
+
+                assert now() == deadline
+                assert dispatcher.pick_first(RetryState("key")) is service.replicas["S2"]
+
+    run(main())
+
+
+@pytest.mark.parametrize("end", [CallbackWaiter.wake, CallbackWaiter.cancel], ids=["woken", "cancelled"])
+def test_request_whose_wait_has_ended_gets_no_slot(end):
+    async def main():
+        async with scripted_service(max_concurrency=1) as service:
+            dispatcher, replica = service.rig.service.dispatcher, service.replicas["S1"]
+            replica.acquire()
+            waiter = CallbackWaiter(RetryState("key"), get_poller(), lambda _: None)
+            entry = dispatcher.join_queue(waiter)
+
+            end(waiter)
+            replica.release()
+            assert replica.in_flight == 0
+
+            dispatcher.leave_queue(entry)
+            dispatcher.end_wait(waiter.retry_state)
+
+    run(main())
