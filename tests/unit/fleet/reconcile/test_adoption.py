@@ -108,6 +108,18 @@ async def test_unreachable_original_is_kept_and_returns():
 
 
 @scenario
+async def test_unreachable_original_gets_no_requests_while_its_replacement_is_checked():
+    async with reconciler_rig() as rig:
+        original, replacement = found = await find_instances(rig, 2)
+        cut_off(rig, original)
+        await adopt(rig, found, replacement)
+        assert rig.rotation == {}
+
+        await advance_time(1)
+        assert rig.snapshot.upstreams == (replacement.upstream,)
+
+
+@scenario
 async def test_unreachable_instance_without_a_survivor_is_stopped():
     async with reconciler_rig() as rig:
         (instance,) = await find_instances(rig, 1)

@@ -6,12 +6,14 @@ import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.fleet.health.probe.prober import HeartbeatMiss
+from loadbalancer.fleet.health.probe.prober import HeartbeatMiss, HeartbeatNotReady
 from loadbalancer.fleet.model.inspector import InstanceInspector, empty_output
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.reconcile.planner import BUSY_REASON
 from tests.support.fleet.fakes import advance_time, now, run, scenario, wait_until
 from tests.support.fleet.reconciler_rig import SPEC, reconciler_rig
+
+VOLUME = SPEC.model_copy(update={"volumes": ("data:/data",)})
 
 
 class Read:
@@ -118,7 +120,7 @@ async def test_failed_temporary_replacement_is_retried_with_backoff_and_fails_no
 
 @scenario
 async def test_unreachable_instance_loses_its_reads_and_is_reported_once():
-    async with reconciler_rig("S1", "S2", spec=SPEC.model_copy(update={"volumes": ("data:/data",)})) as rig:
+    async with reconciler_rig("S1", "S2", spec=VOLUME) as rig:
         read = Read(rig["S1"].upstream)
         cut_off(rig, rig["S1"].instance)
         await advance_time(10)
@@ -126,6 +128,17 @@ async def test_unreachable_instance_loses_its_reads_and_is_reported_once():
         assert not read.is_waiting
         assert (list(rig.rotation), rig.take_events()) == (["S2"], ["load S1"])
         assert (rig["S1"].load, rig["S1"].reason) == (ReportedLoad.UNREADY, "no route")
+
+
+@scenario
+async def test_unready_replica_that_becomes_unreachable_reports_the_new_reason():
+    async with reconciler_rig("S1", "S2", spec=VOLUME) as rig:
+        rig.engine.reports[rig["S1"].instance.id] = HeartbeatNotReady("status 503")
+        await advance_time(2)
+
+        cut_off(rig, rig["S1"].instance)
+        await advance_time(6)
+        assert rig["S1"].reason == "no route"
 
 
 @scenario
@@ -325,3 +338,16 @@ async def test_replica_that_is_up_keeps_its_backoff_when_others_crash():
 
         crash_for_good(rig, ["S1"])
         assert await wait_until(lambda: rig.backend.started, within=3) == pytest.approx(2, abs=0.02)
+
+
+@scenario
+async def test_outage_is_not_declared_while_a_replica_is_still_starting():
+    async with reconciler_rig("S1", "S2") as rig:
+        rig.engine.never_ready = lambda container: container.identity.hostname == "S2"
+        rig.backend.crash("S2")
+        crash_for_good(rig, ["S1"])
+        with capture_logs() as logs:
+            await advance_time(10)
+
+        assert rig["S1"].down_count > 3
+        assert count_logs(logs, LogCode.ALL_REPLICAS_FAILED) == 0

@@ -1,5 +1,7 @@
 """How the reconciler starts an instance, and what becomes of the one that it replaces."""
 
+import asyncio
+
 import pytest
 from structlog.testing import capture_logs
 
@@ -131,8 +133,10 @@ async def test_gate_postpones_starts_and_the_promotions_of_web_instances():
         await rig.restart("S3")
         assert (rig.running, rig.take_events()) == ([1, 1, 1, 2, 2], ["replaced W1", "replaced S3"])
 
+        # The gate delays no stop, even while another instance waits for its promotion.
+        await rig.deploy(2, "S3")
         await rig.remove("S1")
-        assert rig.running == [1, 1, 2]
+        assert rig.running == [1, 1, 2, 2]
 
 
 @scenario
@@ -337,7 +341,8 @@ class AnswersAtOnce(FakeBackend):
 @pytest.mark.parametrize(
     ("spec", "is_slice_exhausted", "sizes"),
     [
-        (SPEC, True, [16, 20]),
+        # The first of the 16 actions of a pass is the start of the added replica.
+        (SPEC, True, [15, 20]),
         (SPEC, False, [20]),
         (ServiceSpec(upstream=tuple(f"http://127.0.0.1:{port}" for port in range(1, 21))), True, [20]),
     ],
@@ -354,14 +359,15 @@ def test_long_pass_yields_to_requests_unless_servers_change_places(
             rig.replica_set.gate = FirstVersionGate()
             await rig.deploy(2, *hostnames)
 
-            published = []
-            on_change = rig.replica_set.publisher.on_change
-            on_change.append(lambda: published.append(list(rig.rotation.values()).count(2)))
-
             rig.replica_set.gate = VersionGate()
-            rig.replica_set.request_reconcile()
-            await advance_time(0.1)
-            assert published == sizes
+            await rig.add("S21")
+
+            # A request may arrive in any iteration of the event loop.
+            seen = set()
+            for _ in range(20):
+                await asyncio.sleep(0)
+                seen.add(list(rig.rotation.values()).count(2))
+            assert sorted(seen - {0}) == sizes
 
     run(main())
 
@@ -411,3 +417,28 @@ async def test_second_forced_shutdown_is_harmless():
         rig.reconciler.force_shutdown()
         await advance_time(0.1)
         assert rig.running == []
+
+
+@scenario
+async def test_waiter_learns_of_a_stop_that_has_no_event():
+    async with reconciler_rig("S1") as rig:
+        rig.replica_set.reserve_version = 1
+        rig["S1"].upstream.acquire()
+        await rig.deploy(2, "S1")
+
+        async with rig.replica_set.lock.write():
+            rig.replica_set.set_reserve_version(None)
+        async with asyncio.timeout(1):
+            await rig.replica_set.wait_until(lambda: rig["S1"].reserve_instance is None)
+        assert rig.running == [1, 2]
+
+
+@scenario
+async def test_closed_reconciler_leaves_the_instances_to_the_next_load_balancer():
+    async with reconciler_rig("S1") as rig:
+        await rig.reconciler.close()
+
+        rig.backend.hang("S1")
+        await rig.add("S2")
+        await advance_time(10)
+        assert (rig.running, rig.recorder.lines) == ([1], [("added", "S2", None)])
