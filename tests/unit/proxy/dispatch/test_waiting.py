@@ -1,6 +1,7 @@
 """How long a request waits for a replica in each state of its service, and what its client gets."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -280,3 +281,14 @@ async def test_request_outlasts_an_unreachable_replica_that_is_removed_at_the_la
         loop.call_later(1, service.publish, "S2")
         assert await dispatcher.wait_for_upstream(retry_state) is service.replicas["S2"]
         retry_state.release_reserved()
+
+
+@scenario
+async def test_request_that_waits_for_a_slot_alerts_the_autoscaler():
+    replica, is_alerted = Upstream("S1", 1, "fake", 1), asyncio.Event()
+    replica.acquire()
+    source = SnapshotPublisher(replace(make_snapshot([replica]), limit=1), lambda: True, is_alerted.set)
+    dispatcher = Dispatcher(source, RetryBudget(now), 2.0, 10, max_concurrency=1)
+
+    assert dispatcher.join_queue(CallbackWaiter(RetryState("key"), get_poller(), lambda _: None)) is not None
+    assert is_alerted.is_set()
