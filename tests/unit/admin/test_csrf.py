@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from werkzeug.datastructures import Headers
 
-from loadbalancer.admin.auth.csrf import is_mutating, reject_cross_site
+from loadbalancer.admin.auth.csrf import is_mutating, reject_cross_site, require_same_origin
 from loadbalancer.errors import ForbiddenError
 
 BROWSER = ("User-Agent", "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0")
@@ -136,3 +136,8 @@ def test_powershell_is_not_a_browser(product):
     agent = ("User-Agent", f"Mozilla/5.0 (Windows NT 10.0; en-US) {product}")
     assert is_allowed("GET", "/rm", agent)
     assert not is_allowed("GET", "/rm", agent, ("Origin", "http://other.example"))
+
+
+def test_origin_of_another_site_does_not_confirm_a_session():
+    with pytest.raises(ForbiddenError):
+        require_same_origin("POST", "/lb/pause", Headers([HOST, ("Origin", "http://other.example")]))

@@ -128,6 +128,7 @@ async def test_openapi_matches_model() -> None:
     admin = create_admin(make_service(FakeBackend())[0], ServiceMetrics(), EventStream(), None)
     document = await (await admin.test_client().get("/lb/openapi.json")).get_json()
     schema = json.loads(json.dumps(AddRemoveReplicasRequest.model_json_schema()))
+    assert "required" not in schema, "hostnames can stand in for n"
     for path, method in (("/add", "post"), ("/add", "get"), ("/rm", "delete"), ("/rm", "get")):
         operation = document["paths"][path][method]
         assert operation["requestBody"]["content"]["application/json"]["schema"] == schema

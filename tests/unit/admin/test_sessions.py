@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from pydantic import SecretStr
 from quart import Quart
 from quart.typing import TestClientProtocol as Client
+from structlog.testing import capture_logs
 
 from loadbalancer.admin.auth.sessions import (
     LOGIN_REFILL_SECONDS,
@@ -18,6 +19,7 @@ from loadbalancer.admin.auth.sessions import (
     SessionStore,
 )
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.settings import get_state_folder
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
@@ -98,7 +100,9 @@ def test_session_count_is_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 def test_sessions_stay_in_memory_without_storage(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     sessions, successor = (make_sessions(folder=tmp_path / "file" / "sessions") for _ in range(2))
-    one = sessions.create()
+    with capture_logs() as logs:
+        one = sessions.create()
+    assert [record["code"] for record in logs] == [LogCode.SESSION_NOT_PERSISTED]
     assert sessions.is_valid(one)
     assert not successor.is_valid(one)
     successor.revoke(one)  # There is nothing to delete, so the missing folder is no error.

@@ -12,10 +12,11 @@ from structlog.testing import capture_logs
 from loadbalancer.admin.auth.exposure_warning import STRONG_TOKEN_LENGTH
 from loadbalancer.admin.auth.sessions import MAX_LOGIN_BURST, SESSION_COOKIE, SESSION_TTL_SECONDS
 from loadbalancer.admin.auth.token_auth import MAX_LOGGED_PATH_LENGTH, AdminAuth, add_auth
-from loadbalancer.admin.common.body_limits import MAX_BODY_BYTES
+from loadbalancer.admin.common.body_limits import MAX_BODY_BYTES, MAX_CONFIG_BYTES
 from loadbalancer.admin.error_handlers import add_error_handlers
 from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.telemetry.throttled_log import PERIOD_SECONDS
 from tests.support.admin.rig import DirectPeer
 from tests.support.fleet.fakes import advance_time, now, run
 
@@ -160,6 +161,21 @@ async def test_wrong_tokens_lock_an_address_out_only_if_the_token_is_weak(length
 
 
 @in_virtual_time
+async def test_attempts_during_a_lockout_are_logged():
+    admin = Admin()
+    for _ in range(MAX_LOGIN_BURST):
+        await admin.send("GET", "/lb/replicas", {"Authorization": "Bearer wrong"})
+
+    # The log's own rate limit has ended by then, and the address has regained one attempt.
+    await advance_time(PERIOD_SECONDS + 1)
+    await admin.send("GET", "/lb/replicas", {"Authorization": "Bearer wrong"})
+    with capture_logs() as logs:
+        assert (await admin.send("GET", "/lb/replicas", BEARER)).status_code == 429
+
+    assert [record["code"] for record in logs] == [LogCode.ADMIN_TOKEN_REJECTED]
+
+
+@in_virtual_time
 async def test_audit_log_records_who_asked_for_a_change():
     admin, long_path = Admin(), "/lb/" + "x" * MAX_LOGGED_PATH_LENGTH
     with capture_logs() as logs:
@@ -296,3 +312,13 @@ async def test_large_body_is_read_only_after_authorization(path, length, is_read
     # A connection with an unread body cannot carry another request.
     assert connection.status_code == (200 if is_authorized else 401)
     assert connection.headers.get("Connection") == (None if is_read else "close")
+
+
+@pytest.mark.parametrize(
+    ("path", "limit"), [("/lb/pause", MAX_BODY_BYTES), ("/lb/services", MAX_CONFIG_BYTES)]
+)
+@in_virtual_time
+async def test_body_size_limit_depends_on_the_path(path, limit):
+    admin = Admin()
+    assert (await admin.send("PUT", path, BEARER, data=bytes(limit))).status_code == 200
+    assert (await admin.send("PUT", path, BEARER, data=bytes(limit + 1))).status_code == 413

@@ -152,6 +152,16 @@ def test_hot_key_spills_over() -> None:
     assert sum(counts) == 400
 
 
+def test_load_of_a_tried_upstream_does_not_raise_the_bound_of_the_others() -> None:
+    stuck, *others = upstreams = make_upstreams(3)
+    policy = consistent_hash(upstreams, 1.0)
+    stuck.add_in_flight(100)
+    for _ in range(20):
+        policy.pick("hot", [stuck]).acquire()
+
+    assert [upstream.in_flight for upstream in others] == [10, 10]
+
+
 def test_zero_load_factor_is_unlimited() -> None:
     upstreams = make_upstreams(5)
     policy = consistent_hash(upstreams, 0)

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from fractions import Fraction
 from functools import cache
-from itertools import compress, islice
+from itertools import compress, islice, pairwise
 
 import pytest
 from hypothesis import given
@@ -164,8 +164,10 @@ def test_updated_ring_equals_rebuilt_ring(spec: tuple[str, set[int], Probing], d
         assert rings_equal(ring, Ring.build(spec[0], numbers, spec[2]))
 
 
-CONTENDERS = frozenset({1, 251, 252, 253, 400, 500, 600, 700, 800, 1000})
-"""Members of the default ring that share many home slots, some of them among three members."""
+CONTENDERS = frozenset({1, 251, 252, 253, 400, 500, 587, 700, 800, 1000})
+"""Members of the default ring that share many home slots, some of them among three. 252 and 587 share one in
+the first stratum.
+"""
 
 
 @cache
@@ -180,6 +182,7 @@ def describe_slots(ring: Ring, slots: Iterable[int]) -> list[tuple[bool, int]]:
 
 def test_shared_home_slot_goes_to_the_member_with_priority() -> None:
     ring, expected = Ring.build("default", CONTENDERS), reference_default_placement(CONTENDERS)
+    assert {slot for number in CONTENDERS for slot in slots_of(number)} == expected.keys()
     assert describe_slots(ring, expected) == [(True, number) for number, _ in expected.values()]
 
 
@@ -211,7 +214,15 @@ def test_key_belongs_to_the_next_virtual_server_clockwise(name: str, numbers: li
     for slot in slots:
         owner, _ = held[occupied[bisect_left(occupied, slot) % len(occupied)]]
         assert ring.owner(str(slot)) == owner
-        assert ring.is_held(slot) is (slot in held)
+
+    # A ring computes its slots on first use, so each further question gets a new one.
+    assert all(map(Ring.build(preset, numbers).is_held, occupied))
+
+    counts = dict.fromkeys(numbers, 0)
+    for previous, slot in pairwise([occupied[-1] - preset.slots, *occupied]):
+        counts[held[slot][0]] += slot - previous
+    shares = {number: Fraction(count, preset.slots) for number, count in counts.items()}
+    assert Ring.build(preset, numbers).slot_share() == shares
 
 
 @pytest.mark.slow

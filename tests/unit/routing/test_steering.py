@@ -250,3 +250,14 @@ def test_least_connections_follows_a_share_that_falls_and_rises():
     for share, expected in [(1.0, first), (0.5, second), (1.0, first)]:
         first.share = share
         assert rotation.snapshot.policy.pick("") is expected
+
+
+@pytest.mark.parametrize("recovered", [2, 3])
+def test_least_connections_notices_a_recovery_while_another_penalty_lasts(recovered):
+    rotation = Rotation("least-connections")
+    rotation.penalize(2, 3, times=4, is_failure=False)
+    rotation.upstreams[1].acquire()
+    assert set(rotation.route(make_keys())) == {1}
+
+    rotation.upstreams[recovered].end_penalty()
+    assert rotation.route(make_keys()[:2])[-1] == recovered
