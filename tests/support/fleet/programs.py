@@ -8,6 +8,8 @@ from dataclasses import dataclass, field, replace
 from functools import wraps
 from typing import Any
 
+from structlog.testing import capture_logs
+
 from analysis.product_simulation.engine import PROBE_TIMEOUT, SimulatedContainer
 from loadbalancer.api.replicas import ReplicaState
 from loadbalancer.config.container_template import ContainerTemplate
@@ -207,10 +209,12 @@ def list_reasons(events: FakeEventRecorder, event: str) -> list[Reason]:
 
 
 def in_virtual_time(body: Callable[..., Any]) -> Callable[..., None]:
-    """Like `scenario`, for a test that has parameters or fixtures."""
+    """Like `scenario`, for a test that has parameters or fixtures. It fails if a traceback is logged."""
 
     @wraps(body)
     def test(**parameters: Any) -> None:
-        run(body(**parameters))
+        with capture_logs() as logs:
+            run(body(**parameters))
+        assert not [record for record in logs if "exc_info" in record]
 
     return test

@@ -73,6 +73,14 @@ async def test_first_address_that_passes_gets_the_requests(network):
     assert (network.started, network.stops) == ([], []), "the backend has nothing to do with it"
 
 
+@in_virtual_time
+async def test_ip_address_is_never_looked_up(network):
+    spec = ServiceSpec(upstream=(f"http://{C}:8080",))
+    async with running_fleet(network, replicas=1, spec=spec) as (fleet, events):
+        await advance_time(16)
+        assert (get_status(fleet)["address"], events.hostnames_for("replaced")) == (f"{C}:8080", [])
+
+
 @pytest.mark.parametrize(
     ("less", "more"),
     [(NO_ROUTE, REFUSED), (REFUSED, TIMED_OUT), (STATUS_500, STATUS_503), (STATUS_503, UNSENT)],

@@ -15,6 +15,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.freeze import freeze
 from loadbalancer.fleet.model.dependencies import DependencyState
+from loadbalancer.fleet.model.inspector import Healthcheck
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.replica import Replica
@@ -110,6 +111,11 @@ DIAGNOSES = {
     "no address": (Program(host=""), ReasonCode.HEALTH_CHECK_REFUSED, {MORE_TIME}),
     "failing handler": (Program(STATUS_500, output=[OUTPUT]), ReasonCode.HEALTH_CHECK_BAD_STATUS, {OUTPUT}),
     "quiet handler": (Program(STATUS_500), ReasonCode.HEALTH_CHECK_BAD_STATUS, {MORE_TIME}),
+    "readiness check": (
+        Program(inspector={"check_ready": returning(OUTPUT)}),
+        ErrorCode.START_TIMEOUT,
+        {OUTPUT},
+    ),
     "loading": (Program(STATUS_503, output=[OUTPUT]), ReasonCode.HEALTH_CHECK_BAD_STATUS, {MORE_TIME}),
     "slow": (Program(TIMED_OUT, output=[OUTPUT]), ReasonCode.HEALTH_CHECK_TIMEOUT, {MORE_TIME}),
 }
@@ -155,8 +161,11 @@ async def test_adopted_instance_that_the_network_does_not_reach_is_kept(is_known
     program.heartbeat = TIMED_OUT
     program.inspector = {**LOST_NODE, "check_ready": returning("no response" if is_known else "")}
 
-    second, _ = make_service(Backend(previous=backend), replicas=1, start=3.0)
+    second, events = make_service(Backend(previous=backend), replicas=1, start=3.0)
     await second.open()
+    await advance_time(1.5)
+    assert events.hostnames_for("up") == ["Server-1"], "only its temporary replacement gets requests"
+
     await advance_time(10)
     assert (program.removed_at, get_status(second.fleet)["id"]) == (None, "Server-1#2")
     await second.close()
@@ -193,6 +202,17 @@ async def test_start_waits_for_a_dependency_and_says_so(monkeypatch):
 
     database.clear()
     assert await adding == ["new"]
+    await service.close()
+
+
+@pytest.mark.parametrize(("volumes", "attempts"), [((), 2), (("data:/data",), 1)])
+@in_virtual_time
+async def test_unreachable_instance_is_started_elsewhere_unless_it_has_a_volume(volumes, attempts):
+    backend = ProgramBackend(Program(TIMED_OUT, inspector=LOST_NODE))
+    service, _ = make_service(backend, replicas=1, spec=ServiceSpec(image="shop", volumes=volumes), start=6.5)
+    await service.open()
+    await advance_time(10)
+    assert len(backend.started) == attempts
     await service.close()
 
 
@@ -344,6 +364,39 @@ async def test_any_response_lets_the_next_replica_boot(heartbeat, has_booted):
     await service.close()
 
 
+@in_virtual_time
+async def test_worker_needs_no_turn_once_its_container_exists():
+    backend = ProgramBackend()
+    service, _ = make_service(backend, replicas=0, spec=with_worker(replicas=MAX_CONCURRENT_STARTS + 1))
+    await service.open()
+    await advance_time(1)
+    assert len(backend.started) == MAX_CONCURRENT_STARTS + 1
+    await service.close()
+
+
+@pytest.mark.parametrize("hostname", ["Server-1", "worker-1"])
+@in_virtual_time
+async def test_successor_gets_the_hostname_although_the_first_attempts_fail(hostname):
+    class Backend(ProgramBackend):
+        async def assign_hostname(self, instance):
+            if len(attempts := [*self.attempts, now()]) < 3:
+                self.attempts = attempts
+                raise BackendError("the engine is busy")
+            await super().assign_hostname(instance)
+
+    backend = Backend()
+    backend.attempts = []
+    async with running_fleet(backend, replicas=1, spec=with_worker(), min_uptime=0.5) as (fleet, _):
+        await advance_time(1)
+        with capture_logs() as logs:
+            await fleet.restart(hostname)
+            await advance_time(3)
+
+        assert backend.container(hostname).id == get_status(fleet, hostname)["id"]
+        assert backend.attempts[1] > backend.attempts[0]
+        assert sum(record["code"] == LogCode.HOSTNAME_TRANSFER_FAILED for record in logs) == 2
+
+
 @pytest.mark.parametrize(
     ("program", "is_restart", "is_reported"),
     [
@@ -487,6 +540,36 @@ async def test_new_version_must_pass_the_healthcheck_that_the_old_one_passes(ord
 
         await advance_time(10)
         assert get_stage(service) == stage
+
+
+@in_virtual_time
+async def test_serving_instance_that_fails_its_required_healthcheck_finishes_its_requests():
+    backend = ProgramBackend(Program(inspector=PASSING_CHECK))
+    spec = ServiceSpec(image="shop", update_order="stop-first")
+    async with running_service(backend, replicas=1, spec=spec, start=2.0) as (service, _):
+        backend.next_program = Program(inspector=FAILING_CHECK)
+        await service.deployer.deploy(QUICK_DEPLOYMENT)
+        await advance_time(1)
+
+        program, (upstream,) = backend.program(), service.fleet.snapshot.upstreams
+        upstream.acquire()
+        await advance_time(3)
+        assert (service.fleet.snapshot.upstreams, program.signaled_at) == ((), None)
+
+        upstream.release()
+        await advance_time(0.1)
+        assert program.signaled_at is not None
+
+
+@in_virtual_time
+async def test_version_that_fails_the_checks_of_its_deployment_gets_no_requests():
+    backend = ProgramBackend()
+    async with running_service(backend, replicas=1, start=2.0) as (service, events):
+        check = Healthcheck(returning("the check has failed"), 0)
+        backend.next_program = Program(inspector={"find_fatal_healthcheck": returning(check)})
+        await service.deployer.deploy(QUICK_DEPLOYMENT)
+        await advance_time(3)
+        assert (get_stage(service), events.hostnames_for("replaced")) == ("rolled-back", [])
 
 
 @pytest.mark.parametrize("lifetime", [None, 1])

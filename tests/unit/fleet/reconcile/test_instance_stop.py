@@ -257,13 +257,29 @@ async def test_external_stop_is_not_explained_as_a_hang():
 async def test_kill_by_docker_stop_is_not_blamed_on_the_stop_timeout():
     backend = ProgramBackend()
     async with running_fleet(backend, replicas=1):
-        container = backend.stop_externally("Server-1")
+        container, program = backend.stop_externally("Server-1"), backend.program()
         await advance_time(1)
+        exited_at = now()
 
         with capture_logs() as logs:
             backend.engine.terminate(container, describe_kill(signal.SIGKILL))
             await advance_time(4)
         assert LogCode.STOP_TIMEOUT_EXCEEDED not in [record["code"] for record in logs]
+        assert program.removed_at - exited_at == pytest.approx(3), "it may have been a `docker restart`"
+
+
+@in_virtual_time
+async def test_handover_ends_the_heartbeats_and_leaves_the_instance_running():
+    heartbeats = []
+    backend = ProgramBackend(Program(lambda *_: heartbeats.append(now())))
+    service, _ = make_service(backend, replicas=1)
+    await service.open()
+    await advance_time(2)
+
+    await service.close(keep=True)
+    heartbeats.clear()
+    await advance_time(5)
+    assert (heartbeats, backend.container("Server-1").running) == ([], True)
 
 
 @in_virtual_time
