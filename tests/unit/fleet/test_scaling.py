@@ -142,6 +142,8 @@ async def test_replicas_with_data_are_removed_by_number_but_the_last_healthy_one
         await fleet.remove(1, ["Server-2"])
         await fleet.add(1, ["newest"])
         await eject(fleet, "Server-1")
+        with raises_code(BadRequestError, ErrorCode.LAST_HEALTHY_REPLICA, "Server-1"):
+            await fleet.remove(2, ["newest"])
         assert await fleet.remove(1) == ["Server-1", "newest"]
 
         with raises_code(BadRequestError, ErrorCode.LAST_HEALTHY_REPLICA, "Server-1"):
@@ -324,6 +326,26 @@ async def test_worker_that_fails_to_start_is_reported_and_retried():
 
 
 @scenario
+async def test_worker_that_was_already_down_does_not_fail_a_scale():
+    backend = FakeBackend()
+    async with running_shop(backend) as service:
+        backend.engine.refuse = lambda identity: "no memory" if identity.number == 1 else None
+        backend.crash("worker-1")
+        await advance_time(0.1)
+        await service.fleet.scale("worker", 3)
+
+        assert list(list_workers(service)) == ["worker-2", "worker-3"]
+
+
+@scenario
+async def test_rejects_scale_while_the_service_is_stopped_for_a_backup():
+    async with running_shop(FakeBackend()) as service:
+        service.fleet.replica_set.quiesce("backup")
+        with raises_code(ConflictError, ErrorCode.MAINTENANCE):
+            await asyncio.wait_for(service.fleet.scale("worker", 3), 5)
+
+
+@scenario
 async def test_scale_returns_if_a_later_one_removes_its_workers():
     async with running_shop(FakeBackend()) as service:
         scaling = asyncio.create_task(service.fleet.scale("worker", 3))
@@ -469,3 +491,12 @@ async def test_external_server_gets_another_name_if_its_own_is_taken():
 
         assert [upstream.number for upstream in service.fleet.snapshot.upstreams] == [1, 2, 3]
         assert upstream_names(service.fleet)[:2] == ["Server-1", "Server-3"]
+
+
+@scenario
+async def test_external_server_cannot_be_restarted():
+    async with running_fleet(ExternalBackend(), spec=make_external_spec(1)) as (fleet, recorder):
+        with raises_code(BadRequestError, ErrorCode.NOT_APPLICABLE, "restart"):
+            await fleet.restart("Server-1")
+
+        assert recorder.hostnames_for("replaced") == []

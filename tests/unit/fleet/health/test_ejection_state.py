@@ -77,6 +77,10 @@ def test_lengths_of_ejections(ejections, lengths):
     assert list_lengths(ejections, FleetTiming(eject=5, eject_max=30)) == lengths
 
 
+def test_a_trial_without_requests_counts_once_it_is_as_long_as_an_ejection():
+    assert list_lengths([QUIET] * 3, FleetTiming(eject=4)) == "2? 4? 8"
+
+
 def test_a_trial_and_its_memory_are_no_longer_than_those_of_an_ejection():
     ejections = [BACKED, BACKED._replace(after=10, successes=1)]
     assert list_lengths(ejections, FleetTiming(eject=1)) == "1? 1?"

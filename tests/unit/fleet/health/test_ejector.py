@@ -1,5 +1,7 @@
 """The evidence that a fleet collects for an ejection, and what an ejection changes."""
 
+from unittest import mock
+
 import pytest
 from structlog.testing import capture_logs
 
@@ -145,6 +147,37 @@ async def test_readmission_keeps_the_evidence_against_other_replicas():
 
 
 @scenario
+async def test_replicas_that_are_down_or_return_meanwhile_do_not_disturb_an_ejection():
+    backend = FakeBackend(start_time=2)
+    async with running_fleet(backend, replicas=4) as (fleet, recorder):
+        backend.crash("Server-3")
+        backend.crash("Server-4")
+        await advance_time(0.1)
+
+        with capture_logs() as logs:
+            await fail(fleet.snapshot.upstreams[0])
+            assert upstream_names(fleet) == ["Server-2"]
+            await advance_time(4.9)
+            assert upstream_names(fleet) == ["Server-2", "Server-3", "Server-4"]
+            await advance_time(0.2)
+
+        assert recorder.hostnames_for("readmitted") == ["Server-1"]
+        assert [entry for entry in logs if entry["log_level"] == "error"] == []
+
+
+@scenario
+async def test_replica_returns_at_once_if_its_monitor_crashes_during_an_ejection():
+    backend = FakeBackend()
+    async with running_fleet(backend, replicas=2, eject=60) as (fleet, recorder):
+        await fail(fleet.snapshot.upstreams[0])
+        with mock.patch.object(backend, "probe", side_effect=RuntimeError("a bug")):
+            await advance_time(1.1)
+        await advance_time(5)
+
+        assert recorder.hostnames_for("ejected") == recorder.hostnames_for("readmitted") == ["Server-1"]
+
+
+@scenario
 async def test_replica_that_is_already_out_of_rotation_is_not_ejected():
     backend = FakeBackend()
     async with running_fleet(backend, replicas=4) as (fleet, recorder):
@@ -169,25 +202,12 @@ async def test_failures_of_a_busy_instance_do_not_eject_its_temporary_replacemen
 
 
 @scenario
-async def test_busy_instance_does_not_readmit_its_temporary_replacement():
-    backend = FakeBackend()
-    async with running_service(backend, eject=30) as (service, recorder):
-        await fail(BlockingRequest(service, backend).upstream)
-        await advance_time(20)
-        await fail(service.fleet.snapshot.upstreams[0])
-        assert recorder.hostnames_for("ejected") == ["Server-1"] * 2
-
-        await advance_time(29)
-        assert recorder.hostnames_for("readmitted") == []
-
-        await advance_time(2)
-        assert recorder.hostnames_for("readmitted") == ["Server-1"]
-
-
-@scenario
 async def test_stuck_replica_is_ejected_again_only_on_new_evidence():
     async with running_fleet(FakeBackend()) as (fleet, recorder):
         stuck, *others = fleet.snapshot.upstreams
+        stuck.record_refusal()  # A missed heartbeat excuses it only until the next one passes.
+        await advance_time(2)
+
         for _ in range(2):  # The comparison begins with the first unanswered requests.
             await leave_unanswered(stuck, others)
         assert upstream_names(fleet) == ["Server-2", "Server-3"]

@@ -105,7 +105,6 @@ FAULT = [(100, 0, 3), (102, 0, 3)]
 HISTORIES = {
     "no unanswered request": ([(100, 5, 0), (110, 5, 0)], False),
     "enough of them, for long enough": ([(100, 0, 2), (102, 0, 1)], True),
-    "too few": ([(100, 0, 1), (110, 0, 1)], False),
     "too close together": ([(100, 0, 9), (101.9, 0, 9)], False),
     "successes from before the fault hide nothing": ([(99, 5000, 0), (100, 5000, 3), (102, 0, 3)], True),
     "later ones count": ([(100, 0, 3), (102, 5000, 3)], False),
@@ -121,6 +120,10 @@ HISTORIES = {
 @pytest.mark.parametrize(("samples", "expected"), HISTORIES.values(), ids=HISTORIES)
 def test_replica_stands_out_while_it_keeps_leaving_requests_unanswered(samples, expected):
     assert make_history(samples).stands_out is expected
+
+
+def test_two_unanswered_requests_are_not_persistent():
+    assert not make_history([(100, 0, 1), (110, 0, 1)]).is_persistent
 
 
 def test_long_polls_on_all_replicas_make_none_stand_out():
