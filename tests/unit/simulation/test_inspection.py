@@ -97,10 +97,10 @@ def test_attributes_are_public_or_listed_and_cannot_fail():
 
     class Mine:
         def __init__(self):
-            self.count, self._hidden, self.odd, self.cycle = 1, 2, Unprintable(), []
+            self.count, self._hidden, self.value, self.cycle = 1, 2, Unprintable(), []
             self.cycle.append(self.cycle)
 
-    assert list(inspect({}, Mine())) == ["count", "odd", "cycle"]
+    assert list(inspect({}, Mine())) == ["count", "value", "cycle"]
 
     Mine.shown_attributes = ("_hidden", "missing")
     assert inspect({}, Mine()) == {"_hidden": {"": str(Mine()._hidden)}}
