@@ -170,7 +170,8 @@ async def test_replica_returns_at_once_if_its_monitor_crashes_during_an_ejection
     backend = FakeBackend()
     async with running_fleet(backend, replicas=2, eject=60) as (fleet, recorder):
         await fail(fleet.snapshot.upstreams[0])
-        with mock.patch.object(backend, "probe", side_effect=RuntimeError("a bug")):
+        # Rendering the traceback would take seconds.
+        with capture_logs(), mock.patch.object(backend, "probe", side_effect=RuntimeError("a bug")):
             await advance_time(1.1)
         await advance_time(5)
 
