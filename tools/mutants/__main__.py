@@ -34,11 +34,7 @@ _CORE = (
 _CORE_TESTS = ("admin", "fleet", "proxy", "routing", "util")
 _SAMPLE_SIZE = 40
 
-_PYTEST_OPTIONS = (
-    *("--main-tier", "-qq", "--tb=no", "--no-summary", "--capture=sys", "-p", "no:cacheprovider"),
-    # A mutant can cause an endless loop that even catches the exception of the test's time limit.
-    *("-o", "faulthandler_timeout=300", "-o", "faulthandler_exit_on_timeout=1"),
-)
+_PYTEST_OPTIONS = ("--main-tier", "-qq", "--tb=no", "--no-summary", "--capture=sys", "-pno:cacheprovider")
 
 
 def _create_parser() -> argparse.ArgumentParser:

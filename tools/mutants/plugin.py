@@ -1,5 +1,6 @@
 """A pytest plugin that runs the collected tests against mutants."""
 
+import faulthandler
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -77,15 +78,22 @@ class MutationPlugin:
         return sorted(runs, key=lambda run: (module not in run.test, run.seconds))
 
     def _survives(self, number: int) -> bool:
-        items = []
-        for run in self._select_tests(number):
-            # A test that hangs catches the mutant, so the limit must be generous enough for a busy machine.
-            item = self._items[run.test]
-            item.add_marker(pytest.mark.timeout(15 + 10 * run.seconds))
-            items.append(item)
-
+        recorded = self._select_tests(number)
+        runs = self._run([self._items[run.test] for run in recorded])
         self._switch.active = number
-        return all(run.passed for run in self._run(items))
+
+        for run in recorded:
+            # A test that hangs catches the mutant, so the limit must be generous enough for a busy machine.
+            limit = 15 + 10 * run.seconds
+            self._items[run.test].add_marker(pytest.mark.timeout(limit))
+
+            # Hypothesis catches the exception of that limit, and tries its example again.
+            faulthandler.dump_traceback_later(2 * limit, exit=True, file=2)
+
+            if not next(runs).passed:
+                return False
+
+        return True
 
     def _run(self, items: Sequence[pytest.Item]) -> Iterator[_Run]:
         for item, next_item in zip_longest(items, items[1:]):
