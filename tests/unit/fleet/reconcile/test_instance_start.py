@@ -161,13 +161,13 @@ async def test_adopted_instance_that_the_network_does_not_reach_is_kept(is_known
     program.heartbeat = TIMED_OUT
     program.inspector = {**LOST_NODE, "check_ready": returning("no response" if is_known else "")}
 
-    second, events = make_service(Backend(previous=backend), replicas=1, start=3.0)
+    second, _ = make_service(Backend(previous=backend), replicas=1, start=3.0)
     await second.open()
     await advance_time(1.5)
-    assert events.hostnames_for("up") == ["Server-1"], "only its temporary replacement gets requests"
+    assert get_status(second.fleet)["id"] == "Server-1#2", "a temporary replacement takes over at once"
 
     await advance_time(10)
-    assert (program.removed_at, get_status(second.fleet)["id"]) == (None, "Server-1#2")
+    assert program.removed_at is None
     await second.close()
 
 

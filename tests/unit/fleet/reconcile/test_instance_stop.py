@@ -244,13 +244,28 @@ async def test_crash_of_a_hung_instance_becomes_the_reason(earlier_output, exit_
         assert ("the heap is full" in reason) == is_cause
 
 
+@pytest.mark.parametrize("misses_heartbeat", [False, True])
 @in_virtual_time
-async def test_external_stop_is_not_explained_as_a_hang():
+async def test_external_stop_is_not_explained_as_a_hang(misses_heartbeat):
     backend = ProgramBackend(Program(output=["KeyError: 1"]))
     async with running_fleet(backend, replicas=1) as (_, events):
+        backend.program().heartbeat = BROKEN if misses_heartbeat else None
+        await advance_time(1.5)
+
         backend.stop_externally("Server-1")
         await advance_time(8)
         assert not list_reasons(events, "explained")
+
+
+@in_virtual_time
+async def test_start_timeout_is_not_explained_as_a_hang():
+    service, events = make_service(
+        ProgramBackend(Program(TIMED_OUT, output=["KeyError: 1"])), replicas=1, start=2.0
+    )
+    await service.open()
+    await advance_time(3)
+    assert (events.hostnames_for("down"), events.hostnames_for("explained")) == (["Server-1"], [])
+    await service.close()
 
 
 @in_virtual_time
