@@ -16,7 +16,7 @@ import sqlite3
 import time
 from collections.abc import Awaitable, Callable
 from enum import Enum
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 from sqlalchemy import Connection, event, exc
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
@@ -266,7 +266,7 @@ class BookingDatabase:
             task.exception()  # Retrieve the exception so that asyncio does not log it.
 
 
-class _RetryableTransaction:
+class _RetryableTransaction(Generic[T]):
     """A transaction that can be attempted several times, and that remembers whether it may have committed.
 
     Args:
@@ -283,13 +283,13 @@ class _RetryableTransaction:
         self.is_abandoned = False
         """Whether the caller has stopped waiting, in which case the transaction must not commit."""
 
-    async def run(self) -> Any:
+    async def run(self) -> T:
         """Try the transaction once."""
         self._check()
         async with self._engine.connect() as connection:
             return await connection.run_sync(self._execute)
 
-    def _execute(self, connection: Connection) -> Any:
+    def _execute(self, connection: Connection) -> T:
         connection.begin()
         result = self._work(connection)
         if self.is_abandoned:

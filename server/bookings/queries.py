@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any
 
-from sqlalchemy import Connection, Select, func, select
+from sqlalchemy import Connection, Executable, func, select
 
 from server.bookings.database import BookingDatabase
 from server.bookings.holds import HoldExpirer
@@ -123,9 +123,7 @@ class BookingQueries:
 
         return await self._database.probe(read, timeout)
 
-    async def _fetch_after_expiry(
-        self, query: Select[Any], values: dict[str, Any] | None = None
-    ) -> list[Any]:
+    async def _fetch_after_expiry(self, query: Executable, values: dict[str, Any] | None = None) -> list[Any]:
         """Fetch offer or booking rows. If a hold is past its deadline, expire it and fetch again."""
         rows = await self._fetch_rows(query, values)
         if offer_ids := {row["offer_to_settle"] for row in rows} - {None}:
@@ -133,7 +131,7 @@ class BookingQueries:
             rows = await self._fetch_rows(query, values)
         return rows
 
-    async def _fetch_rows(self, query: Select[Any], values: dict[str, Any] | None = None) -> list[Any]:
+    async def _fetch_rows(self, query: Executable, values: dict[str, Any] | None = None) -> list[Any]:
         def run(connection: Connection) -> list[Any]:
             return list(connection.execute(query, values).mappings())
 

@@ -26,7 +26,7 @@ class StateFingerprint:
     """
 
     def __init__(self, *opaque: object) -> None:
-        self._tokens: list[Hashable] = []
+        self._tokens: list[object] = []
         self._visited = {id(obj): (index, obj) for index, obj in enumerate(opaque)}
         """Maps the `id` of each visited object to (visit index, object).
 
