@@ -98,6 +98,7 @@ def test_hostnames_are_optional(body: str, query: str) -> None:
         ('{"n": 1, "hostnames": ["\\ud800"]}', "", ErrorCode.INVALID_HOSTNAME, ["\ud800"]),
         ('{"n": 1, "\\ud800": 1}', "", ErrorCode.INVALID_PARAMETER, ["\ud800"]),
         ('{"n": 1, "\\ud800": 1, "\\ud800": 1}', "", ErrorCode.DUPLICATE_PARAMETER, ["\ud800"]),
+        ("", "n=&hostnames=a", ErrorCode.INVALID_PARAMETER, ["n", '""']),
         ("", "n=1_0", ErrorCode.INVALID_PARAMETER, ["n", "1_0"]),
         ("", "n=+1", ErrorCode.INVALID_PARAMETER, ["n", '" 1"']),
         ("", "n=1.0", ErrorCode.INVALID_PARAMETER, ["n", "1.0"]),

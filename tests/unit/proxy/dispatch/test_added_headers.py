@@ -3,6 +3,7 @@
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.settings import Settings
 from loadbalancer.net.loop_detection import MAX_PASSES, get_loop_marker
 from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
 from loadbalancer.proxy.dispatch.retry import RetryBudget
@@ -10,6 +11,7 @@ from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.routing.origin import Origin
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
+from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.fleet.fakes import make_snapshot, now, scenario
 from tests.support.proxy.scripted_service import scripted_service
 
@@ -32,6 +34,22 @@ async def test_https_response_gets_the_headers_that_it_lacks(scheme, own, added)
     assert (
         dispatcher.add_response_headers(RetryState("key"), upstream, scheme, HEAD + own) == HEAD + own + added
     )
+
+
+@pytest.mark.parametrize(
+    ("options", "added"),
+    [
+        ({"http3": True, "port": 8443}, ALT_SVC),
+        ({"http3": True, "port": 443, "http3_port": 8443}, ALT_SVC),
+        ({"port": 8443}, b""),
+    ],
+)
+async def test_advertises_the_public_port_of_http3(options, added):
+    upstream = Upstream("S1", 1, "fake", 1)
+    source = SnapshotPublisher(make_snapshot([upstream]), lambda: True)
+    dispatcher = Dispatcher.from_settings(source, Settings().model_copy(update=options), ServiceMetrics())
+
+    assert dispatcher.add_response_headers(RetryState("key"), upstream, "https", HEAD) == HEAD + added
 
 
 @scenario
