@@ -74,15 +74,15 @@ test-extended: $(VENV)/.installed-dev ## run the extended test tier, which needs
 test-all: $(VENV)/.installed-dev ## run both test tiers
 	$(PYTEST_PARALLEL) $(ARGS)
 
-long: $(VENV)/.installed-dev ## run long tests, coverage, fuzzing, chaos and soak tests (takes hours)
+long: $(VENV)/.installed-dev ## run long tests, fuzzing, chaos and soak tests (takes hours)
 	$(MAKE) test-long || failed=1; \
-	$(MAKE) --keep-going --jobs=1 coverage fuzz chaos soak fuzz-compiled fuzz-speedups test-newest ARGS= && [ -z "$$failed" ]
+	$(MAKE) --keep-going --jobs=1 fuzz chaos soak fuzz-compiled fuzz-speedups test-newest ARGS= && [ -z "$$failed" ]
 
 test-long: $(VENV)/.installed-dev
 	$(PYTEST_PARALLEL) --timeout 3600 -m long $(ARGS)
 
-coverage: $(VENV)/.installed-dev ## measure the coverage of make test-all
-	$(PYTEST_PARALLEL) --timeout 3600 -p pytest_cov --cov --cov-report=term:skip-covered $(ARGS)
+coverage: $(VENV)/.installed-dev ## measure the coverage of make test, and fail if it has dropped
+	$(PYTEST_PARALLEL) $(MAIN_TIER) --timeout 3600 -p pytest_cov --cov --cov-report=term:skip-covered $(ARGS)
 
 mutants: $(VENV)/.installed-dev ## list the conditions that no quick test holds (ARGS="--seed 2", or ARGS=FILE)
 	@$(BIN)/python -m tools.mutants $(ARGS)

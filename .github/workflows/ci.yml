@@ -21,7 +21,7 @@ jobs:
       fail-fast: false
       matrix:
         # The weekly run repeats everything, because a new release of a library can break an unchanged project.
-        set: ${{ fromJSON(github.event_name == 'pull_request' && '["plain"]' || github.event_name == 'push' && '["all"]' || '["all", "long"]') }}
+        set: ${{ fromJSON(github.event_name == 'pull_request' && '["plain"]' || github.event_name == 'push' && '["all"]' || '["all", "coverage", "long"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ matrix.set == 'long' && 360 || 120 }}
     steps:
@@ -44,6 +44,9 @@ jobs:
       - name: Run all groups
         if: matrix.set == 'all'
         run: sudo env CI=true "PATH=$PATH" .ci/run --all
+      - name: Check the coverage of the main tier
+        if: matrix.set == 'coverage'
+        run: make coverage
       - name: Run the long tests
         if: matrix.set == 'long'
         run: |
