@@ -285,6 +285,8 @@ async def test_stream_that_times_out_by_itself_does_not_look_complete():
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(connection.receive(), 1)
 
+        await connection.disconnect()
+
 
 @pytest.mark.parametrize(
     ("path", "length", "is_read"),
