@@ -126,7 +126,10 @@ def test_reschedules_replicas_of_lost_node(lb: SwarmLoadBalancer) -> None:
         late = [failure for failure in load.failures if failure[0] > left + 5]
         assert late == [], "requests fail although the lost replicas have left the ring"
         print(json.dumps({"left": left - ended, "back": back - ended, "failed": len(load.failures)}))
-        eventually(lambda: lost not in engines.task_nodes(fleet).values(), "the lost node has no task")
+
+        # A temporary replacement has a service of its own. The original's is removed when its node is down.
+        eventually(lambda: len(engines.services(fleet)) == replicas, "each replica has one service")
+        assert lost not in engines.task_nodes(fleet).values()
         assert [replica["state"] for replica in lb.state().values()] == ["up"] * replicas
     finally:
         engines.run("boot", lost)
