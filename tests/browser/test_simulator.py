@@ -599,15 +599,20 @@ async def test_next_waits_for_the_first_scene(simulator):
 
 
 async def test_clock_shows_whole_steps(simulator):
-    await simulator.locator("[data-story=election]").click()
-    await expect_run_action(simulator, "pause")
-
-    texts = await simulator.evaluate("""async () => {
+    # The first scene is short, so the page itself must note each text.
+    texts = await simulator.locator("#time").evaluate_handle("""(clock) => {
       const texts = [];
-      while (texts.length < 20) texts.push(await new Promise(requestAnimationFrame) && time.textContent);
+      new MutationObserver(() => texts.push(clock.textContent)).observe(clock, { childList: true });
       return texts;
     }""")
-    assert all(re.fullmatch(r"step \d+", text) for text in texts)
+
+    await simulator.locator("[data-story=election]").click()
+    await expect(simulator.locator("#story-next")).to_be_enabled()
+    await expect_run_action(simulator, "resume")
+
+    shown = set(await texts.json_value())
+    assert len(shown) > 1
+    assert all(re.fullmatch(r"step \d+", text) for text in shown)
 
 
 async def test_types_keep_their_colors_between_the_raft_stories(simulator):
