@@ -88,8 +88,17 @@ def test_count_limits_the_sample(run_mutants):
     assert " of 3 mutants" in run_mutants("door.py", "--count", "3").stdout
 
 
-@pytest.mark.parametrize("arguments", [["window.py"], ["door.py", "--processes", "0"]])
+@pytest.mark.parametrize("arguments", [["window.py"], ["door.py", "--processes", "0"], ["conftest.py"]])
 def test_refuses_bad_arguments(run_mutants, arguments):
     result = run_mutants(*arguments)
 
     assert (result.returncode, result.stdout) == (2, "")
+
+
+def test_refuses_to_run_without_tests(run_mutants, tmp_path):
+    (tmp_path / "test_door.py").write_text("")
+
+    result = run_mutants("door.py")
+
+    assert result.returncode == 2
+    assert "No quick test was found." in result.stdout

@@ -76,6 +76,9 @@ def main() -> int:
     switch.install()
 
     total = len(switch.mutants)
+    if total == 0:
+        parser.error("These places have no condition to disable. Name Python files that have an `if`.")
+
     count = arguments.count or (total if arguments.places else _SAMPLE_SIZE)
     numbers = sorted(random.Random(arguments.seed).sample(range(total), min(count, total)))
 

@@ -37,6 +37,8 @@ class MutationPlugin:
     def pytest_runtestloop(self, session: pytest.Session) -> bool:
         if session.testsfailed:
             pytest.exit("Some tests cannot be collected. Run them with pytest to see why.")
+        if not session.items:
+            pytest.exit("No quick test was found. Give --tests files or folders of the main tier.")
 
         self._items = {item.nodeid: item for item in session.items}
         self._record_tests()
