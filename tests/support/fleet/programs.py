@@ -26,7 +26,7 @@ from loadbalancer.fleet.model.instance import Instance, InstanceInspector, Lines
 from loadbalancer.fleet.rules.exit_reasons import describe_exit, describe_kill
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.container_templates import image_id
-from tests.support.fleet.fakes import FakeBackend, FakeEventRecorder, advance_time, now, run
+from tests.support.fleet.fakes import FakeBackend, FakeEventRecorder, advance_time, now, scenario
 
 REFUSED = make_refused_miss("192.0.2.1", 80)
 NO_ROUTE = HeartbeatMiss(Reason("no route", ReasonCode.HEALTH_CHECK_REFUSED), refused=True, unreachable=True)
@@ -208,13 +208,13 @@ def list_reasons(events: FakeEventRecorder, event: str) -> list[Reason]:
     return [Reason.from_source(reason or "") for name, _, reason in events.lines if name == event]
 
 
-def in_virtual_time(body: Callable[..., Any]) -> Callable[..., None]:
-    """Like `scenario`, for a test that has parameters or fixtures. It fails if a traceback is logged."""
+def strict_scenario(body: Callable[..., Any]) -> Callable[..., None]:
+    """Run a `scenario`, and fail it if a traceback is logged."""
 
     @wraps(body)
     def test(**parameters: Any) -> None:
         with capture_logs() as logs:
-            run(body(**parameters))
+            scenario(body)(**parameters)
         assert not [record for record in logs if "exc_info" in record]
 
     return test

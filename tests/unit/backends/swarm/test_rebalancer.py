@@ -17,6 +17,7 @@ from loadbalancer.backends.swarm.service_spec import SwarmService
 from loadbalancer.backends.swarm.volume_records import VolumeRecord
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
+from tests.support.fleet.fakes import run
 from tests.support.swarm.nodes import make_node
 
 
@@ -125,11 +126,6 @@ class Swarm:
         task.cancel()
 
 
-def run_in_virtual_time(coroutine):
-    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
-        runner.run(coroutine)
-
-
 @pytest.mark.parametrize(
     ("places", "options", "moved", "warnings"),
     [
@@ -149,7 +145,7 @@ def test_data_stays_and_workers_are_not_spread(places, options, moved, warnings)
             assert [warning.remedy for warning in rebalancer.list_warnings()] == ["add a volume"] * warnings
             assert swarm.checks <= 8
 
-    run_in_virtual_time(main())
+    run(main())
 
 
 @pytest.mark.parametrize("labeled", ["", "a"])
@@ -162,7 +158,7 @@ def test_replica_moves_once_its_data_is_disposable(labeled):
             assert swarm.moved == (["S1", "S2"] if labeled else ["S1"])
             assert not rebalancer.list_warnings()
 
-    run_in_virtual_time(main())
+    run(main())
 
 
 def test_warning_ends_with_the_drain_label():
@@ -174,7 +170,7 @@ def test_warning_ends_with_the_drain_label():
             await asyncio.sleep(2)
             assert not rebalancer.list_warnings()
 
-    run_in_virtual_time(main())
+    run(main())
 
 
 @pytest.mark.parametrize("was_readable", [True, False])
@@ -188,4 +184,4 @@ def test_failed_check_permits_a_move_only_if_no_data_was_found_before(was_readab
             await asyncio.sleep(100)
             assert bool(swarm.moved) is not was_readable
 
-    run_in_virtual_time(main())
+    run(main())
