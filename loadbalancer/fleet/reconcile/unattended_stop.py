@@ -75,10 +75,13 @@ def describe_kill(restart: UnattendedRestart) -> Reason | None:
         return None
 
     since = "its stop signal"
+    advice = "set stop-timeout above its longest job"
     if restart.cut_short.done() and restart.killed_after < restart.stop_timeout:
         since = f"{restart.cut_short.result()} had cut its wait short"
+    else:
+        advice = f"make it exit on its stop signal, or {advice}"
+
     summary = f"it was still running {restart.killed_after:g} s after {since}, so its work may be lost"
-    advice = "make it exit on its stop signal, or set stop-timeout above its longest job"
     return Reason(summary, ReasonCode.MAX_MEMORY_RESTART).advise(advice)
 
 

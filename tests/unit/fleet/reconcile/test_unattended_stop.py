@@ -93,7 +93,9 @@ async def test_worker_may_finish_its_job_until_an_operation_cannot_wait(
         await advance_time(40)
 
     assert program.removed_at - program.signaled_at == pytest.approx(ended_at, abs=0.02)
-    assert [kill_reason in reason for reason in list_reasons(events, "killed")] == [True] * bool(kill_reason)
+    reasons = list_reasons(events, "killed")
+    assert [kill_reason in reason for reason in reasons] == [True] * bool(kill_reason)
+    assert any("make it exit" in reason for reason in reasons) == (ended_at == 30)
     assert count_records(logs, LogCode.MEMORY_RESTART_CUT_SHORT) == is_cut_logged
     await service.close()
 
