@@ -39,7 +39,7 @@ def find_worker_limits(desired: DesiredFleet, old: ServiceSpec, new: ServiceSpec
     return {name: count for name, count in after.items() if count < before.get(name, 0)}
 
 
-def spare_running_workers(limits: Mapping[str, int], replica_set: ReplicaSet) -> dict[str, int]:
+def raise_to_running_workers(limits: Mapping[str, int], replica_set: ReplicaSet) -> dict[str, int]:
     """Return the limits raised to the number of workers that run, so that none is stopped or added."""
     running = Counter(
         worker.identity.process

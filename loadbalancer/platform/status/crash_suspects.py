@@ -97,7 +97,7 @@ class CrashSuspects:
         logs = Command("logs", service=self._fleet.name)
         return Remedies(
             Remedy("a popular or slow page may only have been in flight by chance; to check, run", logs),
-            "until it is fixed, the option `private` can block a path and all below it, but takes no *",
+            "until it is fixed, the option `private` can block a literal path and all below it",
         )
 
 
