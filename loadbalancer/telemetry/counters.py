@@ -25,6 +25,11 @@ CONNECTION_KINDS = ("http1", "http2", "http3", "tunnel", "replica")
 count client connections.
 """
 
+HELD_IN_BURST = "burst"
+"""The key in `Counters.open_connections` for the connections whose first request the `BurstQueue` holds. They
+also count as `http1`, so `lb_connections` omits this key.
+"""
+
 RETRY_REASONS = ("refused", "closed", "left", "stale", "declined", "skew", "status", "hedge")
 """The reasons for retrying a request (see `proxy.dispatch.dispatcher`)."""
 
@@ -179,7 +184,7 @@ class Counters(ByteCounters):
         self.rejections: Counter[str] = Counter()
         """The number of rejected requests, by the name of the middleware that rejected them."""
 
-        self.open_connections = dict.fromkeys(CONNECTION_KINDS, 0)
+        self.open_connections = dict.fromkeys((*CONNECTION_KINDS, HELD_IN_BURST), 0)
         """The number of open connections of each kind. A `Counter` is five times slower to update."""
 
         self.recent_failures: deque[FailedRequest] = deque(maxlen=MAX_RECENT_REQUESTS)
@@ -245,7 +250,7 @@ class Counters(ByteCounters):
         result to the control plane.
         """
         opened = {
-            kind: self.open_connections[kind] - self._reported_connections[kind] for kind in CONNECTION_KINDS
+            kind: self.open_connections[kind] - count for kind, count in self._reported_connections.items()
         }
         lag = self._lags[MAIN_PROCESS]
         delta = CounterDelta(

@@ -1,5 +1,5 @@
-"""Finds the target of a connection's first request, so that admission control can recognize admin requests.
-No I/O.
+"""Finds the target and the host of a connection's first request, so that admission control and the burst
+queue can tell whom it is for. No I/O.
 
 Nothing is validated here, because the HTTP protocol later parses the same bytes in full.
 """
@@ -7,6 +7,7 @@ Nothing is validated here, because the HTTP protocol later parses the same bytes
 from hpack import Decoder, HPACKError
 
 from loadbalancer.proxy.http2.frames import FRAME_HEADER, PADDED, PREFACE, PRIORITY_FLAG, FrameType
+from loadbalancer.proxy.message.raw_head import compile_header_pattern
 
 MAX_SNIFF_BYTES = 4096
 """How many bytes at the start of a connection are searched for the request target."""
@@ -20,6 +21,12 @@ def sniff_target(data: bytes) -> bytes | None:
     prefix = data[:MAX_SNIFF_BYTES]
     target = _sniff_http2(prefix) if PREFACE.startswith(prefix[: len(PREFACE)]) else _sniff_http1(prefix)
     return b"" if target is None and len(prefix) == MAX_SNIFF_BYTES else target
+
+
+def sniff_host(data: bytes) -> bytes:
+    """Return the `Host` of an HTTP/1.1 request, or b"" if the first `MAX_SNIFF_BYTES` bytes contain none."""
+    match = compile_header_pattern(b"host").search(data, 0, MAX_SNIFF_BYTES)
+    return b"" if match is None else match[1]
 
 
 def _sniff_http1(data: bytes) -> bytes | None:

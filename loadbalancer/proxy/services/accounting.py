@@ -33,10 +33,10 @@ class RequestAccounting:
         """Count a request that was rejected with `status` during parsing."""
         self.metrics.record_request("", status, 0.0)
 
-    def start_request(self) -> RequestStats:
-        """Count a new request as in flight. `finish_request` must follow."""
+    def start_request(self, held_seconds: float = 0.0) -> RequestStats:
+        """Count a request that was read `held_seconds` ago as in flight. `finish_request` must follow."""
         self.requests.in_flight += 1
-        return RequestStats(self.clock())
+        return RequestStats(self.clock() - held_seconds)
 
     def end_in_flight(self, stats: RequestStats) -> None:
         """Stop counting a request as in flight. The autoscaler reads that gauge, so a download that needs no

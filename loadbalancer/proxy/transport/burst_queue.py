@@ -10,11 +10,22 @@ from typing import Final
 
 from loadbalancer.proxy.transport.acceptor import MAX_ACCEPTS_PER_ITERATION
 from loadbalancer.proxy.transport.batching import BatchReceiver, IoBatch
+from loadbalancer.telemetry.counters import HELD_IN_BURST, Counters
+from loadbalancer.util.clock_and_random import precise_time
 
 BURST_REQUESTS: Final = MAX_ACCEPTS_PER_ITERATION
 """More first requests than these in one iteration are a burst. The acceptor alone never causes one."""
 
 MIN_STARTS_PER_ITERATION: Final = 32
+
+
+class _HeldPacket:
+    __slots__ = ("counters", "data", "read_at")
+
+    def __init__(self, data: bytes, counters: Counters) -> None:
+        self.data = data
+        self.counters = counters
+        self.read_at: float = precise_time()
 
 
 class BurstQueue:
@@ -26,12 +37,14 @@ class BurstQueue:
     def __init__(self, batch: IoBatch) -> None:
         self._batch = batch
         self._poller = batch.poller
-        self._packets: OrderedDict[BatchReceiver, bytes] = OrderedDict()
+        self._packets: OrderedDict[BatchReceiver, _HeldPacket] = OrderedDict()
         self._is_scheduled = False
         self._arrivals = 0
         """The number of first requests in this iteration."""
         self._earlier_events = 0
         """The poller's `total_events` before this iteration."""
+        self.held_seconds = 0.0
+        """How long the packet that is being processed was held, or 0 if it does not come from this queue."""
 
     def count_arrival(self) -> bool:
         """Count the first request of a connection, and return whether it is part of a burst."""
@@ -44,21 +57,30 @@ class BurstQueue:
         self._arrivals += 1
         return self._arrivals > BURST_REQUESTS or bool(self._packets)
 
-    def hold(self, receiver: BatchReceiver, data: bytes) -> None:
-        """Queue a packet for which `count_arrival` has returned True."""
-        self._packets[receiver] = data
+    def hold(self, receiver: BatchReceiver, data: bytes, counters: Counters) -> None:
+        """Queue a packet for which `count_arrival` has returned True, and count it for its service."""
+        self._packets[receiver] = _HeldPacket(data, counters)
+        counters.open_connections[HELD_IN_BURST] += 1
 
     def release(self, receiver: BatchReceiver) -> bool:
         """Process a connection's packet ahead of its turn, and return whether it had one."""
         if not self._is_scheduled or receiver not in self._packets:
             return False
 
-        self._batch.receive(receiver, self._packets.pop(receiver), False)
+        packet = self._take(receiver)
+        self.held_seconds = precise_time() - packet.read_at
+        self._batch.receive(receiver, packet.data, False)
+        self.held_seconds = 0.0
         return True
 
     def discard(self, receiver: BatchReceiver) -> None:
-        if self._is_scheduled:
-            self._packets.pop(receiver, None)
+        if self._is_scheduled and receiver in self._packets:
+            self._take(receiver)
+
+    def _take(self, receiver: BatchReceiver) -> _HeldPacket:
+        packet = self._packets.pop(receiver)
+        packet.counters.open_connections[HELD_IN_BURST] -= 1
+        return packet
 
     def _schedule(self, earlier_events: int) -> None:
         self._is_scheduled = True

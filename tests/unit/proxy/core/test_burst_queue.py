@@ -2,9 +2,15 @@
 
 import asyncio
 
+import pytest
+
+from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
+from loadbalancer.proxy.transport import burst_queue
 from loadbalancer.proxy.transport.burst_queue import BURST_REQUESTS, MIN_STARTS_PER_ITERATION
+from loadbalancer.telemetry.counters import HELD_IN_BURST, Counters
 from tests.support.fleet.fakes import scenario
 from tests.support.proxy.rig import proxy_rig
+from tests.support.proxy.services import LOCKED, make_service
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 
@@ -19,6 +25,10 @@ def send_together(proxy, count):
     for client in clients:
         client.send(REQUEST)
     return clients
+
+
+def count_held(service):
+    return service.accounting.metrics.counters.open_connections[HELD_IN_BURST]
 
 
 def disconnect(clients):
@@ -61,14 +71,72 @@ async def test_waiting_request_precedes_the_next_event_of_its_connection():
     async with proxy_rig() as proxy:
         clients = send_together(proxy, BURST_REQUESTS + 5)
         pipelining, half_closed, drained, timed_out, gone = clients[-5:]
+        assert count_held(proxy.service) == 5
 
         pipelining.send(REQUEST)
         half_closed.send_eof()
         drained.protocol.drain()
         timed_out.protocol.handle_timeout()
         gone.disconnect()
+        assert count_held(proxy.service) == 0
         assert proxy.in_flight == BURST_REQUESTS + 4
 
         await proxy.settle()
         assert proxy.in_flight == BURST_REQUESTS + 4
         disconnect(clients)
+
+
+@scenario
+async def test_duration_includes_the_wait_only_of_a_held_request(monkeypatch):
+    now = 100.0
+    monkeypatch.setattr(burst_queue, "precise_time", lambda: now)
+
+    async with proxy_rig() as proxy:
+        proxy.service.accounting.clock = lambda: now
+        clients = send_together(proxy, BURST_REQUESTS + 3)
+        disconnect(clients[:-3])
+
+        now += 2
+        await proxy.settle()
+        disconnect([*clients[-3:], *send_together(proxy, 1)])
+
+        totals = proxy.service.accounting.metrics.get_totals().values()
+        assert sum(each.seconds for each in totals) == 3 * 2
+
+
+@scenario
+async def test_proxy_process_reports_held_requests():
+    async with proxy_rig() as proxy:
+        clients = send_together(proxy, BURST_REQUESTS + 3)
+
+        control_plane = Counters()
+        control_plane.add_delta(proxy.server.counters.take_delta())
+
+        assert control_plane.open_connections[HELD_IN_BURST] == 3
+        assert proxy.service.accounting.metrics.waiting == 0
+        disconnect(clients)
+
+
+@pytest.mark.parametrize(
+    ("packet", "is_for_shop"),
+    [
+        (b"GET /shop/cart HTTP/1.1\r\nhost: Shop.test:80\r\n\r\n", True),
+        (b"GET /other HTTP/1.1\r\nHost: shop.test\r\n\r\n", False),
+        (b"GET /shop HTTP/1.1\r\n", False),
+        (b"GET /shop/\xff%\0/../.. HTTP/1.1\r\nHost: shop.test", False),
+        (b"GET ?\xff HTTP/1.1\r\nHost: shop.test", False),
+        (b"\xff\nHost: [\xff", False),
+    ],
+)
+@scenario
+async def test_held_request_counts_for_its_own_service(packet, is_for_shop):
+    async with proxy_rig() as proxy:
+        shop = make_service("shop", **LOCKED)
+        proxy.server.route_table = RouteTable([(ServiceRoute(host="shop.test", path="/shop"), shop)])
+        clients = send_together(proxy, BURST_REQUESTS + 1)
+
+        client = proxy.connect_client()
+        client.send(packet)
+
+        assert count_held(shop) == is_for_shop
+        disconnect([client, *clients])
