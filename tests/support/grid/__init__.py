@@ -6,7 +6,7 @@ those is the cell's *reference*, and stands for a proxy that an expert has tuned
 
 The modules, in reading order:
 
-- `cells`: the four lists, and a seeded sample of their combinations.
+- `cells`: the five lists, and a seeded sample of their combinations.
 - `visitors`: sends the traffic of a cell, and counts the lost requests.
 - `replicas`: the model of a replica, with its capacity and its faults.
 - `product`: the load balancer under test, with the changes of its fleet and the checks of its promises.

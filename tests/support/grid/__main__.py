@@ -19,7 +19,7 @@ from loadbalancer.routing.policy_file import PolicyFile
 from loadbalancer.routing.policy_table import POLICIES
 from loadbalancer.routing.routing_file import RoutingFileError
 from tests.support.grid import blameless
-from tests.support.grid.cells import FAULTS, FLEETS, KEYS, TRAFFIC, sample_cells
+from tests.support.grid.cells import FAULTS, FILES, FLEETS, KEYS, TRAFFIC, sample_cells
 from tests.support.grid.measurement import measure
 from tests.support.grid.product import TUNABLE_OPTIONS
 
@@ -60,7 +60,7 @@ def read_output_path(text):
 
 
 def parse_arguments():
-    values = list(dict.fromkeys([*TRAFFIC, *KEYS, *FAULTS, *FLEETS, *blameless.VALUES]))
+    values = list(dict.fromkeys([*TRAFFIC, *KEYS, *FAULTS, *FLEETS, *FILES, *blameless.VALUES]))
     parser = argparse.ArgumentParser(prog="make grid ARGS=", description=__doc__)
     parser.add_argument("--seed", type=int, nargs="+", default=[1], help="several seeds are pooled")
     parser.add_argument(

@@ -11,14 +11,21 @@ from collections import Counter
 from dataclasses import astuple, dataclass
 
 from tests.support.fleet.fakes import advance_time, now
-from tests.support.grid.cells import Cell
+from tests.support.grid.cells import FILES, Cell
 from tests.support.grid.measurement import MARGIN, run_product
 from tests.support.grid.replicas import count_slots
 from tests.support.grid.visitors import FAULT_AT, Request, Visitors
 
-TRAFFIC = ["pages", "tokens-post"]
+TRAFFIC = ["pages", "images", "tokens-post"]
 KEYS = ["none", "users", "sticky"]
-FAULT_SECONDS = {"outage-2s": 2, "outage-15s": 15, "crawler": 2, "broken-widget": 20, "shed-burst": 3}
+FAULT_SECONDS = {
+    "outage-2s": 2,
+    "outage-15s": 15,
+    "crawler": 2,
+    "broken-widget": 20,
+    "hanging-page": 30,
+    "shed-burst": 3,
+}
 
 FLEETS = ["three", "primary+backup", "three+backup"]
 """The backup of three primaries is too small for all their traffic."""
@@ -31,7 +38,7 @@ VALUES = [*TRAFFIC, *KEYS, *FAULT_SECONDS, *FLEETS, *PROFILES]
 RECOVERY_SECONDS = 5
 """A request is *late* if it is sent at least this long after the end of the fault."""
 
-CRAWLER_RATE, WIDGET_RATE, BURST_FACTOR = 25, 2, 5
+CRAWLER_RATE, WIDGET_RATE, HANGING_PAGE_RATE, BURST_FACTOR = 25, 2, 2, 5
 
 
 def make_settings(cell, profile):
@@ -45,8 +52,9 @@ def make_settings(cell, profile):
 
 def sample_cells(seed, count, only=()):
     """Return up to `count` pairs of a cell and a profile that have all the values in `only`."""
-    rows = itertools.product(TRAFFIC, KEYS, FAULT_SECONDS, FLEETS, PROFILES)
+    rows = itertools.product(TRAFFIC, KEYS, FAULT_SECONDS, FLEETS, FILES, PROFILES)
     pairs = [(Cell(*row[:-1]), row[-1]) for row in rows if set(only) <= set(row)]
+    pairs = [(cell, profile) for cell, profile in pairs if cell.is_meaningful]
     return random.Random(seed).sample(pairs, min(count, len(pairs)))
 
 
@@ -89,7 +97,7 @@ class BlamelessMeasurement:
 
 
 class BlamelessVisitors(Visitors):
-    """The requests of the crawler, the widget and the burst are the fault, so they do not count."""
+    """The requests of the crawlers, the widget and the burst are the fault, so they do not count."""
 
     def __init__(self, *arguments):
         super().__init__(*arguments)
@@ -117,6 +125,8 @@ class BlamelessVisitors(Visitors):
         match self._cell.fault:
             case "crawler":
                 await send(CRAWLER_RATE, lambda stranger: Request("GET", "/broken", user=stranger))
+            case "hanging-page":
+                await send(HANGING_PAGE_RATE, lambda stranger: Request("GET", "/hanging", user=stranger))
             case "broken-widget":
                 user = self._users[1]
                 await send(

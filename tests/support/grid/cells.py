@@ -14,13 +14,19 @@ OPEN_PATHS = {
 }
 """The requests that stay open beside the pages, and cost their replica nothing."""
 
-TRAFFIC = ["pages", *OPEN_PATHS, "tokens-post", "tokens-get", "tokens-grpc", "tokens+quick"]
+TRAFFIC = ["pages", *OPEN_PATHS, "images", "tokens-post", "tokens-get", "tokens-grpc", "tokens+quick"]
+
+FILES = ["no-files", "files"]
+"""Whether a client fetches four static files after each page, as a browser does."""
+
 KEYS = ["none", "some-ids", "unique-ids", "users", "hot-key", "sticky"]
 
 HARMLESS_FAULTS = ["healthy", "broken-page", "rate-limited-client"]
 """With these, every replica can serve every request that counts."""
 
-FAULTS = [*HARMLESS_FAULTS, "blip", "one-500", "one-500-but-static", "one-stuck", "two-500", "two-stuck"]
+ERROR_FAULTS = ["blip", "one-500", "one-500-but-static", "two-500"]
+STUCK_FAULTS = ["one-stuck", "one-stuck-but-static", "two-stuck"]
+FAULTS = [*HARMLESS_FAULTS, *ERROR_FAULTS, *STUCK_FAULTS, "blocking-request"]
 FLEETS = ["three", "three+add", "three+changes", "primary+backup", "two+backup"]
 
 
@@ -29,9 +35,19 @@ class Cell(NamedTuple):
     keys: str
     fault: str
     fleet: str
+    files: str = "no-files"
 
     def __str__(self):
         return " ".join(self)
+
+    def make_rng(self, purpose, seed, *details):
+        """Return random numbers that do not depend on `files`, so that both variants get the same pages."""
+        parts = purpose, seed, self.traffic, self.keys, self.fault, self.fleet, *details
+        return random.Random(" ".join(map(str, parts)))
+
+    @property
+    def has_pages(self):
+        return self.traffic.startswith("pages")
 
     @property
     def has_tokens(self):
@@ -55,16 +71,21 @@ class Cell(NamedTuple):
         if self.sick_replicas == self.replicas:
             return False
 
+        if not self.has_pages and (self.files == "files" or self.fault == "one-stuck-but-static"):
+            return False
+        if self.traffic == "images" and self.fault == "one-500-but-static":
+            return False
+
         # A change would replace the sick replica, and a kill rightly ends its streams.
         if self.fleet == "three+changes":
             return self.fault in HARMLESS_FAULTS and not self.has_tokens
 
         # A sticky client waits a minute for a stuck replica on purpose, because its session may be there.
-        return not (self.keys == "sticky" and self.fault.endswith("stuck"))
+        return not (self.keys == "sticky" and self.fault in STUCK_FAULTS)
 
 
 def sample_cells(seed, count, only=()):
     """Return up to `count` cells that have all the values in `only`."""
-    cells = itertools.starmap(Cell, itertools.product(TRAFFIC, KEYS, FAULTS, FLEETS))
+    cells = itertools.starmap(Cell, itertools.product(TRAFFIC, KEYS, FAULTS, FLEETS, FILES))
     cells = [cell for cell in cells if cell.is_meaningful and set(only) <= set(cell)]
     return random.Random(seed).sample(cells, min(count, len(cells)))

@@ -1,9 +1,9 @@
 """Draws in which kinds of cells the load balancer is ahead of its reference, and in which it is behind."""
 
 from analysis import plots
-from tests.support.grid.cells import FAULTS, FLEETS, KEYS, TRAFFIC
+from tests.support.grid.cells import FAULTS, FILES, FLEETS, KEYS, TRAFFIC
 
-PANELS = {"Traffic": TRAFFIC, "Fault": FAULTS, "Keys": KEYS, "Fleet": FLEETS}
+PANELS = {"Traffic": TRAFFIC, "Fault": FAULTS, "Keys": KEYS, "Fleet and static files": [*FLEETS, *FILES]}
 COLORS = {"behind": "#f0a070", "level": "#e4e4e4", "ahead": "#80b8e0"}
 
 

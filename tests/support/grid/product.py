@@ -1,7 +1,6 @@
 """The load balancer under test: the real proxy and fleet, in virtual time."""
 
 import math
-import random
 import re
 from collections import defaultdict
 from contextlib import asynccontextmanager
@@ -15,7 +14,7 @@ from loadbalancer.routing.policies import MIN_CLIENT_KEY_BOUND
 from tests.support.fleet.fakes import FakeBackend, advance_time, now
 from tests.support.fleet.site import running_site
 from tests.support.grid.cells import HARMLESS_FAULTS
-from tests.support.grid.replicas import RECOGNITION_SECONDS
+from tests.support.grid.replicas import RECOGNITION_SECONDS, ModelReplica, call_later, count_slots
 from tests.support.grid.visitors import Call, Request
 from tests.support.grid.wires import GrpcConnection, Http1Reply
 
@@ -30,7 +29,8 @@ class Product:
         self.violations = []
         self.serving_replicas = set()
         self._cell, self._site, self._backend, self._replicas = cell, site, backend, replicas
-        self._rng = random.Random(f"product {seed} {cell}")
+        self._rng = cell.make_rng("product", seed)
+        self._models = {}
         self._wires = defaultdict(set)
         self._grpc_connections = {}
         self._pages_began_at = math.inf
@@ -51,7 +51,21 @@ class Product:
 
     def _handle(self, upstream, target, reply):
         path, _, seconds = target.decode().partition("?")
-        self._replicas[upstream.number].handle(path, float(seconds), reply)
+        self._get_model(upstream).handle(path, float(seconds), reply)
+
+        # A blocked event loop responds to no heartbeat either.
+        if path == "/blocking":
+            engine = self._backend.engine
+            container = engine.find_by_port(upstream.port)
+            engine.hung.add(container.id)
+            call_later(float(seconds), engine.hung.discard, container.id)
+
+    def _get_model(self, upstream):
+        """Return the model of an instance. A temporary replacement has an event loop of its own."""
+        if upstream not in self._models:
+            model = self._replicas[upstream.number]
+            self._models[upstream] = ModelReplica(count_slots(self._cell)) if model.is_blocked else model
+        return self._models[upstream]
 
     # The side of the clients
 

@@ -12,6 +12,11 @@ TOKEN_INTERVAL_SECONDS, TICK_INTERVAL_SECONDS = 0.5, 2
 RECOGNITION_SECONDS = 8
 """How long a new open request may pass for load."""
 
+FILE_PATHS = ["/site.css", "/app.js", "/logo.png", "/font.woff2"]
+
+STATIC_PATHS = {"/static", *FILE_PATHS}
+"""These need no slot and no database. A load balancer cannot tell the first from a page."""
+
 ERRORS = {"/broken": 500, "/limited": 429}
 OPEN_RESPONSES = {"/socket": "upgrade", "/ticker": "events", "/subscribe": "events", "/download": "download"}
 
@@ -28,6 +33,12 @@ class ModelReplica:
         self._slots = self._free_slots = slots
         self._queue = deque()
         self._load_ends = []
+        self._postponed = None
+        """The calls that wait while a request blocks the event loop."""
+
+    @property
+    def is_blocked(self):
+        return self._postponed is not None
 
     def count_possible_load(self):
         """Return how many requests a load balancer may fairly take for load."""
@@ -35,12 +46,37 @@ class ModelReplica:
         return self._slots - self._free_slots + len(self._queue) + len(self._load_ends)
 
     def handle(self, path, seconds, reply):
+        self._call(self._route, path, seconds, reply)
+
+    def _call(self, function, *arguments):
+        if self.is_blocked:
+            self._postponed.append((function, *arguments))
+        else:
+            function(*arguments)
+
+    def _call_later(self, seconds, function, *arguments):
+        call_later(seconds, self._call, function, *arguments)
+
+    def _block(self, seconds, reply):
+        self._postponed = [(reply.respond, 200)]
+        call_later(seconds, self._unblock)
+
+    def _unblock(self):
+        calls, self._postponed = self._postponed, None
+        for call in calls:
+            self._call(*call)
+
+    def _route(self, path, seconds, reply):
         if status := self._take_error(path):
             self._respond_after(QUICK_SECONDS, reply, status)
         elif self.fault == "stuck":
             pass
-        elif path == "/static":
+        elif path in STATIC_PATHS:
             self._respond_after(QUICK_SECONDS, reply, 200)
+        elif self.fault == "stuck-but-static" or path == "/hanging":
+            pass
+        elif path == "/blocking":
+            self._block(seconds, reply)
         elif path == "/slow":
             self._respond_after(seconds, reply, 200)
         elif path == "/poll" or path in OPEN_RESPONSES:
@@ -49,10 +85,10 @@ class ModelReplica:
             self._enqueue(path, seconds, reply)
 
     def _take_error(self, path):
-        if self.fault == "blip" and path != "/static":
+        if self.fault == "blip" and path not in STATIC_PATHS:
             self.fault = None
             return 500
-        if self.fault == "500" or (self.fault == "500-but-static" and path != "/static"):
+        if self.fault == "500" or (self.fault == "500-but-static" and path not in STATIC_PATHS):
             return 500
         if self.fault == "shedding" and not self._free_slots:
             return 503
@@ -60,22 +96,22 @@ class ModelReplica:
 
     def _respond_after(self, seconds, reply, status):
         self._load_ends.append(now() + seconds)
-        call_later(seconds, reply.respond, status)
+        self._call_later(seconds, reply.respond, status)
 
     def _hold_open(self, path, seconds, reply):
         self._load_ends.append(now() + RECOGNITION_SECONDS)
         if path == "/poll":
-            call_later(seconds, reply.respond, 200)
+            self._call_later(seconds, reply.respond, 200)
             return
 
-        call_later(QUICK_SECONDS, reply.begin, OPEN_RESPONSES[path])
+        self._call_later(QUICK_SECONDS, reply.begin, OPEN_RESPONSES[path])
         if path == "/ticker":
-            call_later(TICK_INTERVAL_SECONDS, self._send_data, reply, TICK_INTERVAL_SECONDS, math.inf)
+            self._call_later(TICK_INTERVAL_SECONDS, self._send_data, reply, TICK_INTERVAL_SECONDS, math.inf)
 
     def _enqueue(self, path, seconds, reply):
         # A model server sends the head of its response at once, even if the request has to wait.
         if path == "/tokens":
-            call_later(QUICK_SECONDS, reply.begin, "events")
+            self._call_later(QUICK_SECONDS, reply.begin, "events")
 
         self._queue.append((path, seconds, reply))
         self._start_next()
@@ -87,14 +123,14 @@ class ModelReplica:
                 continue
 
             self._free_slots -= 1
-            call_later(seconds, self._finish, path, reply)
+            self._call_later(seconds, self._finish, path, reply)
             if path == "/tokens":
-                call_later(0.02, self._send_data, reply, TOKEN_INTERVAL_SECONDS, now() + seconds)
+                self._call_later(0.02, self._send_data, reply, TOKEN_INTERVAL_SECONDS, now() + seconds)
 
     def _send_data(self, reply, interval, until):
         if reply.is_open and now() < until:
             reply.send_data()
-            call_later(interval, self._send_data, reply, interval, until)
+            self._call_later(interval, self._send_data, reply, interval, until)
 
     def _finish(self, path, reply):
         if path == "/tokens":

@@ -1,15 +1,16 @@
 """The clients of one cell. A *balancer* is a `product.Product` or a `textbook.Textbook`."""
 
 import asyncio
-import random
 from contextlib import suppress
 from dataclasses import dataclass
 
 from tests.support.fleet.fakes import advance_time
 from tests.support.grid.cells import OPEN_PATHS
+from tests.support.grid.replicas import FILE_PATHS
 
 TRAFFIC_SECONDS, CHANGE_AT, FAULT_AT = 70, 12, 20
 OPEN_REQUESTS = 150
+BLOCKING_SECONDS = 30
 
 PAGE_RATE, TOKEN_RATE = 5.5, 1.6
 """The requests per second for each healthy replica, which use 55 % and 65 % of its capacity."""
@@ -58,7 +59,7 @@ class Visitors:
     def __init__(self, cell, seed, balancer, replicas):
         self.sent = self.lost = 0
         self._cell, self._seed, self._balancer, self._replicas = cell, seed, balancer, replicas
-        self._rng = random.Random(f"visitors {seed} {cell}")
+        self._rng = cell.make_rng("visitors", seed)
         self._users = [f"user{self._rng.getrandbits(30)}" for _ in range(10)]
         self._cookies = {}
 
@@ -92,7 +93,8 @@ class Visitors:
         """Return a rate that fits the replicas that serve after the fault."""
         cell = self._cell
         primaries = cell.replicas - bool(cell.backup)
-        return max(1, primaries - cell.sick_replicas) * (TOKEN_RATE if cell.has_tokens else PAGE_RATE)
+        absent = cell.sick_replicas + (cell.fault == "blocking-request")
+        return max(1, primaries - absent) * (TOKEN_RATE if cell.has_tokens else PAGE_RATE)
 
     # Events
 
@@ -101,7 +103,7 @@ class Visitors:
         if self._cell.fleet == "three+add":
             changes = ["add"]
         elif self._cell.fleet == "three+changes":
-            rng = random.Random(f"changes {self._seed} {self._cell}")
+            rng = self._cell.make_rng("changes", self._seed)
             changes = rng.sample(["add", "kill", "deploy", "add-and-remove", "stall"], 3)
 
         for change in changes:
@@ -114,13 +116,18 @@ class Visitors:
             self._replicas[1].fault = "blip"
         for number in range(1, self._cell.sick_replicas + 1):
             self._replicas[number].fault = self._cell.fault.partition("-")[2]
+        if self._cell.fault == "blocking-request":
+            await self._send(Request("GET", "/blocking", BLOCKING_SECONDS, 2 * BLOCKING_SECONDS))
 
     # Requests
 
     def _make_request(self, user):
         rng, key = self._rng, self._make_key(user)
 
-        if not self._cell.has_tokens:
+        if self._cell.traffic == "images":
+            return Request("GET", "/thumbnail.jpg", rng.uniform(0.1, 0.3), 3, user, key)
+
+        if self._cell.has_pages:
             if rng.random() < 0.05:
                 return Request("GET", "/slow", 2, 4, user, key)
             return Request("GET", "/page", rng.uniform(0.1, 0.3), 3, user, key)
@@ -160,7 +167,16 @@ class Visitors:
         call = await self._send(request)
         self.sent += 1
         self.lost += not call.is_served
+
+        if call.is_served and self._cell.files == "files":
+            await asyncio.gather(*(self._fetch_file(path, request) for path in FILE_PATHS))
         return call
+
+    async def _fetch_file(self, path, page):
+        """Files do not count, so that the losses with and without them can be compared."""
+        has_own_id = page.key and self._cell.keys in ("some-ids", "unique-ids")
+        key = f"{page.key}{FILE_PATHS.index(path)}" if has_own_id else page.key
+        await self._send(Request("GET", path, user=page.user, key=key))
 
     async def _send(self, request):
         request.cookie = self._cookies.get(request.user)
@@ -177,7 +193,7 @@ class Visitors:
         return call
 
     async def _hold_open(self, number):
-        rng = random.Random(f"open {self._seed} {self._cell} {number}")
+        rng = self._cell.make_rng("open", self._seed, number)
         path = rng.choice(OPEN_PATHS[self._cell.traffic])
         await advance_time(rng.uniform(0, 2))
 
