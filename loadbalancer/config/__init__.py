@@ -18,5 +18,6 @@ The modules, in reading order:
 - `secret_paths`: finds the secret files that a configuration names.
 - `published_directories`: keeps `apply` from publishing a directory of the server by mistake.
 - `upstream_options`: the options of a service whose servers run elsewhere.
+- `sample_names`: the sample services, with their fleets and volumes.
 - `procfile`: parses a Procfile, and merges it into a `ServiceSpec`.
 """

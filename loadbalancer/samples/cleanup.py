@@ -34,12 +34,12 @@ from loadbalancer.backends.docker.network import inspect_own_container
 from loadbalancer.backends.docker.removal import find_docker_parts, make_container_part, make_engine_part
 from loadbalancer.backends.docker.state.store import LABEL_DOCUMENT, VolumeStorage
 from loadbalancer.backends.fleet_parts import FleetPart
+from loadbalancer.config.sample_names import SAMPLE_FLEETS, SAMPLE_SUFFIXES
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.storage import StateCorruptedError
 from loadbalancer.platform.plan.desired_state import STATE_SERVICE_NAME, DesiredServices
 from loadbalancer.platform.state.upgrade import SavedFleet
 from loadbalancer.samples.compose import VOLUME_ID_FILE, has_only_sample
-from loadbalancer.samples.names import SAMPLE_FLEETS, SAMPLE_SUFFIXES
 
 # A user may have added other services and volumes to the project.
 _SHARED_SERVICES = ("server", "load", "client", "postgresql")

@@ -9,10 +9,10 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 
+from loadbalancer.config.sample_names import SAMPLE_FLEETS
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.storage import StateStorage
 from loadbalancer.platform.plan.desired_state import DesiredServices, LoadedConfig
-from loadbalancer.samples.names import SAMPLE_FLEETS
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,8 +6,8 @@ import runpy
 import pytest
 
 from analysis.clients import CLIENTS
+from loadbalancer.config.sample_names import SAMPLE_SERVICES, SAMPLE_SUFFIXES
 from loadbalancer.samples.cleanup import _Project, _select_volumes, may_own_fleet
-from loadbalancer.samples.names import SAMPLE_SERVICES, SAMPLE_SUFFIXES
 from tests.support.readme import ROOT
 
 
