@@ -163,4 +163,6 @@ def _run_with_state(project: str, web: str, *arguments: str) -> None:
     mounts = [f"{connection.find_engine_socket()}:{connection.DEFAULT_ENGINE_SOCKET}"]
     mounts += [f"{volume}:{connection.STATE_DIRECTORY}" for volume in volumes[:1]]
     options = ("--rm", "--network=none", *(f"--volume={mount}" for mount in mounts))
-    run_docker("run", *options, *arguments)
+
+    # SELinux would deny access to the engine's socket.
+    run_docker("run", "--security-opt=label=disable", *options, *arguments)
