@@ -11,6 +11,9 @@ import unicodedata
 from pathlib import Path
 from typing import Any
 
+MAX_TEXT_BYTES = 64 * 1024 * 1024
+"""A larger file was named by mistake, and might not fit into memory."""
+
 MAX_TOML_DEPTH = 50
 """No key needs a fifth of this, and the code that checks a table is recursive."""
 
@@ -80,7 +83,7 @@ def _normalize_newlines(text: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def read_text(path: str | Path, *, is_python: bool = False, max_bytes: int | None = None) -> str:
+def read_text(path: str | Path, *, is_python: bool = False, max_bytes: int | None = MAX_TEXT_BYTES) -> str:
     """Read a file, and decode it with `decode_text`.
 
     Args:

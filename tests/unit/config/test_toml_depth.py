@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadbalancer.config.values.text_file import read_toml
+from loadbalancer.config.values.text_file import MAX_TEXT_BYTES, read_toml
 
 
 @pytest.mark.parametrize(
@@ -24,3 +24,11 @@ def test_deep_nesting_is_refused(tmp_path, text):
 def test_dots_in_values_and_comments_do_not_count(tmp_path):
     (tmp_path / "lb.toml").write_text(f'a = "{"." * 99}" # {"." * 99}\nb = {[0.5] * 99}')
     assert read_toml(tmp_path / "lb.toml") == {"a": "." * 99, "b": [0.5] * 99}
+
+
+def test_huge_file_is_refused(tmp_path):
+    with (tmp_path / "lb.toml").open("wb") as file:
+        file.truncate(MAX_TEXT_BYTES + 1)
+
+    with pytest.raises(ValueError, match=f"{MAX_TEXT_BYTES:,}"):
+        read_toml(tmp_path / "lb.toml")
