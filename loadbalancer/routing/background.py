@@ -2,7 +2,8 @@
 
 `proxy.core.stream_load` decides about WebSockets and streams. A long poll or a download cannot be told from a
 slow page, until its replica serves a request that was sent much later. A stuck or single-threaded replica
-never does that, so its requests keep counting as load.
+never does that, so its requests keep counting as load. Only a page can overtake a waiting page, because a
+replica whose pages hang may still serve static files.
 
 A replica that is full of long polls looks too loaded to get such a later request. It therefore gets a *trial*
 now and then: a request that shows whether it is free. Until that one arrives, it counts as lightly loaded.
@@ -30,14 +31,24 @@ def review_requests(upstream: Upstream, now: float) -> None:
     if not work.held:
         return
 
-    margin = max(OVERTAKE_SECONDS, OVERTAKE_FACTOR * work.served_latency)
+    overtaken_before = work.served_sent_at - _compute_margin(work.served_latency)
+    pages_overtaken_before = work.page_sent_at - _compute_margin(work.page_latency)
+
     for request, sent_at in work.held.items():
-        if sent_at >= work.served_sent_at - margin:
+        if sent_at >= overtaken_before:
             break
-        if request not in work.background and request not in work.active_streams:
+        if request in work.background or request in work.active_streams:
+            continue
+
+        # A program's own `Held` need not inherit the default of this property.
+        if sent_at < pages_overtaken_before or not getattr(request, "is_waiting_page", False):
             upstream.add_background(request, sent_at)
 
     quiet_seconds = now - next(reversed(work.held.values()))
     possible_polls = upstream.waiting - len(work.active_streams)
     if possible_polls > TRIAL_LOAD and quiet_seconds >= FIRST_TRIAL_SECONDS * 2**upstream.trials:
         upstream.offer_trial()
+
+
+def _compute_margin(latency: float) -> float:
+    return max(OVERTAKE_SECONDS, OVERTAKE_FACTOR * latency)

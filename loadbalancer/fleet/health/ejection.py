@@ -76,7 +76,7 @@ class Ejector:
 
     @property
     def _is_half_open(self) -> bool:
-        return self._state.is_half_open(self._upstream.successes)
+        return self._state.is_half_open(self._upstream.conclusive_successes)
 
     async def run_ejections(self) -> NoReturn:
         # A previous run of this task may have crashed and left the replica ejected.
@@ -93,7 +93,7 @@ class Ejector:
             # The next verdict needs new evidence, so that a replica that has recovered can show it.
             if verdict is not Keep.UNDECIDED:
                 self._state.record_verdict(
-                    verdict, evidence, self._upstream.successes, was_ejected=was_ejected
+                    verdict, evidence, self._upstream.conclusive_successes, was_ejected=was_ejected
                 )
                 self._upstream.consecutive_failures = self._streak_length = 0
                 self._probation.discard_evidence()
@@ -152,7 +152,7 @@ class Ejector:
             seems_stuck=self._probation.seems_stuck,
             has_backup=self._replica_set.has_working_backup(self._upstream),
             since_first_failure=self._replica_set.outliers.outcomes_since_first_failure(self._upstream),
-            judged_failures=self._state.count_judged_failures(self._upstream.successes),
+            judged_failures=self._state.count_judged_failures(self._upstream.conclusive_successes),
             is_half_open=self._is_half_open,
         )
 
@@ -178,7 +178,7 @@ class Ejector:
         plan = self._state.plan_ejection(
             self._timing,
             self._clock(),
-            self._upstream.successes,
+            self._upstream.conclusive_successes,
             has_backup=any(backup.is_in_rotation for backup in self._replica_set.list_zero_weight()),
             seems_stuck=self._probation.seems_stuck,
         )

@@ -12,7 +12,7 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
+from loadbalancer.fleet.rules.health.request_outcomes import count_conclusive
 from loadbalancer.fleet.rules.health.stuck_detection import (
     StallHistory,
     compute_grace,
@@ -51,7 +51,7 @@ class Probation:
         self._clock = asyncio.get_running_loop().time
 
         self._history = StallHistory()
-        self._counts = RequestOutcomes.from_upstream(upstream)
+        self._counts = count_conclusive(upstream)
         self._overdue_before = self._stall.overdue
         self._is_active = asyncio.Event()
         self._unanswered_since = math.inf
@@ -70,7 +70,7 @@ class Probation:
         """Whether the suspicion is void. Failed heartbeats have their own rules, which protect a replica that
         is busy with a long request.
         """
-        has_succeeded = self._upstream.successes > self._counts.successes
+        has_succeeded = self._upstream.conclusive_successes > self._counts.successes
         return has_succeeded or self._instance.health.outage is not None or not self._eject_after
 
     @property
@@ -109,7 +109,7 @@ class Probation:
             self._end()
             return
 
-        previous, self._counts = self._counts, RequestOutcomes.from_upstream(self._upstream)
+        previous, self._counts = self._counts, count_conclusive(self._upstream)
         if self._counts.unanswered == previous.unanswered:
             return
         self._unanswered_since = min(self._unanswered_since, self._clock())
@@ -123,7 +123,7 @@ class Probation:
         own, *others = self._history.record_sample([self._upstream, *upstreams])
         primaries = [counts for other, counts in zip(upstreams, others, strict=True) if other.weight]
 
-        keys = self._stall.get_keys(self._upstream.successes)
+        keys = self._stall.get_keys(self._upstream.conclusive_successes)
         overdue = self._stall.overdue - self._overdue_before
         hangs = seems_stuck_alone(own, len(keys), overdue, primaries, self._eject_after)
         needs_backup = hangs and self._replica_set.has_working_backup(self._upstream)
@@ -205,10 +205,10 @@ class Probation:
             self._stall.begin_probation(min(STALL_SECONDS, self._replica_set.options.timing.response / 2))
 
     def _end(self) -> None:
-        if self._upstream.successes > self._counts.successes:
+        if self._upstream.conclusive_successes > self._counts.successes:
             self._succeeded_at = self._clock()
 
-        self._counts = RequestOutcomes.from_upstream(self._upstream)
+        self._counts = count_conclusive(self._upstream)
         self._overdue_before = self._stall.overdue
         self._unanswered_since = math.inf
         self._history.clear()

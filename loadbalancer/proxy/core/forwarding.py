@@ -245,6 +245,7 @@ def _accept_head(attempt: Attempt, head: ResponseHead, chunk: ResponseChunk) -> 
             session.request.identity.scheme,
             head.outgoing,
             has_failed_late=attempt.has_failed_late,
+            has_succeeded=attempt.has_succeeded,
         )
 
 

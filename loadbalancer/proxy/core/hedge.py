@@ -14,6 +14,7 @@ from collections.abc import Callable
 from loadbalancer.errors import LoadBalancerError, UpstreamError, UpstreamOvertakenError
 from loadbalancer.proxy.core.session import DownstreamSession
 from loadbalancer.proxy.dispatch.retry_state import RetryState
+from loadbalancer.proxy.message.page_requests import is_page_request
 from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.proxy.services.route_table import ProxiedService
 from loadbalancer.proxy.upstream.channel import HandlerRunner, UpstreamChannel
@@ -42,6 +43,7 @@ class Hedge(HandlerRunner):
         """The start of a good response."""
 
         self._session = session
+        self._is_page = is_page_request(session.request.method, session.request.target)
         self._service = service
         self._retry_state = retry_state
         self._record_result = record_result
@@ -122,6 +124,10 @@ class Hedge(HandlerRunner):
     @property
     def is_work(self) -> bool:
         return True
+
+    @property
+    def is_waiting_page(self) -> bool:
+        return self._is_page
 
     def move(self) -> None:
         self.cancel()

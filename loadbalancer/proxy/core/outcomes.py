@@ -11,10 +11,14 @@ An outcome can have four effects:
   also *overdue* are reported by `status`, and count against a new version.
 - A *refusal* counts as a missed heartbeat (`fleet.health.heartbeat`).
 
+A static file that is served while the replica's pages hang is an *inconclusive* success. It counts in failure
+rates and as a sign of life, but ends no penalty, run of failures or probation.
+
 What a single key suffers causes no penalty, and no ejection while its replica serves others
 (`routing.failed_keys`). Whether a request is retried is decided elsewhere, in `dispatch.retry`.
 """
 
+from collections.abc import Sequence
 from typing import Final
 
 from loadbalancer.errors import (
@@ -35,10 +39,13 @@ from loadbalancer.routing.failed_attempts import FailedAttempt
 from loadbalancer.routing.latency import Clock
 from loadbalancer.routing.penalty import PenaltyCause
 from loadbalancer.routing.upstream import Upstream
-from loadbalancer.routing.work import STALL_SECONDS
+from loadbalancer.routing.work import STALL_SECONDS, Work
 from loadbalancer.telemetry.paths import extract_path
 
 TOO_MANY_REQUESTS: Final = 429
+
+_RECENT_PAGE_SECONDS: Final = 10.0
+"""For this long, a page that one replica has served shows that the service's pages can work."""
 
 
 class Outcome:
@@ -207,6 +214,9 @@ def record(
     seconds: float = 0.0,
     key: int = 0,
     is_owner: bool = False,
+    *,
+    is_page: bool = True,
+    in_rotation: Sequence[Upstream] = (),
 ) -> None:
     """Apply the effects of an outcome to an upstream.
 
@@ -214,13 +224,15 @@ def record(
         seconds: The time until the response began, or 0 if there is none or its time says nothing.
         key: The hash of the request's key or sticky client.
         is_owner: Whether all requests with that key go to this upstream.
+        is_page: See `message.page_requests`.
+        in_rotation: The service's upstreams.
     """
-    if outcome.is_success:
-        upstream.record_answer(200, seconds)
-    if outcome.ends_penalty:
-        if upstream.penalty is not None and upstream.penalty.is_ended_by_success(seconds):
-            upstream.end_penalty()
-        return
+    if outcome.is_success and not is_page and _do_only_its_pages_hang(upstream, in_rotation, clock()):
+        upstream.record_inconclusive_success()
+    elif outcome.is_success:
+        _record_conclusive_success(upstream, outcome, seconds, is_page)
+    elif outcome is FAILED_LATE or (outcome.is_overdue and outcome is not POLL_CLOSED):
+        upstream.work.has_hanging_pages = is_page
 
     deserves_penalty, is_isolated = True, False
     if is_owner and outcome.penalty is not None and not outcome.is_refusal:
@@ -241,6 +253,37 @@ def record(
         # A replica is suspected once several keys have gone unanswered. A long poll is meant to stay
         # unanswered, so its key is left out.
         keys = [] if outcome is POLL_CLOSED else [key]
-        upstream.work.stall.record_unanswered(keys, upstream.successes, overdue=int(outcome.is_overdue))
+        upstream.work.stall.record_unanswered(
+            keys, upstream.conclusive_successes, overdue=int(outcome.is_overdue)
+        )
     if outcome.is_refusal:
         upstream.record_refusal()
+
+
+def _record_conclusive_success(upstream: Upstream, outcome: Outcome, seconds: float, is_page: bool) -> None:
+    upstream.record_answer(200, seconds)
+    if is_page:
+        upstream.work.has_hanging_pages = False
+
+    if (
+        outcome.ends_penalty
+        and upstream.penalty is not None
+        and upstream.penalty.is_ended_by_success(seconds)
+    ):
+        upstream.end_penalty()
+
+
+def may_pages_hang(work: Work) -> bool:
+    return work.has_hanging_pages or work.stall.is_on_probation
+
+
+def _do_only_its_pages_hang(upstream: Upstream, in_rotation: Sequence[Upstream], now: float) -> bool:
+    """Return whether a replica's pages may hang while another replica serves pages.
+
+    A service of images needs that comparison. Its only page may be a broken one that a bot keeps requesting.
+    """
+    if not may_pages_hang(upstream.work):
+        return False
+
+    others = (other.work for other in in_rotation if other is not upstream)
+    return any(now - (work.page_sent_at + work.page_latency) <= _RECENT_PAGE_SECONDS for work in others)

@@ -8,7 +8,7 @@ import asyncio
 from loadbalancer.errors import UpstreamError
 from loadbalancer.proxy.core.outcomes import classify, record, record_endpoint
 from loadbalancer.proxy.core.session import DownstreamSession
-from loadbalancer.proxy.message.request import ProxyRequest
+from loadbalancer.proxy.message.page_requests import is_page_request
 from loadbalancer.proxy.message.response import ResponseChunk
 from loadbalancer.proxy.upstream.channel import HandlerRunner, UpstreamChannel
 from loadbalancer.routing.upstream import Upstream
@@ -23,7 +23,7 @@ def watch_overtaken(session: DownstreamSession, upstream: Upstream, key: int, is
         return
 
     session.channel = None
-    overtaken = _OvertakenRequest(channel, session.request, upstream, key, is_owner)
+    overtaken = _OvertakenRequest(channel, session, upstream, key, is_owner)
     overtaken.watch(session.limits.response_timeout)
 
 
@@ -31,11 +31,17 @@ class _OvertakenRequest(HandlerRunner):
     """Takes the place of the client's session. It does not count as in flight, so no removal waits for it."""
 
     def __init__(
-        self, channel: UpstreamChannel, request: ProxyRequest, upstream: Upstream, key: int, is_owner: bool
+        self,
+        channel: UpstreamChannel,
+        session: DownstreamSession,
+        upstream: Upstream,
+        key: int,
+        is_owner: bool,
     ) -> None:
         super().__init__()
         self._channel = channel
-        self._request = request
+        self._request = session.request
+        self._source = session.dispatcher.source
         self._upstream = upstream
         self._key = key
         self._is_owner = is_owner
@@ -71,7 +77,15 @@ class _OvertakenRequest(HandlerRunner):
         if outcome.is_failure:
             record_endpoint(self._upstream, self._request, result, clock())
 
-        record(self._upstream, outcome, clock, key=self._key, is_owner=self._is_owner)
+        record(
+            self._upstream,
+            outcome,
+            clock,
+            key=self._key,
+            is_owner=self._is_owner,
+            is_page=is_page_request(self._request.method, self._request.target),
+            in_rotation=self._source.snapshot.upstreams,
+        )
         self._end(has_succeeded=outcome.is_success)
 
     def _end(self, *, has_succeeded: bool = False) -> None:

@@ -9,6 +9,7 @@ The modules, in reading order:
 - `request_body`: buffers a request body for retries.
 - `response`: parses a response head and builds the downstream head.
 - `live_transfers`: recognizes the live streams and resumable uploads that must not be buffered.
+- `page_requests`: tells pages from static files, for the health checks.
 - `peer`: the remote end of a client connection.
 - `authority`: authority checks for HTTP/2 requests.
 - `path_normalization`: path normalization, on which routing and access controls rely.

@@ -29,7 +29,7 @@ class EjectionPlan(NamedTuple):
 
 
 class EjectionStateMachine:
-    """The ejections of one instance. An argument `successes` is the total of its successful requests.
+    """The ejections of one instance. An argument `successes` is its `Upstream.conclusive_successes`.
 
     The timing is an argument of the methods, because a user can change it at any time.
     """

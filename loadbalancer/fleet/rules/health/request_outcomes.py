@@ -1,6 +1,6 @@
 """The counts of a replica's requests. No other module of the rules reads them from an `Upstream`."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from operator import add, attrgetter, sub
 from typing import NamedTuple
 
@@ -71,3 +71,8 @@ class RequestOutcomes:
 
 
 _get_counts = attrgetter(*RequestOutcomes.__match_args__)
+
+
+def count_conclusive(upstream: Upstream) -> RequestOutcomes:
+    """Return an upstream's counts, without the static files that it has served while its pages hung."""
+    return replace(RequestOutcomes.from_upstream(upstream), successes=upstream.conclusive_successes)

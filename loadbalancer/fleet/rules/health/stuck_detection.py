@@ -2,7 +2,7 @@
 
 Unanswered requests alone prove nothing, because clients also abandon long polls and slow pages, and a hash
 key can lead all of those to one healthy replica. They only raise a suspicion, which costs an ejection and
-puts the replica on probation until its next success.
+puts the replica on probation until its next conclusive success (`proxy.core.outcomes`).
 
 A restart needs time and proof. On probation, a read that has waited too long is hedged. If another replica
 responds first to the very same request, the fault was this replica's. That is certain only for a stateless
@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 
 from loadbalancer.fleet.rules.health.failure_rates import FAILURE_RATE_MARGIN
-from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
+from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes, count_conclusive
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.routing.work import MAX_STALL_KEYS, Stall
 
@@ -40,7 +40,7 @@ class StallHistory:
 
     def record_sample(self, upstreams: Sequence[Upstream]) -> list[RequestOutcomes]:
         """Take a sample, and return each upstream's counts since the oldest one."""
-        sample = {upstream: RequestOutcomes.from_upstream(upstream) for upstream in upstreams}
+        sample = {upstream: count_conclusive(upstream) for upstream in upstreams}
         self._samples.append(sample)
 
         oldest = self._samples[0]
