@@ -22,6 +22,11 @@ from loadbalancer.util.tasks import discard_tasks, start_task
 MIN_OVERLOAD_REQUESTS = 8
 """With this many requests in flight, the advice for a late heartbeat is about an overload."""
 
+_LATENCY_FACTOR = 2
+"""A heartbeat's response is due after this multiple of the previous one's latency. Until then, the heartbeat
+may be awaiting its database, and a later request may be the one that blocks the replica.
+"""
+
 
 class HealthProbe(Protocol):
     """Interface for sending heartbeats, implemented by `HeartbeatProber`."""
@@ -50,6 +55,10 @@ class HeartbeatSender:
         """What the replica last said about its readiness and its load."""
         self._network_failure = ""
         """Why the network did not reach the replica during the last heartbeat, if it was probed."""
+        self._latency = 0.0
+        """How long the replica's last response took."""
+        self._due_at = 0.0
+        """When the response to the last heartbeat was due."""
 
     async def send(self, timing: FleetTiming) -> HeartbeatOutcome:
         """Send a heartbeat and return its outcome. If it times out, but the replica completed requests in
@@ -64,6 +73,7 @@ class HeartbeatSender:
         self._had_work = self._may_be_working()
 
         sent_at = self._clock()
+        self._due_at = sent_at + _LATENCY_FACTOR * self._latency
         outcome = await self._send_with_probe(timing)
 
         has_failed = isinstance(outcome, HeartbeatMiss | HeartbeatNotReady)
@@ -73,6 +83,7 @@ class HeartbeatSender:
         if not isinstance(outcome, HeartbeatMiss | HeartbeatUnsent):
             self._instance.health.confirm_orphans(orphaned)
             self._last_response = outcome
+            self._latency = self._clock() - sent_at
         elif isinstance(outcome, HeartbeatMiss) and outcome.timed_out and upstream.successes > successes:
             self._had_work = True
             if upstream.in_flight:
@@ -102,30 +113,30 @@ class HeartbeatSender:
     async def build_history(self, miss: HeartbeatMiss, timing: FleetTiming) -> ProbeHistory:
         """Return the instance's heartbeat history, updated to include `miss`."""
         instance, now = self._instance, self._clock()
+        previous = instance.health.probe_history
 
         if self._network_failure:
             missed = instance.health.missed_heartbeats + 1
             return ProbeHistory(missed, miss.timed_out, reason=self._network_failure, unreachable=True)
 
         # The network is back. The earlier misses were not the replica's fault, and this one may not be.
-        if instance.health.probe_history.unreachable:
-            return ProbeHistory(1, miss.timed_out, reason=miss.reason, first_missed_at=now)
+        if previous.unreachable:
+            return ProbeHistory(1, miss.timed_out, reason=miss.reason, first_missed_at=now, blocked_at=now)
 
         # The limit for a busy replica counts from the first miss, so that the request which blocks it times
         # out first. That request would otherwise be retried, and block the next replica too.
-        first_missed_at = (
-            instance.health.probe_history.first_missed_at if instance.health.missed_heartbeats else now
-        )
+        first_missed_at = previous.first_missed_at if instance.health.missed_heartbeats else now
 
         is_idle = miss.timed_out and not self._had_work and not self._may_be_working()
         history = ProbeHistory(
             instance.health.missed_heartbeats + 1,
             miss.timed_out,
-            idle=instance.health.probe_history.idle or is_idle,
+            idle=previous.idle or is_idle,
             stopped=instance.is_paused,
             expired=now - first_missed_at >= timing.response,
             reason=self._explain_miss(miss),
             first_missed_at=first_missed_at,
+            blocked_at=previous.blocked_at if previous.timed_out else self._due_at,
         )
         if classify_liveness(history, timing.max_fail_count) is Liveness.BUSY:
             # Query the backend only when the result can change the decision.

@@ -15,7 +15,7 @@ from loadbalancer.platform.standby.messages import (
     STANDBY_MESSAGE_ADAPTER,
     LeaderUpdate,
     StandbyStatus,
-    shift_pause_deadline,
+    shift_times,
 )
 from loadbalancer.platform.standby.peer_server import PeerServer
 from loadbalancer.proxy.services.registry import ServiceRegistry
@@ -151,7 +151,7 @@ class LeaderServer:
         while self._is_leader():
             updates = []
             rotations = [
-                shift_pause_deadline(rotation, -clock()) for rotation in lease_manager.get_changed_rotations()
+                shift_times(rotation, -clock()) for rotation in lease_manager.get_changed_rotations()
             ]
             if changes != self._change_count:
                 changes = self._change_count

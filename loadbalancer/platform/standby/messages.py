@@ -49,8 +49,8 @@ class LeaderUpdate(ControlMessage):
     """A message from the leader to a standby.
 
     Args:
-        rotation: One service's new list of replicas in rotation, or None if none changed. Its `paused_until`
-            is in seconds from now, because the clocks of two machines differ.
+        rotation: One service's new list of replicas in rotation, or None if none changed. Its times
+            are in seconds from now, because the clocks of two machines differ.
         leaving: Whether the leader is shutting down and wants a standby to take over.
         services: The services that replace the standby's configured ones, or None if they are unchanged.
         rotations: The replicas that belong to `services`, so that no request meets one without the other.
@@ -104,10 +104,10 @@ class TunnelRequest(ControlMessage):
     signature: str
 
 
-def shift_pause_deadline(rotation: RotationUpdate, seconds: float) -> RotationUpdate:
-    """Return `rotation` with `seconds` added to `paused_until`, unless requests are not paused. This converts
-    the deadline between a machine's own clock and the relative time that messages carry.
+def shift_times(rotation: RotationUpdate, seconds: float) -> RotationUpdate:
+    """Return `rotation` with `seconds` added to its times. This converts them between a machine's own clock
+    and the relative times that messages carry.
     """
-    if not rotation.paused_until:
-        return rotation
-    return rotation.model_copy(update={"paused_until": rotation.paused_until + seconds})
+    paused_until = rotation.paused_until + seconds if rotation.paused_until else 0.0
+    blocked_at = {lease_id: at + seconds for lease_id, at in rotation.blocked_at.items()}
+    return rotation.model_copy(update={"paused_until": paused_until, "blocked_at": blocked_at})

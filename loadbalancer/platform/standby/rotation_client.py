@@ -23,7 +23,7 @@ from loadbalancer.platform.standby.messages import (
     LeaderUpdate,
     Peer,
     StandbyStatus,
-    shift_pause_deadline,
+    shift_times,
 )
 from loadbalancer.platform.standby.static_files import StandbyStaticFiles
 from loadbalancer.proxy.services.registry import ServiceRegistry
@@ -174,7 +174,7 @@ class RotationClient:
                 static_files.remove_others(self._registry.services)
             for received in filter(None, (*update.rotations, update.rotation)):
                 rotation = static_files.localize(received)
-                self._publish(followers, shift_pause_deadline(rotation, self._clock()))
+                self._publish(followers, shift_times(rotation, self._clock()))
             self._check_replicas_known()
 
     async def _send_messages(self, socket: LeaderSocket, outbox: asyncio.Queue[ControlMessage]) -> None:

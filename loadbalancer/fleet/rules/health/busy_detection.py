@@ -19,6 +19,7 @@ clients of another load balancer, so it is kept without a time limit.
 from dataclasses import dataclass
 from enum import StrEnum
 
+from loadbalancer.routing.server_kind import ServerKind
 from loadbalancer.util.deprecation import renamed_field
 
 
@@ -52,6 +53,7 @@ class ProbeHistory:
         reason: Why the last heartbeat was missed.
         first_missed_at: The event loop time of the first of these misses.
         unreachable: Whether not even the kernel responded at the replica's address during the last heartbeat.
+        blocked_at: When the response to the first of the latest timed-out heartbeats was due.
     """
 
     missed: int = 0
@@ -62,6 +64,7 @@ class ProbeHistory:
     reason: str = ""
     first_missed_at: float = 0.0
     unreachable: bool = False
+    blocked_at: float = 0.0
 
     @property
     def suggests_busy(self) -> bool:
@@ -80,3 +83,9 @@ def classify_liveness(history: ProbeHistory, max_fail_count: int) -> Liveness:
     if history.unreachable:
         return Liveness.UNREACHABLE
     return Liveness.BUSY if history.suggests_busy else Liveness.DEAD
+
+
+def find_blocked_at(history: ProbeHistory, kind: ServerKind) -> float | None:
+    """Return `Work.blocked_at` for a busy replica."""
+    handles_requests_in_order = kind in (ServerKind.WSGI, ServerKind.CLOSING)
+    return None if handles_requests_in_order else history.blocked_at
