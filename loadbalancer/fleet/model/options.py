@@ -28,6 +28,7 @@ class FleetOptions:
             choice from the default, because earlier releases did not store it.
         fail_open: Whether replicas get requests while all their heartbeats return an error status.
         persistent_paths: The entries of `persist`, which all process replicas share.
+        is_sticky: Whether the service has sticky sessions.
     """
 
     make_snapshot: Callable[[Sequence[Upstream]], Snapshot]
@@ -41,6 +42,7 @@ class FleetOptions:
     start_first: frozenset[str] = frozenset()
     fail_open: bool = False
     persistent_paths: tuple[str, ...] = ()
+    is_sticky: bool = False
 
     @property
     def size(self) -> int:
