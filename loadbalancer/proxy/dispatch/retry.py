@@ -18,6 +18,11 @@ from loadbalancer.errors import (
     UpstreamUnreachableError,
 )
 
+CLOSED_RETRY_RATIO: Final = 0.5
+"""The fraction of recent requests that may be retried after a closed connection. One of two replicas holds
+that many when it crashes in a burst.
+"""
+
 HEDGE_RATIO: Final = 0.02
 """Hedges that do not win may add this fraction to the requests."""
 
@@ -72,15 +77,27 @@ class RetryBudget:
         # Each bucket holds a clock reading, the requests before it and the retries since.
         self._buckets: deque[list[float]] = deque()
 
-    def withdraw(self, share: float = 1.0) -> bool:
-        """Take one retry from the budget. Return False if the fraction `share` of it is spent."""
+    def withdraw(self, share: float = 1.0, *, ratio: float | None = None) -> bool:
+        """Take one retry from the budget. Return False if the fraction `share` of it is spent.
+
+        Args:
+            ratio: Replaces the budget's own ratio for this retry.
+        """
         current = self._update_buckets()
         requests = sum(bucket[1] for bucket in self._buckets)
         retries = sum(bucket[2] for bucket in self._buckets)
-        if retries >= share * max(self._min_retries, self._ratio * requests):
+
+        allowed = (self._ratio if ratio is None else ratio) * requests
+        if retries >= share * max(self._min_retries, allowed):
             return False
         current[2] += 1
         return True
+
+    def advance(self) -> None:
+        """Move the window to the present. Call this regularly while requests arrive, or a burst would be
+        taken to have arrived evenly over the quiet time before it.
+        """
+        self._update_buckets()
 
     def _update_buckets(self) -> list[float]:
         """Update the sliding window, which is a list of one-second buckets, and return the current bucket.
