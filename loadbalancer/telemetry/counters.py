@@ -68,7 +68,7 @@ class FailedRequest(NamedTuple):
 
 
 class DroppedRequest(NamedTuple):
-    """A request whose connection a replica closed before the response had ended, even if a retry followed.
+    """A request whose connection a replica closed before the response had ended, and that no retry served.
 
     Args:
         at: The Unix time of the close.
@@ -225,8 +225,9 @@ class Counters(ByteCounters):
         self.recent_failures.append(FailedRequest(wall_time(), method, path, status, replica, seconds))
         self.failure_count += 1
 
-    def record_dropped(self, method: str, target: bytes, replica: str) -> None:
-        self.dropped_requests.append(DroppedRequest(wall_time(), method, extract_path(target), replica))
+    def record_dropped(self, method: str, target: bytes, replica: str, at: float | None = None) -> None:
+        closed_at = wall_time() if at is None else at
+        self.dropped_requests.append(DroppedRequest(closed_at, method, extract_path(target), replica))
 
     def record_routing_failure(self, error: RoutingFileError) -> None:
         failure = RoutingFailure(wall_time(), error.file.checksum, error.summary, str(error))

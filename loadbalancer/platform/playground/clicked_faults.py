@@ -1,7 +1,7 @@
 """Tells the faults that a learner has clicked from real ones.
 
 The story explains a clicked fault, so the dashboard's banner leaves it out. The fleet, the log and
-`loadbalancer status` know nothing of the clicks, and report both kinds alike.
+`loadbalancer status` report both kinds alike, except that they suspect no request of a clicked crash.
 """
 
 from collections.abc import Iterator

@@ -384,6 +384,9 @@ class Playground:
         if self._story not in observers:
             observers.append(self._story)
 
+            # The status monitor is an earlier observer, so it has already recorded such a crash.
+            self._story.on_clicked_crash = controller.sampler.monitor.crash_suspects.discard_crash
+
     @property
     def _idle_seconds(self) -> float:
         return asyncio.get_running_loop().time() - self._watched_at

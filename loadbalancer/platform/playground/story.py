@@ -6,6 +6,7 @@ the same sentences with the same times, however often they reconnect.
 
 import asyncio
 from bisect import insort
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from operator import attrgetter
@@ -56,6 +57,7 @@ class Story:
 
     def __init__(self) -> None:
         self.clicked_faults = ClickedFaults()
+        self.on_clicked_crash: Callable[[Replica], None] = lambda replica: None
         self.steps: list[Step] = []
         self.ejections: WeakKeyDictionary[Replica, Step] = WeakKeyDictionary()
         """The step of each replica's latest ejection, which may last longer than `steps` reaches back."""
@@ -76,6 +78,8 @@ class Story:
 
         # A reason is written for an operator, and may suggest options. A learner's own fault needs none.
         fault = self.clicked_faults.attribute(event, replica, reason or "")
+        if fault == "crash":
+            self.on_clicked_crash(replica)
         if fault is not None and event == "down":
             self.add(_describe_clicked_down(replica.hostname, fault))
         elif step := describe_event(event, replica, strip_log_tail(reason or "")):

@@ -1,6 +1,7 @@
 """Names the requests that were in flight at several crashes of a service's replicas.
 
-Innocent requests are in flight at crashes too, so this only states the fact. It changes no routing.
+A request that another replica has then served is left out. Other innocent requests are in flight at crashes
+too, so this only states the fact. It changes no routing.
 """
 
 from collections import Counter, deque
@@ -13,6 +14,7 @@ from loadbalancer.api.commands import Command
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.api.problems import Remedies, Remedy
 from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.status.summary import Severity, StatusProblem
 from loadbalancer.telemetry.counters import Counters, DroppedRequest
@@ -29,6 +31,17 @@ _MAX_DETECTION_SECONDS = 10.0
 """How far apart the close of a connection and the report of the crash can be. A busy engine takes seconds."""
 
 _MAX_NAMED_REQUESTS = 3
+
+_HANG_CODES = {
+    ReasonCode.CONTAINER_PAUSED,
+    ReasonCode.HEALTH_CHECK_BAD_STATUS,
+    ReasonCode.HEALTH_CHECK_TIMEOUT,
+    ReasonCode.STUCK,
+    ReasonCode.UNHEALTHY,
+}
+"""The reasons for which the load balancer ends a replica that still runs. The request that has caused a hang
+has usually timed out by then, so only innocent ones are in flight.
+"""
 
 log = structlog.get_logger(__name__)
 
@@ -47,11 +60,23 @@ class CrashSuspects:
         self._dropped = counters.dropped_requests
         self._crashes: deque[_Crash] = deque(maxlen=_MAX_RECENT_CRASHES)
         self._logged: set[str] = set()
+        self._last_checked: tuple[_Crash, DroppedRequest] | None = None
 
-    def record_crash(self, replica: Replica) -> None:
+    def record_crash(self, replica: Replica, reason: str = "") -> None:
+        if Reason.from_source(reason).code in _HANG_CODES:
+            return
+
         # An external server that goes down may have been stopped on purpose.
         if not replica.is_worker and not replica.failed_version.spec.upstream:
             self._crashes.append(_Crash(wall_time(), replica.hostname, replica.failed_version.number))
+
+    def discard_crash(self, replica: Replica) -> None:
+        """Forget the crash that a replica has just had, because a user has caused it on purpose."""
+        if self._crashes and self._crashes[-1].replica == replica.hostname:
+            self._crashes.pop()
+
+    def clear(self) -> None:
+        self._crashes.clear()
 
     def log_new(self) -> None:
         """Log the requests that were in flight at several crashes, if one of them is new."""
@@ -60,9 +85,10 @@ class CrashSuspects:
             self._logged.clear()
             return
 
-        # This runs every second, and only the time around a crash can bring news.
-        if wall_time() - crashes[-1].at > _MAX_DETECTION_SECONDS:
+        # This runs every second, and only a new crash or a new dropped request can bring news.
+        if not self._dropped or self._last_checked == (crashes[-1], self._dropped[-1]):
             return
+        self._last_checked = crashes[-1], self._dropped[-1]
 
         suspects = _find_suspects(crashes, self._dropped)
         if unlogged := {name for name, _ in suspects} - self._logged:

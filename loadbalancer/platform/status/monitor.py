@@ -115,7 +115,7 @@ class StatusMonitor:
         """
         if event == "hung" or (event == "down" and replica.down_count == 1):
             self._crashes[replica.hostname] = [*self._list_recent_crashes(replica), self._clock()]
-            self.crash_suspects.record_crash(replica)
+            self.crash_suspects.record_crash(replica, reason or "")
         elif event in ("replaced", "gone") or (event == "up" and replica.version != replica.failed_version):
             self._crashes.pop(replica.hostname, None)
         if event in ("up", "replaced") and self._counters.recent_failures:
