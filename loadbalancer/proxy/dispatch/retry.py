@@ -18,9 +18,9 @@ from loadbalancer.errors import (
     UpstreamUnreachableError,
 )
 
-CLOSED_RETRY_RATIO: Final = 0.5
-"""The fraction of recent requests that may be retried after a closed connection. One of two replicas holds
-that many when it crashes in a burst.
+CLOSED_RATIO_FACTOR: Final = 2.5
+"""For closed connections, this raises the budget from a fifth of the recent requests to half. One of two
+replicas holds that many when it crashes in a burst.
 """
 
 HEDGE_RATIO: Final = 0.02
@@ -77,18 +77,16 @@ class RetryBudget:
         # Each bucket holds a clock reading, the requests before it and the retries since.
         self._buckets: deque[list[float]] = deque()
 
-    def withdraw(self, share: float = 1.0, *, ratio: float | None = None) -> bool:
+    def withdraw(self, share: float = 1.0, *, ratio_factor: float = 1.0) -> bool:
         """Take one retry from the budget. Return False if the fraction `share` of it is spent.
 
         Args:
-            ratio: Replaces the budget's own ratio for this retry.
+            ratio_factor: Multiplies the budget's ratio for this retry, but not its minimum.
         """
         current = self._update_buckets()
         requests = sum(bucket[1] for bucket in self._buckets)
         retries = sum(bucket[2] for bucket in self._buckets)
-
-        allowed = (self._ratio if ratio is None else ratio) * requests
-        if retries >= share * max(self._min_retries, allowed):
+        if retries >= share * max(self._min_retries, ratio_factor * self._ratio * requests):
             return False
         current[2] += 1
         return True
