@@ -30,6 +30,10 @@ CELLS = [
     "pages+polls none one-stuck primary+backup",
     "pages users two-500 two+backup",
     "pages sticky one-500-but-static three",
+    "pages none one-stuck-but-static three files",
+    "pages users one-stuck-but-static two+backup files",
+    "images none one-stuck three",
+    "pages users blocking-request two+backup files",
 ]
 
 
@@ -49,6 +53,7 @@ def test_cell_loses_about_as_few_requests_as_its_reference(name):
         "pages none shed-burst three+backup retries",
         "pages sticky outage-15s three+backup defaults",
         "pages sticky broken-widget three defaults",
+        "images sticky hanging-page primary+backup defaults",
     ],
 )
 def test_blameless_fault_costs_nothing_lasting(name):

@@ -138,3 +138,22 @@ async def test_header_session_stops_waiting_when_its_replica_dies():
         asyncio.get_running_loop().call_later(1, backend.crash, "Server-2")
 
         assert (await site.request(header=SESSION.format("bob"), patience=1.5)).startswith(b"HTTP/1.1 200")
+
+
+@scenario
+async def test_static_file_from_a_stuck_replica_leaves_the_cookie_alone():
+    async with running_site(fail_broken_page, proxy={"sticky": "seat"}) as site:
+        await site.visit(2, patience=0.1)
+        await site.visit(1, ["/broken"], patience=0.1, header=COOKIE.format("{user}"), rate=20)
+        assert site.suspect in site.fleet.snapshot.ejected
+
+        site.suspect.work.has_hanging_pages = True
+        response = await site.request("GET /site.css", COOKIE.format("ann"))
+
+        assert site.suspect.inconclusive_successes == 1
+        assert b"set-cookie" not in response.lower()
+
+
+@pytest.mark.parametrize(("options", "is_sticky"), [({}, False), ({"sticky": "seat"}, True)])
+async def test_fleet_knows_whether_its_clients_are_sticky(options, is_sticky):
+    assert build_fleet_options(Settings(**options), random.Random(1)).is_sticky is is_sticky

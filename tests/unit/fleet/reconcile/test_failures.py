@@ -71,8 +71,9 @@ def test_reads_behind_a_slow_request_move_if_another_replica_serves(others, is_m
     async def main():
         async with reconciler_rig("S1", *others) as rig:
             slow, _ = block(rig, "S1")
+            await advance_time(2)
             behind = Read(rig["S1"].upstream)
-            await advance_time(8)
+            await advance_time(6)
 
             assert (slow.is_waiting, behind.is_waiting) == (True, not is_moved)
             assert (list(rig.rotation), rig.take_events()) == (others, ["load S1"])

@@ -11,6 +11,7 @@ from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.platform.deploy.request import DeploymentRequest
+from loadbalancer.platform.playground.story import Story
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.assertions import assert_mentions
@@ -37,9 +38,9 @@ class Shop:
         self.backend = backend
         self.service = service
         self._metrics = ServiceMetrics()
-        self._sampler = TrafficSampler(service, self._metrics)
-        self._sampler.start()
-        self.monitor = self._sampler.monitor
+        self.sampler = TrafficSampler(service, self._metrics)
+        self.sampler.start()
+        self.monitor = self.sampler.monitor
 
     def drop(self, request, hostname="Server-1"):
         method, target = request.split()
@@ -53,7 +54,7 @@ class Shop:
         self.backend.crash(hostname)
         await advance_time(0.1)
         await wait_until(lambda: len(self.service.fleet.snapshot.upstreams) == 3, within=40)
-        self._sampler.sample()
+        self.sampler.sample()
 
     @property
     def warning(self):
@@ -197,3 +198,35 @@ def test_blocking_the_page_ends_the_warning_and_brings_no_advice_to_roll_back():
         assert "rollback" not in await list_problems(world)
 
     run_scenario(body)
+
+
+@scenario
+async def test_hang_is_no_crash():
+    async with running_shop() as shop:
+        for _ in range(3):
+            shop.drop("POST /checkout")
+            shop.backend.hang("Server-1")
+            await advance_time(30)
+
+        assert len(shop.backend.started) == 6
+        assert shop.warning == ""
+
+
+@scenario
+async def test_crash_from_the_playground_does_not_count():
+    async with running_shop() as shop:
+        story, replica_set = Story(), shop.service.fleet.replica_set
+        story.on_clicked_crash = shop.monitor.crash_suspects.discard_crash
+        replica_set.observers.append(story)
+
+        await shop.crash("POST /orders")
+        await shop.crash("POST /orders")
+        with story.clicked_faults.record(replica_set.members()[0], "crash"):
+            await shop.crash("POST /orders")
+        assert shop.warning == ""
+
+        await shop.crash("POST /orders")
+        assert_mentions(shop.warning, "POST /orders")
+
+        shop.sampler.clear()
+        assert shop.warning == ""

@@ -212,6 +212,7 @@ def test_skew_protection_asks_no_version_after_two_failures(others, status):
     ("behaviors", "method", "options", "count"),
     [
         (["exits", "exits"], "GET", {}, 2),
+        (["exits", "serves"], "GET", {}, 0),
         (["exits"], "POST", {}, 1),
         (["blocks", "exits"], "GET", {"hedge_after": 0.1}, 1),
         (["is dead", "blocks", "fails"], "GET", {}, 0),
@@ -232,3 +233,12 @@ def test_dropped_request_is_reported_without_its_query(behaviors, method, option
             assert dropped == [(method, "/report/17", upstream.hostname) for upstream in last_readers]
 
     run(main())
+
+
+@scenario
+async def test_dropped_request_stays_a_suspect_if_its_retry_gets_an_error():
+    async with serve(["exits", "fails"]) as site:
+        assert await site.fetch() == [500]
+
+        (dropped,) = site.rig.server.accounting.metrics.counters.dropped_requests
+        assert dropped.replica == site.readers[0].hostname

@@ -233,3 +233,21 @@ async def test_first_attempt_uses_the_replica_of_a_dedicated_connection_once():
 
     assert dispatcher.pick_first(retry_state) is upstreams[2]
     assert dispatcher.pick(retry_state) is upstreams[0]
+
+
+@pytest.mark.parametrize(
+    ("failure", "requests", "retries"), [("closed", 1000, 500), ("declined", 1000, 200), ("closed", 150, 100)]
+)
+async def test_budget_of_a_burst_after_a_quiet_hour(failure, requests, retries):
+    other, (upstream, *_) = make_service()
+    seconds = 0.0
+    dispatcher = Dispatcher(other.source, RetryBudget(lambda: seconds), 2.0, 10)
+
+    seconds += 3600
+    burst = [RetryState("key") for _ in range(requests)]
+    for request in burst:
+        dispatcher.review_loads(seconds)
+        dispatcher.pick_first(request)
+
+    error = ERRORS[failure](failure)
+    assert sum(dispatcher.should_retry(request, upstream, error, True) for request in burst) == retries
