@@ -1,9 +1,17 @@
-"""A node loses only its overlay network, so that Swarm still calls it ready."""
+"""A node or a task loses only its overlay network, so that Swarm notices nothing."""
 
 from loadbalancer.api.log_codes import LogCode
 from tests.support.error_assertions import assert_mentions
 from tests.support.harness import eventually
-from tests.support.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
+from tests.support.swarm.engines import IMAGE, WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
+
+DISABLE_INTERFACES = """
+import fcntl, socket, struct
+
+SIOCSIFFLAGS = 0x8914
+for _, name in socket.if_nameindex():
+    fcntl.ioctl(socket.socket(), SIOCSIFFLAGS, struct.pack("16s24x", name.encode()))
+"""
 
 
 def test_unreachable_replica_is_kept_and_returns(anchor: OverlayNetwork) -> None:
@@ -31,3 +39,20 @@ def test_unreachable_replica_is_kept_and_returns(anchor: OverlayNetwork) -> None
             WAIT_TIMEOUT_SECONDS,
         )
         assert lb.state()[name]["id"] == original["id"]
+
+
+def test_silent_replica_on_a_working_node_is_restarted(anchor: OverlayNetwork) -> None:
+    engines = anchor.engines
+    options = ("--update-order", "stop-first", "--placement", f"node.hostname=={engines.manager}")
+    with SwarmLoadBalancer(anchor, "--heartbeat-timeout", "2", *options, replicas=2) as lb:
+        (name, silent), (other, healthy) = lb.state().items()
+        mark = lb.mark()
+
+        engines.docker(
+            *("run", "--rm", "--network", f"container:{silent['id']}", "--cap-add", "NET_ADMIN"),
+            *(IMAGE, "python", "-c", DISABLE_INTERFACES),
+        )
+        lb.wait_for(LogCode.REPLICA_UP, after=mark, replica=name)
+
+        assert lb.state()[name]["id"] != silent["id"]
+        assert lb.state()[other]["id"] == healthy["id"]

@@ -34,6 +34,9 @@ MIN_TASK_AGE_SECONDS = 5.0
 
 CHECK_INTERVAL_SECONDS = 5.0
 
+HEARTBEAT_CALL_TIMEOUT_SECONDS = 2.0
+"""The timeout for listing a node's tasks while a missed heartbeat waits for the result."""
+
 MAX_RESULT_AGE_SECONDS = 1.0
 """How long the result of a check is reused, so that the starts of one `/add` share it."""
 
@@ -92,20 +95,47 @@ def select_addresses(tasks: Iterable[Mapping[str, Any]], now: float) -> dict[str
     return {node_id: of_node for node_id, of_node in addresses.items() if of_node}
 
 
-async def probe_nodes(docker: Docker, timeout: float) -> dict[str, bool]:
+async def probe_nodes(docker: Docker, timeout: float, node_id: str = "") -> dict[str, bool]:
     """Return whether each node responds, by ID. A node without a task to probe is left out.
+
+    Args:
+        node_id: The only node to probe, or an empty string for all nodes.
 
     Raises:
         BackendError: The tasks could not be listed within `timeout` seconds.
     """
+    filters = {"desired-state": "running"}
+    if node_id:
+        filters["node"] = node_id
+
     async with swarm_call("list the tasks", timeout):
-        tasks = await docker.tasks.list(filters={"desired-state": "running"})
+        tasks = await docker.tasks.list(filters=filters)
     addresses = select_addresses(tasks, wall_time())
 
     async def responds(hosts: list[str]) -> bool:
         return not all(await asyncio.gather(*map(is_unreachable, hosts)))
 
     return dict(zip(addresses, await asyncio.gather(*map(responds, addresses.values())), strict=True))
+
+
+async def is_cut_off_with_node(docker: Docker, node_id: str, address: str) -> bool:
+    """Return whether a task is silent, and the network of its whole node may be the cause.
+
+    Such a task may be healthy, and must keep running. One that is silent on a node that responds is dead.
+    """
+    if not await is_unreachable(address):
+        return False
+
+    # The monitor's last result may predate the outage, and a Swarm of one node has none.
+    try:
+        responses = await probe_nodes(docker, HEARTBEAT_CALL_TIMEOUT_SECONDS, node_id)
+    except BackendError:
+        return True
+    if not responses.get(node_id):
+        return True
+
+    # If the task responds now too, the network has returned between the probes.
+    return not await is_unreachable(address)
 
 
 class OverlayMonitor:

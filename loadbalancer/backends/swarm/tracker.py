@@ -12,7 +12,7 @@ from loadbalancer.backends.docker.network import ReplicaNetwork
 from loadbalancer.backends.docker.streams.log_feed import EngineLogFeed
 from loadbalancer.backends.swarm import network
 from loadbalancer.backends.swarm.healthcheck import TaskHealthchecks
-from loadbalancer.backends.swarm.overlay import describe_unreachable
+from loadbalancer.backends.swarm.overlay import describe_unreachable, is_cut_off_with_node
 from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.service_spec import (
     SwarmService,
@@ -27,7 +27,6 @@ from loadbalancer.backends.swarm.task_watcher import (
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance, InstanceInspector
 from loadbalancer.fleet.rules import exit_reasons
-from loadbalancer.net.reachability import is_unreachable
 
 
 class TaskTracker:
@@ -103,7 +102,7 @@ class TaskTracker:
         its node is down, the task watcher reports that instead.
         """
         node = self._poller.latest.nodes.get(node_id)
-        if node is None or not address or not await is_unreachable(address):
+        if node is None or not address or not await is_cut_off_with_node(self._docker, node_id, address):
             return ""
         return describe_unreachable(node)
 

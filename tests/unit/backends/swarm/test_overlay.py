@@ -41,7 +41,7 @@ class Engine:
         self.nodes = SimpleNamespace(list=self.list_nodes)
 
     async def list_tasks(self, filters):
-        return self.running
+        return [task for task in self.running if filters.get("node") in (None, task["NodeID"])]
 
     async def list_nodes(self):
         return self.describe_nodes()
@@ -98,6 +98,32 @@ def test_warning_says_when_an_unreachable_node_has_nothing_to_serve(engine, role
     assert "4789/udp" in warning.remedy
     assert ("can fail" in warning.problem) is loses_visitors
     assert ("other nodes" in warning.remedy) is loses_visitors
+
+
+@pytest.mark.parametrize(
+    ("node", "silent", "is_cut_off"),
+    [("2", [], False), ("2", [22], False), ("2", [22, 2], True), ("4", [22], True)],
+    ids=["none", "only the task", "its node", "nothing to probe"],
+)
+def test_silent_task_is_excused_unless_its_node_responds(engine, node, silent, is_cut_off):
+    engine.silent = {f"10.0.0.{number}" for number in silent}
+    assert run(overlay.is_cut_off_with_node(engine, node, "10.0.0.22")) is is_cut_off
+
+
+def test_silent_task_is_excused_while_the_manager_hangs(engine):
+    engine.silent = {"10.0.0.22"}
+    engine.tasks.list = lambda filters: asyncio.Event().wait()
+    assert run(overlay.is_cut_off_with_node(engine, "2", "10.0.0.22"))
+
+
+def test_silent_task_is_excused_if_the_network_returns_between_the_probes(engine):
+    async def list_tasks(filters):
+        engine.silent.clear()
+        return engine.running
+
+    engine.silent = {"10.0.0.2"}
+    engine.tasks.list = list_tasks
+    assert run(overlay.is_cut_off_with_node(engine, "2", "10.0.0.2"))
 
 
 def test_node_is_avoided_at_once_and_reported_after_a_second_check(engine):
