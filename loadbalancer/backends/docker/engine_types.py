@@ -164,6 +164,7 @@ class MountPoint(TypedDict):
     Type: str
     Name: NotRequired[str]
     Destination: str
+    RW: NotRequired[bool]
 
 
 class NetworkSettings(TypedDict):

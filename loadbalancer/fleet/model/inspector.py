@@ -65,6 +65,8 @@ class InstanceInspector:
             although it runs, or an empty string.
         has_local_data: Whether the instance has mounts that only its node can provide.
         created_at: The Unix time of the instance's creation, or 0 if it is unknown.
+        seeded_volumes: The mount points of the writable volumes that a later version has added, and that the
+            container has inherited.
     """
 
     output: OutputSource
@@ -87,3 +89,4 @@ class InstanceInspector:
     find_network_failure: Callable[[], Awaitable[str]] | None = None
     has_local_data: bool = False
     created_at: float = 0.0
+    seeded_volumes: Sequence[str] = ()

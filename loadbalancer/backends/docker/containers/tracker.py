@@ -22,7 +22,7 @@ from loadbalancer.backends.docker.containers.watcher import ContainerWatcher, is
 from loadbalancer.backends.docker.engine_types import ContainerDetails
 from loadbalancer.backends.docker.streams.log_feed import EngineLogFeed
 from loadbalancer.backends.docker.streams.logs import make_container_output
-from loadbalancer.backends.docker.volumes.anonymous import find_anonymous_mounts
+from loadbalancer.backends.docker.volumes.anonymous import find_anonymous_mounts, list_seeded_targets
 from loadbalancer.backends.procfs import are_leaves_stopped
 from loadbalancer.config.container_template import build_healthcheck_command
 from loadbalancer.errors import BackendError
@@ -76,6 +76,7 @@ class InstanceTracker:
                 is_stopped=lambda: self._is_stopped(instance),
                 check_health=check_health,
                 anonymous_volumes=list(find_anonymous_mounts(instance.version.spec, details)),
+                seeded_volumes=list_seeded_targets(details),
                 check_ready=TemplateReadinessCheck(instance) if has_template else None,
                 run_healthcheck=partial(run_healthcheck, container, config) if healthcheck else None,
                 healthcheck_command=healthcheck,

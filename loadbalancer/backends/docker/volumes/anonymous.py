@@ -84,13 +84,27 @@ def list_anonymous_targets(spec: ServiceSpec, declared: Collection[str]) -> list
 
 def find_anonymous_mounts(spec: ServiceSpec, details: ContainerDetails) -> dict[str, str]:
     """Return the names of a container's anonymous volumes by mount point, given its inspect data."""
-    seeded = json.loads(get_labels(details).get(LABEL_SEEDED_MOUNTS, "[]"))
+    seeded = _read_seeded_names(details)
     mounts = {
         _normalize(mount["Destination"]): mount["Name"]
         for mount in details.get("Mounts") or ()
         if mount["Type"] == "volume" and mount["Name"] not in seeded
     }
     return {target: mounts[target] for target in list_anonymous_targets(spec, mounts) if target in mounts}
+
+
+def list_seeded_targets(details: ContainerDetails) -> list[str]:
+    """Return the mount points of the writable volumes that a container has although its spec lacks them."""
+    seeded = _read_seeded_names(details)
+    return [
+        _normalize(mount["Destination"])
+        for mount in details.get("Mounts") or ()
+        if mount.get("Name") in seeded and mount.get("RW", True)
+    ]
+
+
+def _read_seeded_names(details: ContainerDetails) -> set[str]:
+    return set(json.loads(get_labels(details).get(LABEL_SEEDED_MOUNTS, "[]")))
 
 
 def find_unnamed_mounts(details: ContainerDetails) -> dict[str, str]:
