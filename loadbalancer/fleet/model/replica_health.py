@@ -107,6 +107,14 @@ def rank_for_keeping(replica: Replica) -> tuple[bool, int]:
     return replica.is_recovering, replica.number
 
 
+def sort_for_keeping(members: Iterable[Replica]) -> list[Replica]:
+    """Return web replicas in the order in which a lower configured count keeps them."""
+    members = list(members)
+    if has_per_replica_data(members):
+        return sorted(members, key=rank_for_keeping)
+    return sorted(members, key=rank_for_removal, reverse=True)
+
+
 def removes_last_healthy(members: Sequence[Replica], surplus: Sequence[Replica]) -> bool:
     """Return whether removing `surplus` by number would keep only members that are down, ejected or stuck,
     in place of a healthier one. Scaling to zero does not count.

@@ -1,15 +1,17 @@
 """Keeps a change that lowers `replicas` from giving its version to more replicas than that. No I/O.
 
 The new version may be one that must not run twice, so a lower count cannot wait for the deployment to
-succeed, as a higher one does. The surplus replicas leave first, and return if the deployment fails.
+succeed, as a higher one does. The surplus replicas leave once that version has passed its page check, and
+return if the deployment fails later. Only a single `stop-first` replica needs them to leave before it starts.
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.replica import Replica
+from loadbalancer.fleet.model.replica_health import sort_for_keeping
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.model.update_order import UpdateOrders
 from loadbalancer.platform.state.desired import DesiredFleet
@@ -44,9 +46,30 @@ def raise_to_running_workers(limits: Mapping[str, int], replica_set: ReplicaSet)
     running = Counter(
         worker.identity.process
         for worker in replica_set.workers
-        if worker.is_member and worker.live_instances
+        if worker.is_member and (worker.live_instances or worker.is_finishing_job)
     )
     return {name: max(limit, running[name]) for name, limit in limits.items()}
+
+
+class SurplusChooser:
+    """Chooses the web replicas that a deployment of `version` removes.
+
+    The choice is remembered, because it depends on health. Otherwise, a replica that stops or fails for the
+    new version would become the surplus, and that version would reach one replica after another.
+    """
+
+    def __init__(self, version: int) -> None:
+        self._version = version
+        self._remaining: set[Replica] = set()
+
+    def choose(self, members: Sequence[Replica], limit: int) -> list[Replica]:
+        # After a restart of the load balancer, only the targets show the earlier choice.
+        ordered = sorted(
+            sort_for_keeping(members),
+            key=lambda replica: (replica not in self._remaining, replica.target.number != self._version),
+        )
+        self._remaining = set(ordered[:limit])
+        return ordered[limit:]
 
 
 def must_wait_for_surplus(replica: Replica, replica_set: ReplicaSet, limit: int | None) -> bool:

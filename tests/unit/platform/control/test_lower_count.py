@@ -101,6 +101,87 @@ async def test_failed_change_restores_the_replicas_that_were_running(world, orde
     assert list_members(world) == members
 
 
+@pytest.mark.parametrize("options", [{}, {"canary": 100}, {"rate_limit": "100/s"}])
+@scenario
+async def test_version_that_cannot_start_removes_no_container(world, options):
+    await start(world, shop(3))
+    containers = set(world.engines["shop"].running)
+    moments = watch(world)
+
+    await world.apply(shop(1, "bad", **options))
+    await world.settle()
+    assert set(world.engines["shop"].running) == containers
+    assert moments == [[1, 1, 1, 2]]
+
+
+@scenario
+async def test_surplus_of_several_stop_first_replicas_stays_too(world):
+    await start(world, shop(4))
+    surplus = {id for id, one in world.engines["shop"].running.items() if one.identity.number > 2}
+
+    await world.apply(shop(2, "bad", update_order="stop-first", canary=100))
+    await world.settle()
+    assert surplus < set(world.engines["shop"].running)
+    assert running(world) == {("web", 1): 4}
+
+
+@pytest.mark.parametrize("how", ["abort", "kill", "takeover"])
+@scenario
+async def test_interruption_before_the_page_check_removes_no_container(world, how):
+    await start(world, shop(3))
+    containers = set(world.engines["shop"].running)
+    world.lb.backends["shop"].start_time = 10
+    world.file.write_text(shop(1, "bad"))
+    await world.apply(shop(1, "bad"))
+    await advance_time(2)
+
+    await (world.call("POST", "/shop/rollback", {}) if how == "abort" else world.restart(how))
+    await world.settle()
+    assert set(world.engines["shop"].running) == containers
+
+
+@scenario
+async def test_failure_after_the_page_check_restores_the_count(world):
+    await start(world, shop(3))
+    await world.apply(shop(1, "shop:2"))
+    await wait_for_bake(world)
+    assert list_members(world) == [("shop-1", 1)]
+
+    world.lb.backends["shop"].crash("shop-1")
+    await world.settle()
+    await advance_time(5)
+    assert running(world) == {("web", 1): 3}
+
+
+@scenario
+async def test_only_remaining_replica_inherits_its_anonymous_volumes(world):
+    await start(world, shop(3))
+    await world.apply(shop(1, "shop:2"))
+    await world.settle()
+    (replica,) = world.controllers["shop"].fleet.replica_set.replicas
+    assert replica.instance.inherits_volumes
+
+
+@pytest.mark.parametrize(("image", "expected"), [("shop:2", {("web", 2): 1}), ("bad", {("web", 1): 3})])
+@scenario
+async def test_cold_start_tries_the_version_only_on_the_remaining_replica(
+    world, monkeypatch, image, expected
+):
+    await start(world, shop(3))
+    tried, start_instance = set(), ServiceBackend.start
+
+    async def record(backend, instance, *args):
+        if instance.version.number == 2:
+            tried.add(instance.identity.hostname)
+        await start_instance(backend, instance, *args)
+
+    monkeypatch.setattr(ServiceBackend, "start", record)
+    await world.restart("stop", shop(1, image))
+    await world.settle()
+    assert tried == {"shop-1"}
+    assert running(world) == expected
+
+
 @scenario
 async def test_aborted_change_restores_the_count_after_its_writer_has_stopped(world):
     await start(world, shop(3))

@@ -12,11 +12,12 @@ import pytest
 from analysis.product_simulation import connections
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.app.hot_restart.control_switch import find_activity
+from loadbalancer.backends.docker.volumes.anonymous import LABEL_SEEDED_MOUNTS, list_seeded_targets
 from loadbalancer.cli.follow.verdict import is_starting
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.settings import Settings
-from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady
+from loadbalancer.fleet.model.inspector import InstanceInspector, empty_output
 from loadbalancer.fleet.model.update_order import list_declared_data
 from loadbalancer.platform.backup.quiescing import keep_stopped
 from loadbalancer.platform.control.memory_waits import WORKER_STOP_SECONDS
@@ -146,12 +147,16 @@ async def test_command_does_not_wait_for_a_finishing_worker(world, memory, jobs,
 
 
 @scenario
-async def test_refused_restart_says_that_the_worker_is_finishing_its_job(world, memory, jobs):
+async def test_finishing_worker_counts_as_restarted(world, memory, jobs):
     await start(world, shop() + process_table("worker", update_order="stop-first"))
-    await begin_large_job(world, memory, jobs, 600)
+    old = await begin_large_job(world, memory, jobs, 60)
 
-    with pytest.raises(BadRequestError, match="finish its job"):
-        await world.controllers["shop"].fleet.restart("shop-worker-1")
+    await world.controllers["shop"].fleet.restart("shop-worker-1")
+    assert not jobs.finished
+
+    await advance_time(70)
+    assert (jobs.finished, jobs.killed) == ([old], [])
+    assert running(world)["worker", 1] == 1
 
 
 @scenario
@@ -432,6 +437,28 @@ async def test_single_replica_starts_first_if_it_may_have_two_writers(world, mem
     memory.grow(world, "shop-1", 150)
     await advance_time(20)
     assert peaks == [2]
+
+
+@pytest.mark.parametrize("process", ["web", "worker"])
+@pytest.mark.parametrize(("is_writable", "peak"), [(True, 1), (False, 2)])
+@scenario
+async def test_inherited_volume_keeps_one_writer(world, memory, process, is_writable, peak):
+    await start(world, shop() + process_table("worker"))
+    details = {
+        "Config": {"Labels": {LABEL_SEEDED_MOUNTS: '["data"]'}},
+        "Mounts": [
+            {"Name": "data", "Destination": "/data", "RW": is_writable},
+            {"Type": "tmpfs", "Destination": "/run", "RW": True},
+        ],
+    }
+    (replica,) = world.controllers["shop"].fleet.replica_set.select(process)
+    replica.instance.attach(InstanceInspector(empty_output, seeded_volumes=list_seeded_targets(details)))
+
+    watch_overlap(world, process, peaks := [])
+    await advance_time(8)
+    memory.grow(world, replica.hostname, 150)
+    await advance_time(20)
+    assert peaks == [peak]
 
 
 @scenario
