@@ -155,6 +155,7 @@ class ErrorCode(StrEnum):
     SERVICE_REQUIRED = "service_required"
     SERVICE_UNAVAILABLE = "service_unavailable"
     SHUTTING_DOWN = "shutting_down"
+    SINGLE_WRITER = "single_writer"
     START_TIMEOUT = "start_timeout"
     STATE_CORRUPTED = "state_corrupted"
     STATIC_DIRECTORY_EMPTY = "static_directory_empty"

@@ -4,6 +4,8 @@ from typing import NotRequired
 
 from typing_extensions import TypedDict
 
+from loadbalancer.api.plan import PlanNote
+
 
 class MemberList(TypedDict):
     """The number of replicas, and their hostnames in the order in which they joined."""
@@ -69,6 +71,8 @@ class ProcessList(TypedDict):
     """The process types of a service, starting with `web`."""
 
     processes: list[ProcessTypeState]
+    notes: NotRequired[list[PlanNote]]
+    """The warnings about a new replica count, in the response to the request that has set it."""
 
 
 class ScalingState(TypedDict):

@@ -9,7 +9,8 @@ The modules, in reading order:
 - `run`: the in-memory state of the rollout in progress.
 - `runner`: applies the state machine's decisions, and saves its progress.
 - `switch`: keeps the options in effect in step with the version that serves.
-- `count_limits`: applies a lower replica count before the new version starts. No I/O.
+- `count_limits`: gives a new version no more replicas than a lower count allows. No I/O.
+- `writer_checks`: keeps a rollback or `scale` from multiplying a single writer unnoticed. No I/O.
 - `down_servers`: the external servers that a change of their list does not wait for. No I/O.
 - `page_checker`: compares the pages of a new version with those of the old one.
 - `cold_start`: what may run while an edit replaces a version that is stopped.
