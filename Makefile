@@ -22,7 +22,7 @@ DATA_PATH_TOPICS += buffering whole_or_error hedges
 DATA_PATH_TESTS := tests/unit/proxy tests/unit/net tests/unit/routing/test_ring_lookup.py
 DATA_PATH_TESTS += $(wildcard $(patsubst %,tests/e2e/*/test_%.py,$(DATA_PATH_TOPICS)))
 # The tests of the compiled build run beside it, so that they do not import the sources.
-FILES_FOR_TESTS := server analysis tests tools pyproject.toml
+FILES_FOR_TESTS := server analysis tests tools conftest.py pyproject.toml
 # uv installs much faster than pip. If it is not on the PATH, it is installed into the virtual environment first.
 # Its absolute path would not do, because make splits a path at spaces.
 LOCAL_UV := $(shell uv=$$(command -v uv) && [ ! "$$uv" -ef $(BIN)/uv ] || echo $(BIN)/uv)
@@ -72,7 +72,7 @@ test-extended: $(VENV)/.installed-dev ## run the extended test tier, which needs
 	$(PYTEST_PARALLEL) -m 'slow and not long' $(if $(SKIP_DATA_PATH),$(addprefix --ignore=,$(DATA_PATH_TESTS))) $(ARGS)
 
 test-all: $(VENV)/.installed-dev ## run both test tiers
-	$(PYTEST_PARALLEL) $(ARGS)
+	$(PYTEST_PARALLEL) -m 'not long' $(ARGS)
 
 long: $(VENV)/.installed-dev ## run long tests, fuzzing, chaos and soak tests (takes hours)
 	$(MAKE) test-long || failed=1; \

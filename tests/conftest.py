@@ -115,9 +115,25 @@ def pytest_configure(config: pytest.Config) -> None:
     if os.path.exists("/proc/self"):  # Elsewhere, the times of other processes are unknown.
         config.pluginmanager.register(CpuReport())
 
+    if not _has_selection(config):
+        config.option.main_tier = True
+
+    config.option.markexpr = config.option.markexpr or "not long"
     if config.getoption("main_tier"):
-        expressions = (config.option.markexpr, "not long and not slow")
-        config.option.markexpr = " and ".join(f"({expression})" for expression in expressions if expression)
+        config.option.markexpr = f"({config.option.markexpr}) and not long and not slow"
+
+
+def _has_selection(config: pytest.Config) -> bool:
+    """Return whether the command line says which tests to run."""
+    options = ("file_or_dir", "markexpr", "keyword", "lf", "group", "exclusive_files")
+    return any(config.getoption(name, None) for name in options)
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    if config.getoption("main_tier"):
+        terminalreporter.write_line(
+            "Only the main tier was selected. `make test-all` adds the extended tier."
+        )
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

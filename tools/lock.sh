@@ -20,7 +20,7 @@ lock server --fork-strategy fewest pyproject.toml --extra bookings --extra clust
 
 # No release of these two has wheels for both the oldest and the newest Python.
 printf "%s; python_version >= '3.15'\n" 'contourpy>=1.4' 'numpy>=2.6' |
-lock dev --fork-strategy fewest pyproject.toml --extra http3 --extra bookings --extra cluster --extra test --extra analysis \
+lock dev --fork-strategy fewest pyproject.toml --extra test \
   --constraint requirements/runtime.lock --constraint requirements/server.lock --constraint requirements/build.lock --constraint -
 
 printf '%s\n' hatchling 'mypy[mypyc]' | lock compile --no-annotate --constraint requirements/dev.lock -

@@ -18,7 +18,7 @@ unset UV_RESOLUTION
 grep -oE '^(pytest(-asyncio|-timeout|-xdist)?|hypothesis|trustme|websockets)==[^ ]+' requirements/dev.lock | install -r -
 
 # The copy has no `loadbalancer` folder, so the tests import the installed package.
-cp -r server analysis tests tools pyproject.toml "$folder"
+cp -r server analysis tests tools conftest.py pyproject.toml "$folder"
 cd "$folder"
 PATH=$PWD/venv/bin:$PATH
 python --version

@@ -48,12 +48,14 @@ async def test_passes():
 
 
 def test_hanging_tests_fail_by_name(tmp_path: Path) -> None:
-    shutil.copy(ROOT / "tests/conftest.py", tmp_path)
+    (tmp_path / "cases").mkdir()
+    shutil.copy(ROOT / "conftest.py", tmp_path)
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
-    (tmp_path / "test_hang.py").write_text(TESTS)
+    shutil.copy(ROOT / "tests/conftest.py", tmp_path / "cases")
+    (tmp_path / "cases/test_hang.py").write_text(TESTS)
 
     run = subprocess.run(
-        [sys.executable, "-m", "pytest", "--junit-xml=report.xml", "test_hang.py"],
+        [sys.executable, "-m", "pytest", "--junit-xml=report.xml", "cases"],
         cwd=tmp_path,
         env=os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": ""},
         capture_output=True,
