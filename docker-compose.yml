@@ -48,7 +48,9 @@ services:
       options: {max-size: 10m, max-file: "3"}
     read_only: true
     tmpfs: [/tmp] # for the admin server's private socket
-    security_opt: ["no-new-privileges:true"]
+    # SELinux would deny access to the socket. The entrypoint forbids new privileges, because Docker from Snap cannot
+    # start a container that has the option for it.
+    security_opt: ["label=disable"]
     cap_drop: [ALL]
     # The entrypoint drops all of these before it starts the load balancer.
     cap_add:
@@ -108,6 +110,7 @@ services:
       XDG_STATE_HOME: /tmp # It mounts none of the project's volumes, so that it can remove them.
     network_mode: none
     user: root # the owner of the socket
+    security_opt: ["label=disable"]
     volumes:
       - ${LOADBALANCER_DOCKER_SOCKET:-/var/run/docker.sock}:/var/run/docker.sock
 

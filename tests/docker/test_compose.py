@@ -149,8 +149,18 @@ def test_load_balancer_is_healthy_and_unprivileged(project: ComposeProject) -> N
     status = docker("exec", lb, "cat", "/proc/1/status")
     assert "\nUid:\t65532\t65532\t65532\t65532\n" in status, "it runs as nobody in particular"
     assert "\nCapEff:\t0000000000000000\n" in status
+    assert "\nNoNewPrivs:\t1\n" in status
     check = json.loads(docker("inspect", "--format", "{{json .Config.Healthcheck.Test}}", lb))
     docker("exec", lb, *check[1:])  # The engine runs it ten seconds after the start.
+
+
+def test_only_services_with_the_socket_have_a_security_option(project: ComposeProject) -> None:
+    services = json.loads(project.run("--profile", "*", "config", "--format", "json"))["services"]
+
+    options = {
+        name: service["security_opt"] for name, service in services.items() if "security_opt" in service
+    }
+    assert options == {"lb": ["label=disable"], "clean": ["label=disable"]}
 
 
 def test_log_is_text_with_the_published_address_and_no_warning(project: ComposeProject) -> None:

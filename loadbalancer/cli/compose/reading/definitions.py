@@ -89,6 +89,7 @@ def build_own_model(plan: Plan, web: WebPlan, image: str, engine_socket: str) ->
             variable: value.replace("$", "$$") for variable, value in build_environment(plan, web).items()
         },
         "volumes": [f"{engine_socket}:{DEFAULT_ENGINE_SOCKET}", f"{volume}:{STATE_DIRECTORY}", *mounts],
+        "security_opt": ["label=disable"],  # SELinux would deny access to the engine's socket.
         "restart": "always" if original.get("restart") == "always" else "unless-stopped",
         "stop_grace_period": f"{compute_stop_grace(web)}s",
         "sysctls": {"net.ipv4.ip_unprivileged_port_start": "0"},
