@@ -10,6 +10,13 @@ if [ $# -lt 2 ] || [ ! -d "$imitation" ]; then
   echo "usage: sh $0 macos|windows COMMAND..." >&2
   exit 2
 fi
+
+# The temporary directory of macOS has 56 characters, which leaves little room for the path of a socket.
+if [ "$1" = macos ]; then
+  TMPDIR=$(printf '/tmp/imitated-macos-%036d' "$(id -u)")
+  export TMPDIR
+  [ -O "$TMPDIR" ] || mkdir -m 700 "$TMPDIR"
+fi
 shift
 
 # Python imports `sitecustomize` from there when it starts.

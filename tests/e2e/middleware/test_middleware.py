@@ -128,6 +128,7 @@ def test_address_list_precedes_basic_auth(lb: MultiServiceLoadBalancer) -> None:
 
 
 @pytest.mark.smoke
+@pytest.mark.linux("several loopback addresses")
 def test_rate_limit_sets_retry_after(lb: MultiServiceLoadBalancer) -> None:
     request = b"GET / HTTP/1.1\r\nHost: slow.example\r\n\r\n"
     responses = send_and_read_all(

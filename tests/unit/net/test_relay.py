@@ -5,7 +5,11 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 
+import pytest
+
 from loadbalancer.net.relay import serve_relays
+
+pytestmark = pytest.mark.linux("several loopback addresses")
 
 
 async def greet_and_echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -39,6 +39,8 @@ LINUX_OPTIONS = {
 MAX_FILES_PER_PROCESS = 24_576
 """macOS reports no hard limit on open files, but rejects a soft limit above `kern.maxfilesperproc`."""
 
+MAX_SOCKET_PATH_BYTES = 103
+
 real_getrlimit, real_setrlimit = resource.getrlimit, resource.setrlimit
 
 
@@ -60,9 +62,23 @@ def setsockopt(sock, level, option, *value):
     socket.SocketType.setsockopt(sock, level, LINUX_OPTIONS.get((level, option), option), *value)
 
 
+def check_address(sock, address, error_number):
+    """Reject a path that is too long, and each loopback address but 127.0.0.1."""
+    if sock.family == socket.AF_UNIX and len(os.fsencode(address)) > MAX_SOCKET_PATH_BYTES:
+        raise OSError("AF_UNIX path too long")
+    if sock.family == socket.AF_INET and address[0].startswith("127.") and address[0] != "127.0.0.1":
+        raise OSError(error_number, os.strerror(error_number))
+
+
+def connect(sock, address):
+    check_address(sock, address, errno.ETIMEDOUT)
+    socket.SocketType.connect(sock, address)
+
+
 def bind(sock, address):
     if address[:1] in ("\0", b"\0"):  # Only Linux has abstract sockets.
         raise OSError(errno.ENOENT, os.strerror(errno.ENOENT))
+    check_address(sock, address, errno.EADDRNOTAVAIL)
     socket.SocketType.bind(sock, address)
 
 
@@ -85,4 +101,4 @@ selectors.DefaultSelector = selectors.PollSelector
 
 resource.RLIM_INFINITY = 2**63 - 1
 resource.getrlimit, resource.setrlimit = getrlimit, setrlimit
-socket.socket.setsockopt, socket.socket.bind = setsockopt, bind
+socket.socket.setsockopt, socket.socket.bind, socket.socket.connect = setsockopt, bind, connect

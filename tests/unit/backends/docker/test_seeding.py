@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncIterator
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from unittest import mock
 
 import pytest
@@ -22,8 +23,9 @@ VERSION = ServiceVersion(number=1, spec=ServiceSpec(image="shop"))
 
 
 @pytest.fixture
-async def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Docker]:
-    with FakeEngine(tmp_path) as engine:
+async def docker(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Docker]:
+    # `tmp_path` may be too long for a socket.
+    with TemporaryDirectory() as folder, FakeEngine(Path(folder)) as engine:
         monkeypatch.setenv("DOCKER_HOST", f"unix://{engine.path}")
         async with connect() as client:
             yield client
