@@ -11,7 +11,7 @@ from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 
 class _Hint(NamedTuple):
     """A suggested fix. It applies if a failure has one of the `codes`, or if the output of a replica or
-    another program matches the regular expression `pattern`.
+    another program matches the regular expression `pattern` with whole words.
     """
 
     text: str
@@ -34,11 +34,11 @@ _HINTS = (
         "the replica needs more memory: raise --memory, or free some memory; if it leaks, set "
         "--max-memory-restart",
         (ReasonCode.OUT_OF_MEMORY,),
-        r"out of memory|MemoryError|cannot allocate memory",
+        r"out of memory|(OutOf|No|_?Array)?MemoryError|cannot allocate memory",
     ),
     _Hint(
         "a package needs pkg_resources: upgrade that package, or add `setuptools<81` to the dependencies",
-        pattern=r"no module named 'pkg_resources'",
+        pattern=r"no module named 'pkg_resources",
     ),
     _Hint(
         "env files are not uploaded: name the file in --env-file, and remove Node's own `--env-file` option",
@@ -46,7 +46,8 @@ _HINTS = (
     ),
     _Hint(
         "a variable seems to be missing: set it with --env, or in the file that --env-file names",
-        pattern=r"environ\[.*KeyError|environment variable.{0,40}(not (set|found|defined)|missing|required)",
+        pattern=r"environ\[.*\bKeyError"
+        r"|environment variables?\b.{0,40}\b(not (set|found|defined)|missing|required)",
     ),
     _Hint(
         "a module is missing: add its package to the project's dependencies, or correct its name in the "
@@ -57,7 +58,8 @@ _HINTS = (
         "a program is missing: install it in the build or on the server, or correct the command "
         "(one from package.json needs `npx` before its name)",
         (ErrorCode.COMMAND_NOT_FOUND, ErrorCode.COMMAND_NOT_EXECUTABLE),
-        r"cannot run|command not found|executable file not found|sh: (\d+: )?(exec: )?\S+: not found",
+        r"cannot run|command not found|executable file not found"
+        r"|(a|ba|da|k|z)?sh: (\d+: )?(exec: )?\S+: not found",
     ),
     _Hint(
         "check the Docker Engine: `systemctl status docker`",
@@ -134,7 +136,7 @@ def find_remedy(reason: Reason, output: str) -> str:
 
     third_party_text = f"{reason.detail} {output}"
     for text, codes, pattern in _HINTS:
-        if code in codes or (pattern and re.search(pattern, third_party_text, re.IGNORECASE)):
+        if code in codes or (pattern and re.search(rf"\b(?:{pattern})\b", third_party_text, re.IGNORECASE)):
             return text
     return ""
 

@@ -19,3 +19,36 @@ def test_exception_in_a_heartbeat_is_not_blamed_on_its_path(output, has_remedy):
 
     assert bool(remedy) == has_remedy
     assert ("--heartbeat-path" in remedy) == (not output)
+
+
+@pytest.mark.parametrize(
+    "output",
+    [
+        "FileNotFoundError: [Errno 2] No such file or directory: 'settings.json'",
+        "jinja2.exceptions.TemplateNotFound: index.html",
+        "SharedMemoryError: the segment exists",
+        "the layout of memory has changed",
+        "refresh: token: not found",
+        "the disk is fully encrypted",
+        "the environment variable MODE is not settable",
+    ],
+)
+def test_part_of_a_word_gets_no_remedy(output):
+    assert find_remedy(Reason("exited"), output) == ""
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(
+    ("output", "subject"),
+    [
+        ("Error: getaddrinfo ENOTFOUND db", "database"),
+        ("socket.gaierror: [Errno -2] Name or service not known", "database"),
+        ("java.lang.OutOfMemoryError: Java heap space", "--memory"),
+        ("failed to allocate memory (NoMemoryError)", "--memory"),
+        ("ModuleNotFoundError: No module named 'pkg_resources'", "setuptools"),
+        ("/bin/bash: exec: gunicorn: not found", "program"),
+        ("these environment variables are required: KEY", "--env"),
+    ],
+)
+def test_whole_words_get_their_remedy(output, subject):
+    assert subject in find_remedy(Reason("exited"), output)
