@@ -4,8 +4,10 @@ import asyncio
 import os
 import re
 import socket
+import socketserver
 import subprocess
 import sys
+import threading
 from collections import Counter
 from pathlib import Path
 
@@ -173,3 +175,47 @@ def test_loopback_in_a_container_suggests_the_service_name():
         result = CliRunner().invoke(requests_per_replica, [url], env={"LOADBALANCER_IN_IMAGE": "1"})
     assert result.exit_code == 1
     assert "http://lb:5000/shop?page=2" in result.output
+
+
+def test_own_limit_of_open_files_is_named_first_and_fails_no_request():
+    with LoadBalancer(replicas=1) as lb:
+        command = [
+            sys.executable,
+            "-m",
+            "analysis",
+            "requests-per-replica",
+            f"http://127.0.0.1:{lb.port}/home",
+        ]
+        limited = [
+            "sh",
+            "-c",
+            'ulimit -n 100; exec "$@" --requests 200 --concurrency 200 2>&1',
+            "sh",
+            *command,
+        ]
+        result = subprocess.run(limited, cwd=Path(__file__).parents[3], capture_output=True, text=True)
+
+    assert result.returncode == 0, result.stdout
+    assert "ulimit" in result.stdout.splitlines()[0]
+
+
+@pytest.mark.parametrize("docker", ["absent", "other port", "this port"])
+def test_docker_is_suspected_only_if_it_publishes_the_port(tmp_path, docker):
+    # This server closes each connection without a response.
+    with socketserver.TCPServer(("127.0.0.1", 0), socketserver.BaseRequestHandler) as server:
+        port = server.server_address[1]
+        if docker != "absent":
+            published = port if docker == "this port" else 1
+            (tmp_path / "docker").write_text(f"#!/bin/sh\necho '127.0.0.1:{published}->{port}/tcp'\n")
+            (tmp_path / "docker").chmod(0o755)
+
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        arguments = [f"http://127.0.0.1:{port}/home", "--requests", "1"]
+        broken = CliRunner().invoke(requests_per_replica, arguments, env={"PATH": str(tmp_path)})
+        server.shutdown()
+
+    closed = CliRunner().invoke(requests_per_replica, arguments, env={"PATH": str(tmp_path)})
+
+    assert ("somaxconn" in broken.output) == (docker != "this port")
+    for result in (broken, closed):
+        assert ("docker compose restart" in result.output) == (docker == "this port")
