@@ -10,12 +10,13 @@ from functools import partial
 from http.client import HTTPException
 from typing import Any
 from urllib.error import HTTPError
-from urllib.parse import quote
-from urllib.request import Request, urlopen
+from urllib.parse import quote, urlsplit
+from urllib.request import ProxyHandler, Request, build_opener
 
 import click
 
 from analysis.clients.arguments import UnclearArgumentsError
+from loadbalancer.net.hostnames import is_loopback
 
 TIMEOUT_SECONDS = 15.0
 LABEL_HEADER = "X-Causal-Label"
@@ -194,8 +195,11 @@ class InteractiveSession:
 
 def _open(request: Request) -> Any:
     """Return the response to a request, whatever its status is."""
+    # To the proxy of `http_proxy`, a loopback address would mean its own machine.
+    is_local = is_loopback(urlsplit(request.full_url).hostname or "")
+
     try:
-        return urlopen(request, timeout=TIMEOUT_SECONDS)  # noqa: S310 - the user's URL
+        return build_opener(ProxyHandler({} if is_local else None)).open(request, timeout=TIMEOUT_SECONDS)
     except HTTPError as error:
         return error
 

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from urllib.error import HTTPError, URLError
-from urllib.request import Request, urlopen
+from urllib.request import ProxyHandler, Request, build_opener
 
 import aiohttp
 import msgspec
@@ -176,7 +176,9 @@ def join_cluster(url: str, port: int) -> tuple[str, str]:
     body = json.dumps({"port": port}).encode()
     try:
         request = Request(url.rstrip("/") + JOIN_PATH, body, {"Content-Type": "application/json"})  # noqa: S310
-        with urlopen(request, timeout=10) as response:  # noqa: S310 - the user's URL
+
+        # The coordinator is on this machine, and the proxy of `http_proxy` must not see the cluster token.
+        with build_opener(ProxyHandler({})).open(request, timeout=10) as response:
             message = json.load(response)["message"]
         return message["hostname"], message["token"]
     except HTTPError as error:
