@@ -62,12 +62,18 @@ def _add_static_files(guess: Guess, directory: Path, settings: str) -> None:
     if "whitenoise" in settings and "STATIC_ROOT" in settings:
         return
 
-    url = re.search(r"""(?m)^STATIC_URL\s*=\s*["']/?([\w/-]+?)/?["']""", settings)
+    value = _find_value(settings, "STATIC_URL")
+    url = re.fullmatch(r"""["']/?([\w-]+(?:/[\w-]+)*)/?["']""", value)
+    is_on_other_host = re.match(r"""f?["'](https?:)?//""", value)
+
     if url and static_root and not static_root.startswith("/"):
         guess.options["static"] = {f"/{url[1]}": static_root}
     elif url:
         key = f'static = {{ "/{url[1]}" = "DIRECTORY" }}'
         guess.steps.append(f"add this line to lb.toml, with STATIC_ROOT as a path in the project: {key}")
+    elif value and not is_on_other_host:
+        key = 'static = { "/PREFIX" = "DIRECTORY" }'
+        guess.steps.append(f"add this line to lb.toml, with the values of STATIC_URL and STATIC_ROOT: {key}")
 
 
 def _read_settings(directory: Path) -> str:
@@ -75,10 +81,15 @@ def _read_settings(directory: Path) -> str:
     return re.sub(r"(?m)^\s*#.*", "", settings)
 
 
+def _find_value(settings: str, name: str) -> str:
+    """Return the source code of the last value that a setting is given, or else ""."""
+    values: list[str] = re.findall(rf"(?m)^{name}\s*=\s*([^#\n]*)", settings)
+    return values[-1].strip() if values else ""
+
+
 def _find_directory(settings: str, name: str) -> str:
     """Return the directory that a setting names as a plain path or below `BASE_DIR`, or else ""."""
-    values = re.findall(rf"(?m)^{name}\s*=\s*([^#\n]*)", settings)
-    value = values[-1].strip() if values else ""
+    value = _find_value(settings, name)
 
     if plain := re.fullmatch(r"""["'](?:\./)?(/?\w[\w./-]*?)/?["']""", value):
         return str(plain[1])

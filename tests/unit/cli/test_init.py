@@ -416,6 +416,22 @@ STATIC_ROOT = BASE_DIR / "assets"
     assert_mentions(table["build-command"], "collectstatic")
 
 
+@pytest.mark.parametrize(
+    ("url", "is_asked"),
+    [
+        ('"/" + PREFIX + "static/"', True),
+        ('"/shop/" + NAME', True),
+        ('"/"', True),
+        ('"//cdn/static/"', False),
+    ],
+)
+def test_guesses_no_prefix_unless_the_static_url_is_a_plain_path(url: str, is_asked: bool) -> None:
+    result = init({**DJANGO, "shop/settings.py": f'STATIC_URL = {url}\nSTATIC_ROOT = BASE_DIR / "assets"'})
+
+    assert "static" not in read_valid_table()
+    assert ("STATIC_URL" in result.stdout) == is_asked
+
+
 def test_collects_static_files_although_the_settings_name_no_directory() -> None:
     manage = "os.environ.setdefault('DJANGO_SETTINGS_MODULE', 'shop.settings')"
     settings = "INSTALLED_APPS = ['django.contrib.staticfiles']\nSTATIC_URL = 'static/'"
