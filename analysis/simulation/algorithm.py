@@ -38,8 +38,9 @@ BUILTIN_DIR = Path(__file__).parent / "algorithms"
 BUILTIN_PACKAGE = "analysis.simulation.algorithms"
 
 _DISTRIBUTED_GAME_IMPORT = re.compile(r"^from (src\.)?engine\.(node|contracts|web_server) ", re.MULTILINE)
+_DISTRIBUTED_GAME_METHODS = {"Read": "process_read_request", "Write": "process_write_request"}
 _PORTING_ADVICE = (
-    "this looks like an algorithm for distributed-game: import Register from analysis.simulation instead, "
+    "this looks like an algorithm for distributed-game: extend Register from analysis.simulation, "
     "and follow the table in docs/reference/simulator.md#port-an-algorithm-from-distributed-game"
 )
 
@@ -213,4 +214,9 @@ def _find_missing_methods(node: type[Node]) -> dict[str, str]:
         if caller in message_types and getattr(node, caller).__module__ == method.__module__:
             parameters = ", ".join(inspect.signature(method).parameters)
             missing[message_types[caller]] = f"{node.__name__} has no method {name}({parameters})"
+
+    # A finished port may keep these names, and call them from its endpoints.
+    for message, name in _DISTRIBUTED_GAME_METHODS.items():
+        if hasattr(node, name) and (message in missing or message not in node.endpoints):
+            missing[message] = f"the simulator does not call {node.__name__}.{name}; {_PORTING_ADVICE}"
     return missing

@@ -188,3 +188,24 @@ def test_algorithm_of_distributed_game_is_sent_to_the_porting_table(simulate, mo
     result = simulate(f"from {module} import Node\n")
     assert result.exit_code
     assert ("#port-an-algorithm-from-distributed-game" in result.output) is is_advised
+
+
+@pytest.mark.parametrize(("base", "is_ported"), [("Node", False), ("Register", False), ("Register", True)])
+def test_unported_methods_are_sent_to_the_porting_table(simulate, base, is_ported):
+    code = f"""
+from analysis.simulation import Register
+from server.cluster.node import Node
+
+class Mine({base}):
+    def process_read_request(self, request=None):
+        return self.storage.get("value")
+
+    def process_write_request(self, request):
+        self.storage["value"] = request
+
+    {"read, write = process_read_request, process_write_request" if is_ported else ""}
+"""
+    result = simulate(code, "--nodes=1")
+
+    assert (result.exit_code == 0) is is_ported
+    assert ("#port-an-algorithm-from-distributed-game" in result.output) is not is_ported
