@@ -113,6 +113,23 @@ async def test_crash_add_and_remove_lose_no_request(page, lb):
     await expect_totals_of_metrics(page, lb)
 
 
+async def test_added_virtual_servers_appear_between_the_old_ones(page, lb):
+    async def read_places(time):
+        script = "pins => pins.map(pin => [pin.textContent, pin.querySelector('circle').cx.baseVal.value])"
+        return dict(await stretch(page, time).locator(".pin").evaluate_all(script))
+
+    # The second change makes sure that the replica does not count as one that returns.
+    for hostname in ("green", "red"):
+        assert lb.call("POST", "/add", {"n": 1, "hostnames": [hostname]}).status == 200
+    await expect(stretch(page, "earlier")).to_contain_text("red joined")
+    earlier, now = await read_places("earlier"), await read_places("now")
+    assert lb.call("DELETE", "/rm", {"n": 2, "hostnames": ["green", "red"]}).status == 200
+
+    assert earlier.items() < now.items()
+    assert list(now.values()) == sorted(set(now.values()))
+    await expect(page.locator("#user-ring .pin circle")).to_have_count(0)
+
+
 async def test_click_or_key_chooses_the_magnified_user(page):
     await page.locator("[data-user=kim]").click()
     await expect(stretch(page, "now")).to_contain_text("kim")

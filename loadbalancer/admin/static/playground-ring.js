@@ -29,7 +29,7 @@ import { drawUsers } from "./ring-pictures.js";
 
 /** @typedef {Map<string, import("./playground-chart.js").Result>} LatestResults */
 
-const LEGEND = "A user's name is hashed to a fixed slot on the ring. The number is the replica that owns this slot.";
+const LEGEND = "A square is a user, whose name is hashed to a fixed slot. The number is that slot's replica.";
 
 /** The magnifier stays with a user for at least this long, although the load bound moves others many times a second. */
 const MIN_FOLLOW_MS = 5000;

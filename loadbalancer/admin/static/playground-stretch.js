@@ -3,11 +3,11 @@
 
 import { element } from "./format.js";
 import { describeReplicas } from "./ring-changes.js";
-import { drawStretch } from "./ring-pictures.js";
+import { drawStretch, placeSlots } from "./ring-pictures.js";
 
 /**
  * @typedef {object} Stretch
- * @property {{slot: number, number: number, is_out: boolean}[]} servers - the next virtual servers, clockwise
+ * @property {{slot: number, number: number, is_out: boolean, is_new: boolean}[]} servers - the next ones, clockwise
  * @property {number} chosen - the index of the one that gets the key
  * @property {number} omitted - how many just before it are not drawn
  * @property {boolean} is_outweighed - whether a nearer one has lost to the weight of the chosen one
@@ -47,7 +47,9 @@ export function describeTimeBefore({ joined, left }, isReturn) {
  * @param {string} earlierTime - names the time of `user.earlier`
  * @param {Detour | null} detour - that of the user's latest request
  */
-export function renderStretches({ name, stretch, earlier }, hostnames, earlierTime, detour) {
+export function renderStretches({ name, slot, stretch, earlier }, hostnames, earlierTime, detour) {
+  const places = placeSlots(slot, earlier ? [earlier, stretch] : [stretch]);
+
   const renderRow = (/** @type {string} */ id, /** @type {string} */ time, /** @type {Stretch} */ row) => {
     const owner = getOwner(row);
     const caption = `${time}: ${name} → ${hostnames[owner]}`;
@@ -55,7 +57,7 @@ export function renderStretches({ name, stretch, earlier }, hostnames, earlierTi
       "div",
       { "data-time": id, "data-owner": owner },
       element("p", { text: caption, title: caption }),
-      drawStretch(name, row),
+      drawStretch(name, row, places),
     );
   };
 
@@ -90,6 +92,5 @@ function explain(name, stretch, earlier, hostnames, detour) {
   const hasCrosses = rows.some((row) => row.servers.some((server) => server.is_out));
   const ending = hasCrosses ? "Keys skip those out of rotation (✕)." : "Click a user to follow it.";
 
-  // The users on the ring above are numbered dots too.
   return `Each dot on the strip is a virtual server. ${rule} ${ending}`;
 }

@@ -96,7 +96,7 @@ export function drawUsers({ users, arcs, slots }, moved, movedAt, followed) {
   for (const [index, turn] of spread(turns).entries()) {
     const { name, owner } = sorted[index];
     const [x, y] = point(centre, outer + 17, turn);
-    const group = pin([point(centre, inner, turns[index]), point(centre, outer + 2, turns[index]), [x, y]], owner, moved.includes(name));
+    const group = pin([point(centre, inner, turns[index]), point(centre, outer + 2, turns[index]), [x, y]], owner, moved.includes(name), square);
 
     // A name is wider than high, so it needs more room beside its pin than above it.
     const [dx, dy] = point([0, 0], 1, turn);
@@ -111,10 +111,38 @@ export function drawUsers({ users, arcs, slots }, moved, movedAt, followed) {
   return svg;
 }
 
-/** Draw the virtual servers that follow a key at equal distances, with an arrow to the one that gets the key. */
-export function drawStretch(name, { servers, chosen, omitted }) {
-  const [y, keyX, firstX, gap] = [23, 26, 84, 38];
-  const toX = (index) => firstX + gap * index + (omitted && index >= chosen ? 16 : 0);
+/**
+ * Return the x of each slot in the stretches of one key, so that a virtual server has the same place in all of them.
+ * The old ones stand at equal distances, and make way only if the new ones do not fit between them.
+ */
+export function placeSlots(keySlot, stretches) {
+  const [firstX, lastX, gap] = [84, PLAYGROUND_WIDTH - 12, 38];
+  const servers = stretches.flatMap((stretch) => stretch.servers);
+  const old = new Set(servers.filter((server) => !server.is_new).map(({ slot }) => slot));
+  const afterOmission = stretches.filter(({ omitted }) => omitted).map((stretch) => stretch.servers[stretch.chosen].slot);
+
+  // The slots below the key's own come last, because the ring wraps around.
+  const slots = [...new Set(servers.map(({ slot }) => slot))].sort((a, b) => (a < keySlot) - (b < keySlot) || a - b);
+  const widths = slots.map((slot) => (afterOmission.includes(slot) ? gap + 16 : gap / 2));
+
+  let [x, usualX] = [firstX - gap, firstX - gap];
+  let remaining = widths.reduce((sum, width) => sum + width);
+  const scale = Math.min(1, (lastX - x) / remaining);
+
+  const places = new Map();
+  for (const [index, slot] of slots.entries()) {
+    if (old.has(slot)) usualX += gap;
+    remaining -= widths[index];
+    x = Math.min(Math.max(x + scale * widths[index], usualX), lastX - scale * remaining);
+    places.set(slot, x);
+  }
+  return places;
+}
+
+/** Draw the virtual servers that follow a key at their `places`, with an arrow to the one that gets the key. */
+export function drawStretch(name, { servers, chosen, omitted }, places) {
+  const [y, keyX] = [23, 26];
+  const toX = (index) => places.get(servers[index].slot);
 
   const numbers = servers.map((server) => `${server.number}${server.is_out ? " (out of rotation)" : ""}`);
   const svg = canvas(PLAYGROUND_WIDTH, STRETCH_HEIGHT, `The next virtual servers belong to the replicas ${numbers.join(", ")}.`);
@@ -277,15 +305,26 @@ function numeral([x, y], replica) {
 }
 
 /** Return a line through some points, with a replica's numbered dot at its end. */
-function pin(points, replica, isMarked) {
+function pin(points, replica, isMarked, drawHead = circle) {
   const colour = { "data-colour": colourIndex(replica) };
   const [cx, cy] = points.at(-1);
   const stem = shape("path", { d: `M${points.join("L")}`, ...colour });
-  const dot = shape("circle", { cx, cy, r: DOT_RADIUS, ...colour });
+  const head = drawHead(cx, cy, DOT_RADIUS, colour);
 
-  const group = shape("g", { class: replica > 99 ? "pin long" : "pin" }, stem, dot, numeral([cx, cy], replica));
-  if (isMarked) group.append(shape("circle", { cx, cy, r: DOT_RADIUS + 2.5, class: "halo" }));
+  const group = shape("g", { class: replica > 99 ? "pin long" : "pin" }, stem, head, numeral([cx, cy], replica));
+  if (isMarked) group.append(drawHead(cx, cy, DOT_RADIUS + 2.5, { class: "halo" }));
   return group;
+}
+
+/** Return the head of a virtual server's pin. */
+function circle(cx, cy, r, attributes) {
+  return shape("circle", { cx, cy, r, ...attributes });
+}
+
+/** Return the head of a user's pin, which looks as large as a circle of the radius `r`. */
+function square(cx, cy, r, attributes) {
+  const half = r - 1;
+  return shape("rect", { x: cx - half, y: cy - half, width: 2 * half, height: 2 * half, rx: 1.5, ...attributes });
 }
 
 /** Return an arrow from left to right, for drawing on a replica's colour. */

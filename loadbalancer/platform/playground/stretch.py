@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from heapq import merge
+from itertools import islice
 from typing import Literal
 
 from loadbalancer.routing.arcs import walk_arcs
@@ -17,11 +18,14 @@ _DRAWN_SERVERS = 6
 
 @dataclass(frozen=True, slots=True)
 class VirtualServer:
-    """A point on the ring. `is_out` says that its replica is out of rotation, so that keys pass it."""
+    """A point on the ring. `is_out` says that its replica is out of rotation, so that keys pass it.
+    `is_new` says that the latest change has added its replica.
+    """
 
     slot: int
     number: int
     is_out: bool
+    is_new: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,9 +55,12 @@ class Detour:
 
 
 class Magnifier:
-    """Finds the stretches of a ring that has members. `absent` has the numbers of replicas to cross out."""
+    """Finds the stretches of a ring that has members. `absent` has the numbers of replicas to cross out, and
+    `added` those of the new ones.
+    """
 
-    def __init__(self, ring: Ring, absent: Collection[int]) -> None:
+    def __init__(self, ring: Ring, absent: Collection[int], added: Collection[int] = ()) -> None:
+        self._added = added
         self._ring = self._full_ring = ring
 
         # A removed replica may no longer fit beside its successors, and is then not drawn.
@@ -66,7 +73,8 @@ class Magnifier:
 
         servers: list[VirtualServer] = []
         has_owner = False
-        for server in self._walk(self._ring.slot_of(key)):
+        walk = self._walk(self._ring.slot_of(key))
+        for server in walk:
             servers.append(server)
             has_owner = has_owner or server.number == owner
             if has_owner and len(servers) >= _DRAWN_SERVERS:
@@ -77,12 +85,16 @@ class Magnifier:
 
         omitted = max(0, len(servers) - _DRAWN_SERVERS)
         del servers[position - omitted : position]
+        servers += _list_displaced(servers, walk)
         return Stretch(servers, position - omitted, omitted, is_outweighed)
 
     def _walk(self, start: int) -> Iterator[VirtualServer]:
         # With probing, the virtual servers that stay may shift when a replica leaves. So the full ring gives
         # only the places of the absent replicas.
-        present = (VirtualServer(arc.slot, arc.number, False) for arc in walk_arcs(self._ring, start))
+        present = (
+            VirtualServer(arc.slot, arc.number, False, arc.number in self._added)
+            for arc in walk_arcs(self._ring, start)
+        )
         absent = (
             VirtualServer(arc.slot, arc.number, True)
             for arc in walk_arcs(self._full_ring, start)
@@ -93,6 +105,17 @@ class Magnifier:
         if self._full_ring.numbers == self._ring.numbers:
             return present
         return iter(merge(absent, present, key=lambda server: (server.slot - start) % self._ring.slots))
+
+
+def _list_displaced(drawn: list[VirtualServer], following: Iterator[VirtualServer]) -> list[VirtualServer]:
+    """Return the virtual servers up to the last that was drawn before the new ones came, if they fit."""
+    missing = sum(server.is_new for server in drawn)
+    if not missing:
+        return []
+
+    candidates = list(islice(following, _DRAWN_SERVERS))
+    old_indexes = [index for index, server in enumerate(candidates) if not server.is_new]
+    return candidates[: old_indexes[missing - 1] + 1] if len(old_indexes) >= missing else []
 
 
 def find_detour(snapshot: Snapshot, user: str) -> Detour | None:

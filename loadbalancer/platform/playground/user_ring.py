@@ -95,7 +95,7 @@ class UserRing:
 def _describe_ring(ring: Ring, changes: Sequence[MembershipChange], members: Mapping[int, str]) -> _Picture:
     # A replica that the latest change has removed is crossed out like one that is down.
     hostnames = {**(changes[-1].before if changes else {}), **members}
-    magnifier = Magnifier(ring, absent=hostnames.keys() - set(ring.numbers))
+    magnifier = Magnifier(ring, absent=hostnames.keys() - set(ring.numbers), added=_find_added(changes))
     earlier = _magnify_moved_users(ring, changes)
 
     is_small = len(ring.numbers) * ring.virtual_servers <= MAX_LISTED_ARCS
@@ -109,6 +109,13 @@ def _describe_ring(ring: Ring, changes: Sequence[MembershipChange], members: Map
         changes=[_describe_change(ring, change) for change in changes],
         hostnames=hostnames,
     )
+
+
+def _find_added(changes: Sequence[MembershipChange]) -> set[int]:
+    """Return the replicas that have joined in the latest change, except those that have just returned."""
+    if not changes:
+        return set()
+    return set(changes[-1].joined).difference(changes[-2].left if len(changes) > 1 else ())
 
 
 def _magnify_moved_users(ring: Ring, changes: Sequence[MembershipChange]) -> dict[str, Stretch]:
