@@ -14,6 +14,7 @@ from aiodocker.exceptions import DockerError
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.api.problems import Problem
 from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.backends.docker import engine_api
 from loadbalancer.backends.docker.client import CONFLICT, NOT_FOUND, engine_call, ignore_not_found
@@ -28,6 +29,9 @@ from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.image_record import ImageOrigin, ImageRecord, compute_content_digest
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError, EngineUnavailableError
+
+_RATE_LIMIT_ERROR = re.compile(r"\btoomanyrequests:|\b429 Too Many Requests\b")
+"""A registry's error code or status for its rate limit, which the engine passes on only as text."""
 
 PULL_IDLE_TIMEOUT_SECONDS = 120.0
 """A pull fails after this long without progress."""
@@ -260,18 +264,26 @@ async def _pull(docker: Docker, name: str) -> None:
         await _download_with_login(docker, name)
     except BackendError as error:
         local_id = await get_image_id(docker, name)
-        hint = (
-            "start with --pull missing to use the local image" if local_id else describe_missing_image(name)
-        )
-
-        # Registries report a missing login in many ways, and some claim that the image does not exist.
-        if "/" in name:
-            hint = f"{describe_login(name)}; otherwise, {hint}"
-        raise BackendError(f"--image: {error}: {hint}", code=ErrorCode.IMAGE_PULL_FAILED) from error
+        message = _explain_failed_pull(name, error, has_local_image=bool(local_id))
+        raise BackendError(message, code=ErrorCode.IMAGE_PULL_FAILED) from error
 
     log.info(
         "image pulled", code=LogCode.IMAGE_PULLED, image=name, seconds=round(loop.time() - started_at, 1)
     )
+
+
+def _explain_failed_pull(name: str, error: BackendError, *, has_local_image: bool) -> str:
+    local_hint = "start with --pull missing to use the local image" if has_local_image else ""
+    if _RATE_LIMIT_ERROR.search(str(error)):
+        remedy = "the registry limits the rate of pulls: try again later, or log in to it for a higher limit"
+        return Problem(f"--image: {error}", remedy, local_hint)
+
+    hint = local_hint or describe_missing_image(name)
+
+    # Registries report a missing login in many ways, and some claim that the image does not exist.
+    if "/" in name:
+        hint = f"{describe_login(name)}; otherwise, {hint}"
+    return f"--image: {error}: {hint}"
 
 
 async def _download_with_login(docker: Docker, name: str) -> None:

@@ -21,6 +21,8 @@ from loadbalancer.backends.swarm.poller import SwarmPoller
 from loadbalancer.backends.swarm.task_watcher import TaskWatcher
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
+from loadbalancer.fleet.rules.reason_codes import Reason
+from loadbalancer.platform.status.remedies import explain_failure
 from tests.support.fleet.fakes import scenario
 from tests.support.harness import WAIT_TIMEOUT
 
@@ -267,3 +269,25 @@ async def test_downloaded_size_stays_while_a_layer_is_extracted(config, monkeypa
             await resolve_image(docker, ServiceSpec(image="anne/shop", pull="always"))
 
     assert [record["megabytes"] for record in records if "megabytes" in record] == [89, 89, 89]
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(
+    ("message", "is_limited"),
+    [
+        ("toomanyrequests: You have reached your pull rate limit", True),
+        ("unexpected status from HEAD request: 429 Too Many Requests", True),
+        ("manifest for anne/shop:429 not found", False),
+    ],
+)
+async def test_rate_limit_is_not_called_a_private_or_missing_image(config, monkeypatch, message, is_limited):
+    async def refuse(_):
+        return web.json_response({"message": message}, status=500)
+
+    async with mock_engine(monkeypatch, refuse) as docker:
+        with pytest.raises(BackendError) as raised:
+            await resolve_image(docker, ServiceSpec(image="anne/shop", pull="always"))
+
+    advice = explain_failure(Reason.from_source(raised.value))
+    assert ("try again later" in advice) == is_limited
+    assert ("private" in advice or "image name" in advice) != is_limited
