@@ -539,3 +539,9 @@ def test_any_server_that_depends_on_the_web_service_may_be_its_proxy(
     plan = plan_for(model)
 
     assert (plan.fronts, plan.list_entrances()) == (("frontend",), entrances)
+
+
+def test_load_balancer_has_its_own_security_options() -> None:
+    model = make_model(web=make_web(security_opt=["no-new-privileges:true"]))
+
+    assert define_own(model)["security_opt"] == ["label=disable"]
