@@ -125,6 +125,7 @@ async def test_added_virtual_servers_appear_between_the_old_ones(page, lb):
     earlier, now = await read_places("earlier"), await read_places("now")
     assert lb.call("DELETE", "/rm", {"n": 2, "hostnames": ["green", "red"]}).status == 200
 
+    assert len(earlier) == 6
     assert earlier.items() < now.items()
     assert list(now.values()) == sorted(set(now.values()))
     await expect(page.locator("#user-ring .pin circle")).to_have_count(0)

@@ -30,6 +30,17 @@ const DETOUR_REASONS = { load_bound: "was at its load bound", failures: "kept fa
 const getOwner = ({ servers, chosen }) => servers[chosen].number;
 
 /**
+ * Leave out the last virtual servers if the current stretch has no room for them, or they would seem to have gone.
+ * @param {Stretch} earlier
+ * @param {Stretch} current
+ */
+function trimEarlier(earlier, current) {
+  const slots = new Set(current.servers.map(({ slot }) => slot));
+  const lastShared = earlier.servers.findLastIndex(({ slot }) => slots.has(slot));
+  return { ...earlier, servers: earlier.servers.slice(0, Math.max(lastShared, earlier.chosen) + 1) };
+}
+
+/**
  * Name the time before a change.
  * @param {import("./playground-ring.js").Change} change
  * @param {boolean} isReturn - whether the change has brought back the replicas that had just left
@@ -48,6 +59,7 @@ export function describeTimeBefore({ joined, left }, isReturn) {
  * @param {Detour | null} detour - that of the user's latest request
  */
 export function renderStretches({ name, slot, stretch, earlier }, hostnames, earlierTime, detour) {
+  earlier &&= trimEarlier(earlier, stretch);
   const places = placeSlots(slot, earlier ? [earlier, stretch] : [stretch]);
 
   const renderRow = (/** @type {string} */ id, /** @type {string} */ time, /** @type {Stretch} */ row) => {

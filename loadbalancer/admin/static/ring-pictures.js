@@ -86,7 +86,7 @@ export function drawUsers({ users, arcs, slots }, moved, movedAt, followed) {
   svg.append(...arcs.map((arc) => arcBand(outer, inner, arc, slots, `Replica ${arc.number}`, centre)));
   svg.append(text([centre[0], centre[1] - (moved.length ? 15 : 0)], "Hash ring", "name"));
   if (moved.length) {
-    svg.append(text([centre[0], centre[1] + 1], "circled: moved", "muted"));
+    svg.append(text([centre[0], centre[1] + 1], "framed: moved", "muted"));
     svg.append(text([centre[0], centre[1] + 15], `at ${time(1000 * movedAt)}`, "muted"));
   }
 
