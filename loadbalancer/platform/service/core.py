@@ -254,9 +254,6 @@ class Service:
             switch_sample_log_to_json()
 
         self.rollouts.apply_state(self.desired)
-        if (run := self.rollouts.run) is not None and not run.state_machine.is_settings_only:
-            self._replica_set.cut_unattended_restarts("a deployment")
-
         has_new_options = self._switch.refresh()
         self.deployer.apply_state(self.desired)
         self.publish_static_files()
