@@ -13,6 +13,7 @@ from xml.etree import ElementTree
 from tests.support.releases import (
     BEFORE_GLOBAL_STATE,
     WITH_BACKUPS,
+    WITH_CRASH_SUSPECTS,
     WITH_DATA_BACKUPS,
     WITH_GRID,
     WITH_HEDGING,
@@ -42,6 +43,7 @@ TUTORIAL_TESTS = {
         WITH_POLICY_FILES: "tests/docker/test_django_tutorial.py",
         WITH_GRID: "tests/docker/test_django_tutorial.py",
         WITH_MEMORY_RESTARTS: "tests/docker/test_django_tutorial.py",
+        WITH_CRASH_SUSPECTS: "tests/docker/test_django_tutorial.py",
     },
     "without Docker": {
         WITH_PROCESS_TYPES: "tests/extended/test_django_tutorial.py",
@@ -55,6 +57,7 @@ TUTORIAL_TESTS = {
         WITH_POLICY_FILES: "tests/e2e/guides/test_django_tutorial.py",
         WITH_GRID: "tests/e2e/guides/test_django_tutorial.py",
         WITH_MEMORY_RESTARTS: "tests/e2e/guides/test_django_tutorial.py",
+        WITH_CRASH_SUSPECTS: "tests/e2e/guides/test_django_tutorial.py",
     },
 }
 """For each variant of the Django tutorial, the test file of each release that has that variant."""

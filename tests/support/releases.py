@@ -61,6 +61,9 @@ WITH_GRID = "bcea5158"
 WITH_MEMORY_RESTARTS = "e347dd27"
 """1.10.0, the first release with `max-memory-restart`."""
 
+WITH_CRASH_SUSPECTS = "6b2f7381"
+"""1.11.0, the first release that names a request that may crash its replica."""
+
 WITH_HOT_RESTART = (
     WITH_PROJECTS,
     WITH_BACKUPS,
@@ -72,6 +75,7 @@ WITH_HOT_RESTART = (
     WITH_POLICY_FILES,
     WITH_GRID,
     WITH_MEMORY_RESTARTS,
+    WITH_CRASH_SUSPECTS,
 )
 """The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
 
