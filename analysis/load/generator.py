@@ -88,6 +88,7 @@ async def run_load(
     make: RequestFactory | None = None,
     progress: Callable[[int], None] | None = None,
     servers: Sequence[LoadTarget] = (),
+    on_success: Callable[[int], None] | None = None,
 ) -> LoadRecord:
     """Send all requests, wait for the last response, and return the record of the run.
 
@@ -95,10 +96,15 @@ async def run_load(
         make: Builds each request. The default is a GET of the target's path, without a request ID.
         progress: Called periodically with the number of finished requests.
         servers: Where to connect in place of the target. Each new connection goes to the next of them.
+        on_success: Called with the sequence number of each request that gets 200.
     """
     plain = target.build_get()
     generator = _Generator(
-        servers or [target], load, make or (lambda number: plain), progress or (lambda ended: None)
+        servers or [target],
+        load,
+        make or (lambda number: plain),
+        progress or (lambda ended: None),
+        on_success,
     )
     gc.freeze()  # Otherwise, collecting unrelated objects would count as latency.
     try:
@@ -116,11 +122,13 @@ class _Generator:
         load: LoadProfile,
         make: RequestFactory,
         progress: Callable[[int], None],
+        on_success: Callable[[int], None] | None = None,
     ) -> None:
         self._servers = cycle(servers)
         self._load = load
         self._make = make
         self._progress = progress
+        self._on_success = on_success
         self._loop = asyncio.get_running_loop()
         self._idle: list[LoadConnection] = []
         self._connections: set[LoadConnection] = set()
@@ -243,6 +251,8 @@ class _Generator:
         self._finished_count += 1
         if number >= 0:
             self._record.add(number, due - self._started_at, now() - due, status, body)
+        if self._on_success and status == 200:
+            self._on_success(number)
         if not self._load.rate:
             self._take_next()
         if self._finished_count == self._load.requests:

@@ -3,7 +3,8 @@
 The page /page/NUMBER?SECONDS takes that long, even if its client leaves. The path /bad always gives 500. The
 second argument is the number of requests, including heartbeats, that are handled at once, or 0 for no limit.
 The event stream /events stays open, and costs nothing. /tokens/NUMBER?SECONDS streams events for that long,
-once it has one of eight slots, as in a language model server. No fault affects either stream.
+once it has one of eight slots, as in a language model server. No fault affects either stream,
+or the empty files below /static/. /block?SECONDS blocks the event loop for that long.
 
 The file's keys are:
 
@@ -56,6 +57,11 @@ async def handle(target):
 async def work(target, fault):
     if target == b"/bad":
         return 500
+    if target.startswith(b"/static/"):
+        return 200
+    if target.startswith(b"/block?"):
+        time.sleep(float(target.partition(b"?")[2]))  # noqa: ASYNC251 - blocking is the purpose
+        return 200
     if not target.startswith(b"/page/"):
         return fault.get("heartbeat", 200)
     if "status" in fault:

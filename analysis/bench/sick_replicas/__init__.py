@@ -3,6 +3,7 @@
 - `scenarios`: the faults and the traffic.
 - `contenders`: configures and starts the load balancers.
 - `measurement`: runs scenarios.
+- `static_files`: requests the files of each served page.
 - `report`: the tables and the chart.
 - `deprecated`: released names that the benchmark no longer uses.
 """

@@ -1,6 +1,6 @@
 """Measures the failed requests and the latency of this load balancer, HAProxy and nginx with sick replicas.
 
-All scenarios together take about half an hour. The load goes to servers that the command starts on loopback.
+All scenarios together take about 40 minutes. The load goes to servers that the command starts on loopback.
 """
 
 import argparse

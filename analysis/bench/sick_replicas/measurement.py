@@ -6,7 +6,7 @@ import random
 import tempfile
 import time
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from itertools import product
 from pathlib import Path
@@ -14,8 +14,9 @@ from pathlib import Path
 from analysis.bench.comparison import ComparisonError
 from analysis.bench.sick_replicas.contenders import CONTENDERS, start_contender
 from analysis.bench.sick_replicas.scenarios import Scenario
+from analysis.bench.sick_replicas.static_files import EXTENSIONS, StaticFileClient
 from analysis.load.generator import LoadProfile, LoadTarget, run_load
-from analysis.load.record import percentile
+from analysis.load.record import LoadRecord, percentile
 
 PAGES = 1000
 """The number of different paths that clients request."""
@@ -26,7 +27,10 @@ SETTLE_SECONDS = 2
 JOIN_SECONDS = 10
 """The further time in which the peers take a late replica into rotation."""
 
-MAX_TOTAL_RATE = 800
+BLOCK_AFTER_SECONDS = 2
+"""The time from the start of the traffic to the blocking page, so that it meets other requests in flight."""
+
+MAX_TOTAL_RATE = 900
 """The requests per second that the clients of all load balancers can send together without stalling."""
 
 MAX_STALL_SHARE = 0.25
@@ -67,6 +71,7 @@ def measure(
         ComparisonError: A server did not start, or the machine is too busy for a valid result.
     """
     rate = sum(scenario.rate + scenario.bad_rate for scenario in scenarios)
+    rate += sum(scenario.rate * len(EXTENSIONS) for scenario in scenarios if scenario.has_static_files)
     if rate * len(names) * len(seeds) <= MAX_TOTAL_RATE:
         return _measure_at_once(scenarios, seeds, names)
 
@@ -126,21 +131,41 @@ async def _run(site: _Site, delay: float) -> Outcome:
     if scenario.fault_seconds is not None:
         asyncio.get_running_loop().call_later(scenario.fault_seconds, fault_file.unlink)
 
-    rng = random.Random(seed)
-    requests = [_build_request(scenario, rng) for _ in range(scenario.requests)]
-    target = LoadTarget("127.0.0.1", site.port, tls=False, path="/bad")
-
-    loads = [run_load(target, _build_profile(scenario, scenario.rate, seed), requests.__getitem__)]
-    if scenario.bad_rate:
-        loads.append(run_load(target, _build_profile(scenario, scenario.bad_rate, rng.getrandbits(32))))
-
-    record, *_ = await asyncio.gather(*loads)
+    record = await _send_traffic(scenario, seed, site.port)
     responses = zip(record.status, record.seconds, strict=True)
     latencies = sorted(1000 * seconds for status, seconds in responses if status == 200)
     if not latencies:
         timeout = 1000 * scenario.client_timeout
         return Outcome(scenario.requests, p50=timeout, p99=timeout)
     return Outcome(scenario.requests - len(latencies), percentile(latencies, 50), percentile(latencies, 99))
+
+
+async def _send_traffic(scenario: Scenario, seed: int, port: int) -> LoadRecord:
+    """Send all requests of a scenario, and return the record of those that count."""
+    rng = random.Random(seed)
+    requests = [_build_request(scenario, rng) for _ in range(scenario.requests)]
+    target = LoadTarget("127.0.0.1", port, tls=False, path="/bad")
+
+    uncounted = asyncio.TaskGroup()
+    with closing(StaticFileClient(port, seed, scenario.client_timeout, uncounted)) as files:
+        async with uncounted:
+            if scenario.bad_rate:
+                bad_profile = _build_profile(scenario, scenario.bad_rate, rng.getrandbits(32))
+                uncounted.create_task(run_load(target, bad_profile))
+            if scenario.block_seconds:
+                uncounted.create_task(_request_blocking_page(scenario, port))
+
+            profile = _build_profile(scenario, scenario.rate, seed)
+            on_success = files.request_files if scenario.has_static_files else None
+            return await run_load(target, profile, requests.__getitem__, on_success=on_success)
+
+
+async def _request_blocking_page(scenario: Scenario, port: int) -> None:
+    await asyncio.sleep(BLOCK_AFTER_SECONDS)
+
+    # The client waits for the page. No load balancer would repeat a request that was abandoned.
+    target = LoadTarget("127.0.0.1", port, tls=False, path=f"/block?{scenario.block_seconds}")
+    await run_load(target, LoadProfile(1, timeout=scenario.block_seconds + scenario.client_timeout))
 
 
 def _build_profile(scenario: Scenario, rate: int, seed: int) -> LoadProfile:

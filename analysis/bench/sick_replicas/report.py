@@ -20,7 +20,11 @@ PAGE_WIDTH = 140
 FAILURES_HEADING = """## Failed requests
 
 Each cell has the median of the traffic seeds, and their range if they differ.
-The columns "HAProxy" and "nginx" are tuned, as "this, options" is."""
+The columns "HAProxy" and "nginx" are tuned, as "this, options" is.
+
+A stuck replica's pages hang, while its health checks pass and its static files work.
+In those scenarios, four files follow each page that is served, and only the pages count.
+A blocked replica responds to nothing, not even to health checks."""
 
 LATENCY_HEADING = """## Latency
 

@@ -28,6 +28,8 @@ class Scenario:
         streams_tokens: Whether each response is a stream of tokens, which the client reads to its end.
         popular_share: The fraction of the requests that have the same path.
         has_backup: Whether the last replica is a backup, for all load balancers.
+        has_static_files: Whether four static files follow each page that is served. They are not counted.
+        block_seconds: How long one further page blocks its replica's event loop, or 0 for no such page.
     """
 
     title: str
@@ -51,6 +53,8 @@ class Scenario:
     streams_tokens: bool = False
     popular_share: float = 0
     has_backup: bool = False
+    has_static_files: bool = False
+    block_seconds: float = 0
 
     @property
     def requests(self) -> int:
@@ -71,10 +75,11 @@ def _draw_long_tailed(rng: Random) -> float:
 
 
 _STUCK = Scenario(
-    "One replica is stuck",
+    "One is stuck: pages hang, health checks pass",
     {"replicas": [2], "stuck_every": 1},
     seconds=40,
     hedge_after=0.5,
+    has_static_files=True,
     is_mostly_idle=True,
 )
 
@@ -84,6 +89,7 @@ _BACKUP = Scenario(
     seconds=40,
     replicas=2,
     has_backup=True,
+    has_static_files=True,
     is_mostly_idle=True,
 )
 
@@ -99,7 +105,8 @@ _SLOW = Scenario(
 
 SCENARIOS = {
     "stuck": _STUCK,
-    "stuck-long": replace(_STUCK, title="Stuck, for five minutes", seconds=300),
+    # In a batch, the seeds of this long scenario would run one after the other.
+    "stuck-long": replace(_STUCK, title="Stuck, for five minutes", seconds=300, is_mostly_idle=False),
     "stuck-some": replace(
         _STUCK, title="Stuck on a fifth of the pages", fault={"replicas": [2], "stuck_every": 5}
     ),
@@ -108,6 +115,17 @@ SCENARIOS = {
     ),
     "stuck-by-path": replace(_STUCK, title="Stuck, hashed by path", hashes_path=True),
     "stuck-timeout": replace(_STUCK, title="Stuck, with a timeout of 1 s", seconds=20, response_timeout=1),
+    # Our options are those of `stuck`, so the result includes the harm that a hedge of this page does.
+    "blocking-page": Scenario(
+        "A page blocks one of two replicas for 30 s",
+        {},
+        seconds=40,
+        replicas=2,
+        page_seconds=0.2,
+        hedge_after=0.5,
+        block_seconds=30,
+        is_mostly_idle=True,
+    ),
     "one-500": Scenario("One replica gives 500", {"replicas": [2], "status": 500}, rate=30, post_share=0.1),
     "two-500-busy": Scenario(
         "Two give 500 under load", {"replicas": [2, 3], "status": 500}, rate=60, page_seconds=1
@@ -146,7 +164,10 @@ SCENARIOS = {
     "backup-stuck": _BACKUP,
     "backup-timeout": replace(_BACKUP, title="With a backup: stuck, timeout of 1 s", response_timeout=1),
     "backup-500": replace(
-        _BACKUP, title="With a backup: primary gives 500", fault={"replicas": [1], "status": 500}
+        _BACKUP,
+        title="With a backup: primary gives 500",
+        fault={"replicas": [1], "status": 500},
+        has_static_files=False,
     ),
     "slow-one": _SLOW,
     "pauses": replace(_SLOW, title="Each pauses for 1 s in 10", fault={"pause_every": 10}),

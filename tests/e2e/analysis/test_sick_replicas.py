@@ -1,12 +1,15 @@
 """The comparison with HAProxy and nginx in front of sick replicas, in a short form."""
 
+import asyncio
 import shutil
+from collections import Counter
+from contextlib import closing, suppress
 from dataclasses import replace
 
 import pytest
 
 from analysis.bench.compared_proxies import HAPROXY_NAME, NGINX_NAME
-from analysis.bench.sick_replicas import contenders, report
+from analysis.bench.sick_replicas import contenders, measurement, report
 from analysis.bench.sick_replicas.contenders import DEFAULTS_NAME, OPTIONS_NAME, PLAIN_NGINX_NAME
 from analysis.bench.sick_replicas.measurement import Outcome, measure
 from analysis.bench.sick_replicas.scenarios import SCENARIOS, plan_batches
@@ -58,9 +61,28 @@ def test_scenarios_that_run_side_by_side_keep_their_own_faults():
     assert limited.failed in (6, 7)
 
 
+async def test_files_follow_only_served_pages_and_only_pages_count():
+    seen = Counter()
+
+    async def fail_three_pages(reader, writer):
+        with closing(writer), suppress(OSError, EOFError):
+            while head := await reader.readuntil(b"\r\n\r\n"):
+                kind = head.decode().split()[1].split("/")[1]
+                seen[kind] += 1
+                status = 500 if kind == "page" and seen[kind] <= 3 else 200
+                writer.write(b"HTTP/1.1 %d Status\r\nContent-Length: 0\r\n\r\n" % status)
+
+    scenario = replace(SCENARIOS["stuck"], seconds=1, block_seconds=30, client_timeout=WAIT_TIMEOUT)
+    async with await asyncio.start_server(fail_three_pages, "127.0.0.1", 0) as server:
+        record = await measurement._send_traffic(scenario, 1, server.sockets[0].getsockname()[1])
+
+    assert seen == {"page": 10, "static": 4 * 7, "block?30": 1}
+    assert Counter(record.status) == {200: 7, 500: 3}
+
+
 def test_only_mostly_idle_scenarios_share_a_batch():
-    batches = plan_batches(["stuck", "pauses", "stuck-long", "wedged", "stuck-some"], 2)
-    assert batches == [["stuck", "stuck-long"], ["stuck-some"], ["pauses"], ["wedged"]]
+    batches = plan_batches(["stuck", "pauses", "stuck-two", "wedged", "stuck-some"], 2)
+    assert batches == [["stuck", "stuck-two"], ["stuck-some"], ["pauses"], ["wedged"]]
 
 
 def test_report_has_the_medians_and_hides_no_failure(tmp_path):
