@@ -246,6 +246,36 @@ async def test_deployment_cuts_the_wait_and_says_so(world, memory, jobs, order):
 
 
 @ORDERS
+@pytest.mark.parametrize("replicas", [2, 1])
+@scenario
+async def test_version_that_cannot_start_neither_kills_nor_awaits_a_job(world, memory, jobs, order, replicas):
+    await start(world, shop() + process_table("worker", replicas=2, update_order=order))
+    old = await begin_large_job(world, memory, jobs, 120)
+
+    await world.apply(shop(image="bad") + process_table("worker", replicas=replicas, update_order=order))
+    await world.settle()
+    assert not jobs.finished
+
+    await advance_time(120)
+    assert (jobs.finished, jobs.killed) == ([old], [])
+    assert running(world) == {("web", 1): 1, ("worker", 1): 2}
+
+
+@scenario
+async def test_rollback_that_cannot_start_kills_no_job(world, memory, jobs):
+    world.is_bad_image_fixed = True
+    await start(world, shop(image="bad") + process_table("worker"))
+    await world.apply(shop() + process_table("worker"))
+    await world.settle()
+    old = await begin_large_job(world, memory, jobs, 120)
+
+    world.is_bad_image_fixed = False
+    await world.call("POST", "/shop/rollback", {})
+    await advance_time(130)
+    assert (jobs.finished, jobs.killed) == ([old], [])
+
+
+@ORDERS
 @scenario
 async def test_deployment_that_raises_the_stop_timeout_spares_the_job(world, memory, jobs, order):
     await start(world, shop() + process_table("worker", update_order=order))
