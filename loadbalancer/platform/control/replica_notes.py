@@ -54,4 +54,6 @@ def check_interrupted_work(name: str, service: Service) -> Iterator[PlanNote]:
                 f"{instance.identity.hostname} is finishing its work for a memory restart; "
                 f"this deployment cuts that wait to {option}"
             )
+            if instance.identity.is_worker:
+                message += ", unless the new version fails to start"
             yield make_note(name, "notice", message)
