@@ -21,7 +21,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.backup.data_stream import Frame
 from loadbalancer.errors import ConflictError
-from loadbalancer.fleet.model.replica_set import MOVED, FleetPhase
+from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes, look_up
 from loadbalancer.platform.backup.lease import Lease
 from loadbalancer.platform.backup.live_copy import LiveCopy, Source
@@ -84,16 +84,6 @@ class DataExporter:
         self._controllers = controllers
         self._removed = removed
         self._move: _Move | None = None
-        self._moved_while_serving: set[str] = set()
-
-    def is_in_maintenance_for_move(self, name: str) -> bool:
-        """Return whether only an earlier move has put a service into maintenance mode. A second backup must
-        not take that to the new server.
-        """
-        controller = self._controllers.get(name)
-        if controller is None or name not in self._moved_while_serving:
-            return False
-        return controller.service.fleet.replica_set.is_moved
 
     async def export(
         self, *, is_move: bool, excluded: Collection[str] = (), move_id: str = ""
@@ -200,12 +190,7 @@ class DataExporter:
 
         try:
             move.lease.stop_timer()
-            for name, controller in move.writers.items():
-                if not controller.service.desired.maintenance:
-                    self._moved_while_serving.add(name)
-                elif not self.is_in_maintenance_for_move(name):
-                    self._moved_while_serving.discard(name)
-                await keep_stopped(controller.service)
+            await asyncio.gather(*(keep_stopped(controller.service) for controller in move.writers.values()))
         finally:
             await move.lease.release()
 
@@ -218,7 +203,20 @@ class DataExporter:
             for name, controller in move.writers.items()
             if (problem := controller.service.fleet.store.problem)
         ]
-        return MoveResult(services=list(move.writers), seconds=seconds, warnings=warnings)
+        return MoveResult(
+            services=list(move.writers),
+            seconds=seconds,
+            warnings=warnings,
+            still_working=self._list_still_working(),
+        )
+
+    def _list_still_working(self) -> dict[str, list[str]]:
+        projects: dict[str, list[str]] = {}
+        for name, controller in self._controllers.items():
+            replica_set = controller.fleet.replica_set
+            if not replica_set.is_moved and (replica_set.workers or controller.fleet.running_spec.cron):
+                projects.setdefault(controller.project, []).append(name)
+        return projects
 
     async def cancel_move(self, id: str) -> None:
         if self._move is not None and self._move.lease.id == id:
@@ -232,12 +230,7 @@ class DataExporter:
         if resumed not in writers.values():
             return
 
-        for name, controller in writers.items():
-            fleet = controller.service.fleet
-            if self.is_in_maintenance_for_move(name):
-                await fleet.pauses.stop_maintenance()
-            elif fleet.replica_set.is_moved:  # The user's own maintenance mode stays.
-                fleet.replica_set.end_quiescing(MOVED)
+        await asyncio.gather(*(controller.fleet.pauses.end_move() for controller in writers.values()))
 
     async def close(self) -> None:
         if self._move is not None:

@@ -60,7 +60,7 @@ class BackupExporter:
         reject_compose_project(desired.wanted)
         active = index_by_name(desired.services)
         started = {
-            name: (controller.service, controller.service.desired)
+            name: (controller.service, controller.service.desired.without_move())
             for name, controller in self._manager.controllers.items()
             if controller.is_open
         }
@@ -78,8 +78,6 @@ class BackupExporter:
             )
             if entry.name in started:
                 running, state = started[entry.name]
-                if self.data.is_in_maintenance_for_move(entry.name):
-                    state = state.set_maintenance(False)
                 service = await _add_versions(service, running, state, problems, notes)
                 if _runs_in_working_directory(state):
                     notes.append(

@@ -1,6 +1,7 @@
 """Stops everything that services run, so that their data can be copied or replaced.
 
-Nothing of this is stored. If the load balancer is killed, the next one starts the services as usual.
+Only `keep_stopped` stores the stop. If the load balancer is killed before that, the next one starts the
+services as usual.
 """
 
 import asyncio
@@ -11,7 +12,6 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import format_note
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.freeze import wait_until_stopped
-from loadbalancer.fleet.model.replica_set import MOVED
 from loadbalancer.platform.backup.unsaved_data import check_writable_layers, reject_data_loss
 from loadbalancer.platform.control.dependencies import order_for_stop
 from loadbalancer.platform.control.service_controller import ServiceController
@@ -71,12 +71,8 @@ async def quiesce(controllers: Controllers) -> AsyncIterator[None]:
 
 
 async def keep_stopped(service: Service) -> None:
-    """Keep a quiesced service stopped until `resume`.
-
-    Maintenance mode is stored, so that no visitor writes to the old server even after a reboot.
-    """
-    await service.fleet.store.update(lambda desired: desired.set_maintenance(True))
-    service.fleet.replica_set.quiesce(MOVED)
+    """Keep a quiesced service stopped until its maintenance mode ends, whatever restarts."""
+    await service.fleet.store.update(lambda desired: desired.with_move())
 
 
 def _check_idle(name: str, service: Service) -> None:
@@ -94,3 +90,6 @@ async def _wait_until_stopped(service: Service) -> None:
 
     await wait_until_stopped(service.fleet.replica_set)
     await asyncio.gather(*(job.wait() for job in jobs))
+
+    # The control loop runs no cron step meanwhile, and a backup must not list these runs as running.
+    await service.cron.save_results()

@@ -10,11 +10,15 @@ version must build on whatever serves by then.
 from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from loadbalancer.api.commands import Command
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import Action, NoteCode, PlanNote, ServiceChange, list_keys
+from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.config.values.types import parse_weights
+from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan import data_notes, projects, volume_notes
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.plan.service_data import ServiceData
@@ -99,7 +103,7 @@ def plan_change(
     """Return the plan of `request`, yielding after each service so that the event loop can run.
 
     Raises:
-        LoadBalancerError: A service or a route belongs to another owner.
+        LoadBalancerError: A service or a route belongs to another owner, or the project has moved.
     """
     wanted = _plan_services(state, observed, request)
     planner = _ServicePlanner(state, request, wanted, data)
@@ -117,10 +121,26 @@ def plan_change(
                 planner.plan_update(entry, service, service.desired)
         yield
 
+    if request.project and any(
+        change["action"] == "add" or change["creates_version"] for change in planner.changes
+    ):
+        _reject_moved_project(observed, request)
+
     planner.notes += data_notes.check_services_left_removed(state, request.project, wanted)
 
     uploads = [name for name, spec in request.specs.items() if spec.awaits_upload]
     return ChangePlan(wanted, planner.changes, planner.notes, uploads, planner.replaced)
+
+
+def _reject_moved_project(observed: Mapping[str, ObservedService], request: ProjectChangeRequest) -> None:
+    for name, service in observed.items():
+        if name in request.specs and service.desired is not None and service.desired.move is not None:
+            problem = Problem(
+                f"nothing was deployed, because {name} has been stopped for a move",
+                "to deploy to the new server, set `server` in the project's file",
+                Remedy("to call off the move, run", Command("resume", service=name)),
+            )
+            raise ConflictError(problem, code=ErrorCode.MAINTENANCE)
 
 
 class _ServicePlanner:

@@ -32,10 +32,14 @@ def _collect_readiness(controllers: Mapping[str, ServiceController]) -> list[Rea
         return [
             get_readiness(controller.fleet.publisher, controller.service.problem) for controller in routed
         ]
-    return [
-        get_worker_readiness(controller.fleet.describe_processes(), controller.service.problem)
-        for controller in selected
-    ]
+    return [_get_worker_readiness(controller) for controller in selected]
+
+
+def _get_worker_readiness(controller: ServiceController) -> Readiness:
+    # A Swarm would keep restarting an unhealthy load balancer, so that `resume` could not reach it.
+    if controller.fleet.replica_set.is_moved:
+        return get_readiness(controller.fleet.publisher)
+    return get_worker_readiness(controller.fleet.describe_processes(), controller.service.problem)
 
 
 def _takes_requests(controller: ServiceController) -> bool:

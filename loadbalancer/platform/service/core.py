@@ -269,19 +269,24 @@ class Service:
         """
         self.deployer.apply_state(self.desired)  # Announce what happened while the service was opening.
         while True:
-            await self._replica_set.wait_until(lambda: not self._replica_set.quiesced_by)
             self._replica_set.control_requested.clear()
-            await self._group.step()
 
-            # The members change first, so that the rollout plans for the replicas that it will have.
-            await self.fleet.follow_versions()
-            delay = min(await self.rollouts.step(), await self._store.maintain())
-            if WEB in self.deployer.process_versions and not self.fleet.running_spec.upstream:
-                delay = min(delay, await self.fleet.autoscaler.step())
-            delay = min(delay, await self.cron.step())
+            # A stopped service only keeps its state saved. A move may have found the disk full.
+            delay = await (self._store.maintain() if self._replica_set.quiesced_by else self._step())
             with suppress(TimeoutError):
                 async with asyncio.timeout(delay):
                     await self._replica_set.control_requested.wait()
+
+    async def _step(self) -> float:
+        """Run one round of the control loop, and return the seconds until the next is due."""
+        await self._group.step()
+
+        # The members change first, so that the rollout plans for the replicas that it will have.
+        await self.fleet.follow_versions()
+        delay = min(await self.rollouts.step(), await self._store.maintain())
+        if WEB in self.deployer.process_versions and not self.fleet.running_spec.upstream:
+            delay = min(delay, await self.fleet.autoscaler.step())
+        return min(delay, await self.cron.step())
 
     # Reconfiguration
 
@@ -366,6 +371,10 @@ class Service:
         if request.force:
             has_other_code = await self.history.has_other_code(request.spec, is_project=bool(request.project))
             request = replace(request, has_other_code=has_other_code)
+
+        # Even a restart with other options would otherwise run the release command on the old server.
+        if self._replica_set.is_moved and reconfiguration.plan_deployment(self.desired, request):
+            self._replica_set.check_not_quiesced()
 
         joining = sum(replica.should_run for replica in self._replica_set.replicas) - self._replica_set.size
         check_capacity(compute_replica_count(self.desired, config.fleet) + joining, config.fleet)

@@ -81,6 +81,9 @@ async def announce_ready(
 
 def is_starting(service: Service) -> bool:
     """Return whether the configuration is being deployed, or a replica has neither served nor failed yet."""
+    if service.fleet.replica_set.is_moved:
+        return False
+
     deployment = service.desired.in_progress
     if deployment is not None and deployment.is_config:
         return True
@@ -101,7 +104,7 @@ def is_serving(fleet: Fleet) -> bool:
     """Return whether a service has a replica in rotation or, like a static site, needs none."""
     if fleet.replica_set.phase is not FleetPhase.OPEN or fleet.version is None:
         return False
-    return bool(fleet.snapshot.upstreams) or fleet.size == 0
+    return bool(fleet.snapshot.upstreams) or fleet.size == 0 or fleet.replica_set.is_moved
 
 
 def _build_site_url(origin: str, fleets: Mapping[str, Fleet], registry: ServiceRegistry) -> str:
