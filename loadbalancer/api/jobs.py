@@ -4,6 +4,9 @@ from typing import NotRequired
 
 from typing_extensions import TypedDict
 
+ENDED_WORK_HEADER = "X-LB-Ended-Work"
+"""The response header with the query for `/lb/ended-work` that selects what the request may end."""
+
 
 class JobState(TypedDict):
     """The admin API's view of a job. It leaves out the command, which may contain secrets.
@@ -81,3 +84,23 @@ class StartedJob(TypedDict):
     """The ID of the started job. `/lb/jobs/ID` has its state and output."""
 
     id: str
+
+
+class EndedWork(TypedDict):
+    """A worker that was killed at its stop timeout, or a job that a change has cancelled.
+
+    Args:
+        kind: `worker`, or the kind of the job.
+        name: The worker's hostname, or the job's ID.
+    """
+
+    service: str
+    kind: str
+    name: str
+    message: str
+
+
+class EndedWorkList(TypedDict):
+    """The work that has been ended, oldest first."""
+
+    work: list[EndedWork]

@@ -86,7 +86,7 @@ def _check_idle(name: str, service: Service) -> None:
 async def _wait_until_stopped(service: Service) -> None:
     jobs = [job for job in service.jobs.jobs if job.result is None]
     for job in jobs:
-        job.cancel()
+        job.interrupt()
 
     await wait_until_stopped(service.fleet.replica_set)
     await asyncio.gather(*(job.wait() for job in jobs))

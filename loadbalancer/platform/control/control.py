@@ -9,6 +9,7 @@ from loadbalancer.config.services import ServiceSettings
 from loadbalancer.errors import LoadBalancerError, ShuttingDownError
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.platform.control.config_commands import ConfigCommands
+from loadbalancer.platform.control.ended_work import EndedWorkLog
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.rollback_commands import RollbackCommands
 from loadbalancer.platform.control.service_manager import ServiceManager
@@ -43,6 +44,7 @@ class Control:
         self.controllers = manager.controllers
         self.config = ConfigCommands(context, manager, find_platform, make_backend)
         self.rollbacks = RollbackCommands(manager, self.config, context.shutdown)
+        self.ended_work = EndedWorkLog()
         self.tasks = BackgroundTasks(LoadBalancerError)
         """The commands in progress. They are cancelled when the term ends."""
         self.startup_problems: list[StatusProblem] = []

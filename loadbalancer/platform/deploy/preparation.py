@@ -365,7 +365,7 @@ class VersionPreparation:
         try:
             await wait_for_first(job.finished, self.cancelled)
         finally:
-            job.cancel()
+            job.interrupt()
             result = await job.wait()
 
         if self.cancelled.done() or result.status is JobStatus.SUCCEEDED:

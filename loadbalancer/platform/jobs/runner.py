@@ -168,6 +168,8 @@ class Job:
         self.output = JobOutput()
         self.started_at = now
         self.finished_at: datetime | None = None
+        self.is_interrupted = False
+        """Whether `interrupt` has cancelled the job."""
         loop = asyncio.get_running_loop()
         self.started: asyncio.Future[None] = loop.create_future()
         """Resolved once the command runs. It stays pending if the command cannot be started."""
@@ -207,6 +209,11 @@ class Job:
         """Have the command stopped: SIGTERM, then SIGKILL after `--stop-timeout`."""
         if not self.cancelled.done():
             self.cancelled.set_result(None)
+
+    def interrupt(self) -> None:
+        """Cancel the job as a side effect of another command, which then tells its user."""
+        self.is_interrupted = True
+        self.cancel()
 
     async def wait(self) -> JobResult:
         """Wait until the job has finished. If the caller is cancelled, the job keeps running."""
@@ -317,13 +324,13 @@ class JobRunner:
         """Have the commands of attached `run` clients stopped, so that those clients disconnect."""
         for job in self.unadoptable:
             if job.request.kind is JobKind.RUN:
-                job.cancel()
+                job.interrupt()
 
     def cancel_all(self) -> None:
         """Have all running jobs stopped, and refuse new ones."""
         self._closing.set()
         for job in self._running:
-            job.cancel()
+            job.interrupt()
 
     async def release(self) -> None:
         """Leave the adoptable jobs running for the next load balancer, and refuse new jobs. A job that is

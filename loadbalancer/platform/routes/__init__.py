@@ -12,6 +12,7 @@ The modules, in reading order:
 - `uploads`: receives images and folders.
 - `processes`: `/lb/processes`, which lists and scales process types.
 - `discarded_files`: `/lb/discarded-files`, the data that would be lost with the containers.
+- `ended_work`: `/lb/ended-work`, the workers and jobs that a change has ended.
 - `jobs`: `/lb/run` and `/lb/jobs`.
 - `run_session`: relays a command's output to its client.
 - `cron`: `/lb/cron`.

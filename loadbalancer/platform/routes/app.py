@@ -9,6 +9,7 @@ from loadbalancer.platform.routes.certificates import add_certificate_routes
 from loadbalancer.platform.routes.cron import add_cron_routes
 from loadbalancer.platform.routes.deployments import add_deployment_routes
 from loadbalancer.platform.routes.discarded_files import add_discarded_files_route
+from loadbalancer.platform.routes.ended_work import add_ended_work_route
 from loadbalancer.platform.routes.events import add_event_routes
 from loadbalancer.platform.routes.health import add_leader_health_route
 from loadbalancer.platform.routes.jobs import add_job_routes
@@ -36,6 +37,7 @@ def add_platform_routes(app: Quart, control: Control, auth: AdminAuth, role: str
     add_certificate_routes(app, control.context.certificates)
     add_leader_health_route(app, control.controllers, role)
     add_status_route(app, control)
+    add_ended_work_route(app, control)
     add_playground_routes(app, control)
 
     # The addressed service

@@ -16,6 +16,7 @@ from loadbalancer.fleet.core import Fleet, FleetObserver
 from loadbalancer.fleet.health.monitor import HealthProbe
 from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.dependencies import ListDependencies
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica_set import ReplicaObserver, ReplicaSet
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.platform.deploy.deployer import Deployer, DeploymentObserver
@@ -105,6 +106,10 @@ def build_service(
         service.publish_static_files()
         context.on_config_change(has_other_code)
 
+    def announce_instance(instance: Instance) -> None:
+        for callback in service.on_instance:
+            callback(instance)
+
     def start_job(request: JobRequest, env: Mapping[str, str] | None = None) -> Job:
         return service.start_job(request, env)
 
@@ -168,7 +173,7 @@ def build_service(
         wall_clock=wall_clock,
         wait_for_pause_ack=context.wait_for_pause_ack,
         list_dependencies=context.list_dependencies,
-        on_started=recorder.record_replica,
+        on_started=announce_instance,
         list_jobs=jobs.list_instances,
     )
 

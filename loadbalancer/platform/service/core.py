@@ -9,7 +9,7 @@ persisted, but the fleet's reconciler does not.
 """
 
 import asyncio
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -111,6 +111,9 @@ class Service:
         self.log_reader = logs.reader
         self.job_history = logs.job_history
         self._logs = logs
+
+        self.on_instance: list[Callable[[Instance], None]] = [logs.recorder.record_replica]
+        """Callbacks that get each instance of a replica that has been started or adopted."""
 
         self._is_running = False
         """Whether the service has opened, and has not yet stopped or released its web replicas."""

@@ -24,7 +24,9 @@ from loadbalancer.cli.compose.reading.project import ComposeProject, load_projec
 from loadbalancer.cli.compose.reading.settings import read_settings
 from loadbalancer.cli.compose.steps.builds import remove_previous_tags
 from loadbalancer.cli.compose.steps.shared_ports import SharedPorts
+from loadbalancer.cli.output.messages import print_warning
 from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
+from loadbalancer.fleet.rules.exit_reasons import SIGKILL_EXIT_CODE
 
 
 def take_down(
@@ -62,7 +64,7 @@ def take_down(
         image = None
         # They stop first, each within its own grace period, because they may need the web service.
         if workers := project.find_running(project.stored.webs.get(web, ())):
-            run_docker("stop", *workers)
+            _stop_workers(list(workers))
         # An `up` that was killed may have left two.
         for container in (balancer.name for balancer in containers if balancer.web_service == web):
             image = run_docker("container", "inspect", "--format={{.Image}}", container)
@@ -94,6 +96,18 @@ def take_down(
     else:
         project.run("down", failure="Compose could not remove the other services; see its message above")
     remove_previous_tags(project)
+
+
+def _stop_workers(ids: Sequence[str]) -> None:
+    """Stop containers, and name those that the engine had to kill."""
+    run_docker("stop", *ids)
+
+    filters = (f"--filter=exited={SIGKILL_EXIT_CODE}", *(f"--filter=id={id}" for id in ids))
+    for name in run_docker("ps", "--all", *filters, "--format={{.Names}}").split():
+        print_warning(
+            f"{name} was killed because it had not exited in time, so a job may be unfinished; set "
+            "stop_grace_period above the worker's longest job"
+        )
 
 
 def _list_discarded_files(project: ComposeProject, balancer: LoadBalancerContainer) -> list[PlanNote]:

@@ -1,6 +1,5 @@
 """A project that a move has stopped runs nothing, until its maintenance mode ends."""
 
-import tomllib
 from unittest import mock
 
 import pytest
@@ -8,28 +7,11 @@ import pytest
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.errors import BackendError
-from loadbalancer.platform.backup.data_export import DataExporter
 from loadbalancer.platform.status.ready_announcement import is_serving, is_starting
+from tests.support.control.moves import CRON, move, up
 from tests.support.control.process_types import JOBS, SHOP, running, start
 from tests.support.control.rig import ServiceBackend, scenario, service_table
 from tests.support.fleet.fakes import advance_time
-
-CRON = '[service.shop.cron.bill]\nschedule = "* * * * *"\ncommand = "50"\n'
-
-
-async def move(world, project="", *, confirm=True):
-    exporter = DataExporter(world.controllers, mock.Mock())
-    begun = await world.lb.spawn(exporter._begin_move({project}))
-    return await world.lb.spawn(exporter.confirm_move(begun.lease.id)) if confirm else None
-
-
-async def up(world, text):
-    services = {name: {"options": table} for name, table in tomllib.loads(text)["service"].items()}
-    status, _ = await world.admin_request(
-        "PUT", "/lb/projects/shop", {"file": "lb.toml", "services": services}
-    )
-    await world.settle()
-    return status
 
 
 def fill_disk():
@@ -77,7 +59,8 @@ async def test_backup_and_resume_keep_only_the_maintenance_of_the_user(world):
 
     driver = mock.AsyncMock(**{"list_compose_projects.return_value": [], "list_data.return_value": []})
     with mock.patch.object(ServiceBackend, "backup_driver", return_value=driver):
-        _, backup = await world.admin_request("POST", "/lb/backup")
+        status, backup = await world.admin_request("POST", "/lb/backup")
+    assert status == 200, world.logged_exceptions()
     keys = {entry["name"]: entry["state"].keys() & {"move", "maintenance"} for entry in backup["services"]}
     assert keys == {"shop": set(), "db": {"maintenance"}}
 

@@ -1,0 +1,90 @@
+"""Remembers the workers that were killed and the jobs that were cancelled, so that a command can name them.
+
+The records outlive their service, because `down` asks for them when that is gone. They are not stored.
+"""
+
+from collections import deque
+from dataclasses import dataclass
+from functools import partial
+
+from loadbalancer.api.jobs import EndedWork
+from loadbalancer.fleet.model.instance import Instance, InstancePhase
+from loadbalancer.fleet.rules.exit_reasons import SIGKILL_EXIT_CODE
+from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.platform.jobs.runner import Job, JobKind, JobStatus
+from loadbalancer.util.clock_and_random import wall_time
+
+MAX_RECORDS = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class _Record:
+    time: float
+    project: str
+    work: EndedWork
+
+
+class EndedWorkLog:
+    """The most recent work that has been ended in any service."""
+
+    def __init__(self) -> None:
+        self._records: deque[_Record] = deque(maxlen=MAX_RECORDS)
+
+    def watch(self, controller: ServiceController) -> None:
+        """Record the work that is ended in a service. Call this before the service opens."""
+
+        def watch_instance(instance: Instance) -> None:
+            instance.observe_stop_timeout(partial(self._record_kill, controller))
+
+        def watch_job(job: Job) -> None:
+            job.finished.add_done_callback(lambda _: self._record_job(controller, job))
+
+        controller.service.on_instance.append(watch_instance)
+        controller.service.jobs.on_job.append(watch_job)
+
+    def select(self, since: float, project: str | None) -> list[EndedWork]:
+        """Return what has been ended since a Unix time, in one project or in all."""
+        return [
+            record.work
+            for record in self._records
+            if record.time >= since and project in (None, record.project)
+        ]
+
+    def _record_kill(self, controller: ServiceController, instance: Instance, seconds: float) -> None:
+        restart = instance.unattended_stop
+        is_unattended = restart is not None and not restart.cut_short.done()
+        if is_unattended or not instance.identity.is_worker:
+            return
+
+        name = instance.identity.hostname
+        key = "stop_grace_period" if instance.version.spec.container_template else "stop-timeout"
+        message = (
+            f"{name} was killed because it had not exited after {seconds:g} s, so a job may be unfinished; "
+            f"set {key} above the worker's longest job"
+        )
+        self._add(controller, "worker", name, message)
+
+    def _record_job(self, controller: ServiceController, job: Job) -> None:
+        if not _was_interrupted(job):
+            return
+
+        kind = job.request.kind
+        subject = f"the cron job {job.request.name}" if kind is JobKind.CRON else "a command"
+        self._add(
+            controller, kind.value, job.id, f"{subject} ({job.id}) was cancelled before it had finished"
+        )
+
+    def _add(self, controller: ServiceController, kind: str, name: str, message: str) -> None:
+        work = EndedWork(service=controller.published_entry.name, kind=kind, name=name, message=message)
+        self._records.append(_Record(wall_time(), controller.project, work))
+
+
+def _was_interrupted(job: Job) -> bool:
+    """Return whether a finished job has been ended as a side effect, and not by its own user."""
+    if job.status is JobStatus.CANCELLED:
+        return job.is_interrupted
+
+    # A command of `exec` dies with its replica's container.
+    host = job.request.runs_in
+    is_killed = job.finished.result().exit_status == SIGKILL_EXIT_CODE
+    return is_killed and host is not None and host.phase is InstancePhase.STOPPING
