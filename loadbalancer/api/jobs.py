@@ -104,3 +104,5 @@ class EndedWorkList(TypedDict):
     """The work that has been ended, oldest first."""
 
     work: list[EndedWork]
+    stopping: list[str]
+    """The hostnames of the removed workers that have not exited yet."""

@@ -7,8 +7,9 @@ from collections import deque
 from dataclasses import dataclass
 from functools import partial
 
-from loadbalancer.api.jobs import EndedWork
+from loadbalancer.api.jobs import EndedWork, EndedWorkList
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
+from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.rules.exit_reasons import SIGKILL_EXIT_CODE
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.jobs.runner import Job, JobKind, JobStatus
@@ -18,17 +19,36 @@ MAX_RECORDS = 1000
 
 
 @dataclass(frozen=True, slots=True)
-class _Record:
+class _Origin:
+    """When and in which project something has happened."""
+
     time: float
     project: str
-    work: EndedWork
+
+    def matches(self, since: float, project: str | None) -> bool:
+        return self.time >= since and project in (None, self.project)
+
+
+@dataclass(frozen=True, slots=True)
+class _RemovalObserver:
+    """Keeps a service's removed workers in `stopping` until they are gone."""
+
+    controller: ServiceController
+    stopping: dict[Replica, _Origin]
+
+    def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
+        if event == "draining" and replica.is_worker:
+            self.stopping[replica] = _Origin(wall_time(), self.controller.project)
+        elif event == "gone":
+            self.stopping.pop(replica, None)
 
 
 class EndedWorkLog:
     """The most recent work that has been ended in any service."""
 
     def __init__(self) -> None:
-        self._records: deque[_Record] = deque(maxlen=MAX_RECORDS)
+        self._records: deque[tuple[EndedWork, _Origin]] = deque(maxlen=MAX_RECORDS)
+        self._stopping: dict[Replica, _Origin] = {}
 
     def watch(self, controller: ServiceController) -> None:
         """Record the work that is ended in a service. Call this before the service opens."""
@@ -41,14 +61,13 @@ class EndedWorkLog:
 
         controller.service.on_instance.append(watch_instance)
         controller.service.jobs.on_job.append(watch_job)
+        controller.fleet.replica_set.observers.append(_RemovalObserver(controller, self._stopping))
 
-    def select(self, since: float, project: str | None) -> list[EndedWork]:
+    def select(self, since: float, project: str | None) -> EndedWorkList:
         """Return what has been ended since a Unix time, in one project or in all."""
-        return [
-            record.work
-            for record in self._records
-            if record.time >= since and project in (None, record.project)
-        ]
+        ended = [work for work, origin in self._records if origin.matches(since, project)]
+        stopping = [replica for replica, origin in self._stopping.items() if origin.matches(since, project)]
+        return EndedWorkList(work=ended, stopping=[replica.hostname for replica in stopping])
 
     def _record_kill(self, controller: ServiceController, instance: Instance, seconds: float) -> None:
         restart = instance.unattended_stop
@@ -76,7 +95,7 @@ class EndedWorkLog:
 
     def _add(self, controller: ServiceController, kind: str, name: str, message: str) -> None:
         work = EndedWork(service=controller.published_entry.name, kind=kind, name=name, message=message)
-        self._records.append(_Record(wall_time(), controller.project, work))
+        self._records.append((work, _Origin(wall_time(), controller.project)))
 
 
 def _was_interrupted(job: Job) -> bool:

@@ -53,7 +53,7 @@ def add_ended_work_route(app: Quart, control: Control) -> None:
     async def list_ended_work() -> Response:
         """List the workers that were killed at their stop timeout, and the jobs that a change cancelled."""
         query = validate_fields(EndedWorkQuery, request.args.to_dict())
-        return success_response(EndedWorkList(work=control.ended_work.select(query.since, query.project)))
+        return success_response(control.ended_work.select(query.since, query.project))
 
 
 def _select_affected() -> dict[str, str] | None:

@@ -38,6 +38,7 @@ async def change(world, method, path, body=None):
 
 async def list_ended(world, query="", key="name"):
     _, message = await world.admin_request("GET", f"/lb/ended-work?{query}")
+    assert not message["stopping"]
     return sorted(work[key] for work in message["work"])
 
 
@@ -92,7 +93,7 @@ async def test_memory_restart_counts_only_if_a_command_cuts_it_short(world, monk
     memory.grow(world, WORKERS[1], 150)
     await advance_time(60)
     await move(world)
-    assert await list_ended(world) == WORKERS
+    assert await list_ended(world) == [*WORKERS, WORKERS[1]]  # Its successor had started already.
 
 
 @pytest.mark.parametrize("query", ["since=x", "since=nan", "service=shop"])

@@ -58,7 +58,10 @@ async def test_backup_and_resume_keep_only_the_maintenance_of_the_user(world):
     await move(world)
 
     driver = mock.AsyncMock(**{"list_compose_projects.return_value": [], "list_data.return_value": []})
-    with mock.patch.object(ServiceBackend, "backup_driver", return_value=driver):
+    with (
+        mock.patch.object(ServiceBackend, "backup_driver", return_value=driver),
+        mock.patch("asyncio.to_thread", side_effect=lambda work, *arguments: work(*arguments)),
+    ):
         status, backup = await world.admin_request("POST", "/lb/backup")
     assert status == 200, world.logged_exceptions()
     keys = {entry["name"]: entry["state"].keys() & {"move", "maintenance"} for entry in backup["services"]}
