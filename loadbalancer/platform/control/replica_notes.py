@@ -3,15 +3,17 @@
 from collections.abc import Iterator
 
 from loadbalancer.api.plan import PlanNote, make_data_note, make_note
+from loadbalancer.api.problems import Problem
 from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.config.settings import Settings
+from loadbalancer.config.values.validators import parse_size
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.update_order import describe_two_writers, list_declared_data
 from loadbalancer.platform.service.core import Service
 
 
 def check_planned_writers(name: str, settings: Settings, service: Service | None) -> Iterator[PlanNote]:
-    """Yield the warning about two writers, if it applies once a service, which may be new, has `settings`."""
+    """Yield the notes about a single writer that apply once a service, which may be new, has `settings`."""
     count = settings.replicas
     if service is not None and service.fleet.size and count == service.fleet.replica_set.options.replicas:
         count = service.fleet.size  # A count from `scale` stays.
@@ -20,6 +22,20 @@ def check_planned_writers(name: str, settings: Settings, service: Service | None
         yield from _check_writers(
             name, settings.service_spec(), settings.persist, _list_web_instances(service)
         )
+    if count == 1 and settings.update_order != "start-first":
+        yield from _check_memory_restart(name, settings, _list_web_instances(service))
+
+
+def _check_memory_restart(name: str, settings: Settings, instances: list[Instance]) -> Iterator[PlanNote]:
+    spec = settings.service_spec()
+    has_limit = spec.has_web and parse_size(settings.max_memory_restart)
+    if has_limit and list_declared_data(spec, settings.persist, instances):
+        problem = Problem(
+            "visitors will wait during each restart for max-memory-restart, because the only replica has "
+            "data and stops first",
+            'if the program supports two writers, as SQLite does, set update-order to "start-first"',
+        )
+        yield make_note(name, "notice", problem)
 
 
 def check_switch_writers(service: Service, running: ServiceSpec, new: ServiceSpec) -> Iterator[PlanNote]:

@@ -15,7 +15,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import Action, NoteCode, PlanNote, ServiceChange, list_keys
 from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.config.image_record import ImageRecord
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.config.values.types import parse_weights
 from loadbalancer.errors import ConflictError
@@ -112,7 +112,7 @@ def plan_change(
     for name, entry in (index_by_name(state.services) | after).items():
         service = observed.get(name, ObservedService())
         if name not in after:
-            planner.plan_removal(entry)
+            planner.plan_removal(entry, service)
         elif name in request.specs:
             planner.check_volumes(entry)
             if service.desired is None:
@@ -168,7 +168,7 @@ class _ServicePlanner:
         self.notes: list[PlanNote] = []
         self.replaced: dict[str, ServiceSpec] = {}
 
-    def plan_removal(self, entry: ServiceEntry) -> None:
+    def plan_removal(self, entry: ServiceEntry, service: ObservedService) -> None:
         name, request = entry.name, self._request
 
         # A service that an earlier command has removed may still be stopping.
@@ -179,6 +179,10 @@ class _ServicePlanner:
             self.notes += data_notes.check_removed_service(name, self._data[name].own)
         if name in self._previous:
             self.notes += data_notes.check_later_backups(entry, self._wanted)
+
+        if service.desired is not None and (settings := _list_manual_settings(service.desired)):
+            message = f"removing it also ends {' and '.join(settings)}, so it will start as its file says"
+            self.notes.append(PlanNote(service=name, code="notice", message=message))
 
     def check_volumes(self, entry: ServiceEntry) -> None:
         """Check the volumes that a service shares with others."""
@@ -266,6 +270,20 @@ class _ServicePlanner:
         # request changes.
         before = (self._previous if service.is_settled else self._active).get(entry.name)
         return before.diff(entry) if before else []
+
+
+def _list_manual_settings(desired: DesiredFleet) -> list[str]:
+    """Describe what commands have set for a service, and what `DesiredFleet.retire` discards."""
+    settings = []
+    if desired.maintenance:
+        settings.append("its stop for the move" if desired.move else "its maintenance mode")
+
+    # A type that only a Procfile names has one replica.
+    configured = {WEB: desired.applied_replicas, **desired.applied_worker_counts}
+    counts = {WEB: len(desired.members), **desired.worker_counts}
+    if scaled := [f"{name}={count}" for name, count in counts.items() if count != configured.get(name, 1)]:
+        settings.append(f"its scaling to {', '.join(scaled)}")
+    return settings
 
 
 def list_edits(before: Sequence[ServiceEntry], after: Sequence[ServiceEntry]) -> list[ServiceChange]:

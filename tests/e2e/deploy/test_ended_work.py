@@ -1,0 +1,107 @@
+"""What commands say about the work that they end or leave running, with process replicas."""
+
+import re
+import shlex
+import sys
+from contextlib import chdir
+from unittest import mock
+
+import pytest
+
+from loadbalancer.artifacts.backup.file import BackupReader
+from loadbalancer.cli.client.backup import BackupDownload
+from tests.support.deployments import assert_succeeds, url_of
+from tests.support.harness import LoadBalancer, loadbalancer
+
+PROJECT = """
+[service.shop]
+folder = "."
+command = "'{python}' -m http.server --bind 127.0.0.1 $PORT"
+replicas = 1
+bake = 0
+{keys}
+[service.shop.process.slow]
+command = "sh -c 'trap : TERM; while :; do sleep 0.2; done'"
+stop-timeout = 2
+replicas = {count}
+[service.shop.process.quick]
+command = "sleep 600"
+[service.shop.cron.bill]
+schedule = "0 0 29 2 *"
+command = "sleep 600"
+"""
+
+
+class Shop:
+    def __init__(self, folder, lb):
+        self.folder = folder
+        self.lb = lb
+
+    def run(self, *arguments):
+        with chdir(self.folder):
+            result = loadbalancer(*map(str, arguments), "--url", url_of(self.lb))
+        assert_succeeds(result)
+        return result.stderr
+
+    def up(self, keys="", count=1):
+        self.folder.mkdir(exist_ok=True)
+        (self.folder / "index.html").write_text("shop")
+        (self.folder / "lb.toml").write_text(PROJECT.format(python=sys.executable, keys=keys, count=count))
+        return self.run("up")
+
+
+@pytest.fixture
+def shop(tmp_path):
+    env = {"XDG_STATE_HOME": str(tmp_path / "state")}
+    with LoadBalancer("--backend", "process", "--empty", replicas=None, env=env) as lb:
+        yield Shop(tmp_path / "shop", lb)
+
+
+def list_killed(output):
+    return sorted(re.findall(r"^warning: shop: (shop-\S+)", output, re.MULTILINE))
+
+
+def test_commands_name_only_the_workers_that_they_kill(shop):
+    assert not list_killed(shop.up(count=2))
+    assert list_killed(shop.up()) == ["shop-slow-2"]
+    assert list_killed(shop.run("restart", "slow", "quick")) == ["shop-slow-1"]
+    assert list_killed(shop.up('env = { EDIT = "1" }')) == ["shop-slow-1"]
+
+
+def test_move_records_and_names_a_cron_run_that_starts_during_its_download(shop, tmp_path):
+    download = BackupDownload._download_data
+
+    def start_job_first(*arguments):
+        assert shop.lb.call("POST", "/lb/cron/bill/run").status == 202
+        download(*arguments)
+
+    shop.up('persist = "data/"')
+    with mock.patch.object(BackupDownload, "_download_data", start_job_first):
+        output = shop.run("backup", tmp_path / "backup.tar", "--move")
+
+    with (tmp_path / "backup.tar").open("rb") as file:
+        record = BackupReader(file).manifest.services[0].state["cron"]["bill"]["last_run"]
+    assert record["status"] == "cancelled"
+    assert record["job"] in output
+    assert list_killed(output) == ["shop-slow-1"]
+
+
+def test_move_prints_the_command_that_stops_a_project_without_data(shop, tmp_path):
+    shop.up()
+    (command,) = re.findall(
+        r"`loadbalancer (down .*?)`", shop.run("backup", tmp_path / "backup.tar", "--move")
+    )
+    assert list_killed(shop.run(*shlex.split(command))) == ["shop-slow-1"]
+
+
+@pytest.mark.wording
+def test_commands_explain_their_side_effects(shop):
+    keys = 'persist = "data/"\nmax-memory-restart = "500M"\n'
+    assert "visitors will wait" in shop.up(keys)
+    assert "visitors will wait" not in shop.up(keys + 'update-order = "start-first"')
+
+    shop.run("scale", "quick=0")
+    assert "0 replicas" in shop.run("restart", "quick")
+
+    shop.run("pause", "--maintenance")
+    assert "maintenance mode and its scaling to quick=0, so" in shop.run("down")
