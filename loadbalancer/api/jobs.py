@@ -105,4 +105,4 @@ class EndedWorkList(TypedDict):
 
     work: list[EndedWork]
     stopping: list[str]
-    """The hostnames of the removed workers that have not exited yet."""
+    """The hostnames of the instances with work that are being stopped, but have not exited yet."""

@@ -11,7 +11,7 @@ from loadbalancer.cli.output.messages import print_note, print_warning
 REQUEST_TIMEOUT_SECONDS = 5.0
 
 STOP_WAIT_SECONDS = 15.0
-"""How long to wait for the workers that a lower count has removed. It outlasts the default stop timeouts."""
+"""`restart` and a lower count do not wait for the old workers. This wait outlasts the default timeouts."""
 
 POLL_SECONDS = 0.2
 

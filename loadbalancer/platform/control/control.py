@@ -44,7 +44,7 @@ class Control:
         self.controllers = manager.controllers
         self.config = ConfigCommands(context, manager, find_platform, make_backend)
         self.rollbacks = RollbackCommands(manager, self.config, context.shutdown)
-        self.ended_work = EndedWorkLog()
+        self.ended_work = EndedWorkLog(self.controllers)
         self.tasks = BackgroundTasks(LoadBalancerError)
         """The commands in progress. They are cancelled when the term ends."""
         self.startup_problems: list[StatusProblem] = []

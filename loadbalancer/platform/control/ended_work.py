@@ -3,13 +3,14 @@
 The records outlive their service, because `down` asks for them when that is gone. They are not stored.
 """
 
+import asyncio
 from collections import deque
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 
 from loadbalancer.api.jobs import EndedWork, EndedWorkList
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
-from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.rules.exit_reasons import SIGKILL_EXIT_CODE
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.jobs.runner import Job, JobKind, JobStatus
@@ -19,36 +20,18 @@ MAX_RECORDS = 1000
 
 
 @dataclass(frozen=True, slots=True)
-class _Origin:
-    """When and in which project something has happened."""
-
+class _Record:
     time: float
     project: str
-
-    def matches(self, since: float, project: str | None) -> bool:
-        return self.time >= since and project in (None, self.project)
-
-
-@dataclass(frozen=True, slots=True)
-class _RemovalObserver:
-    """Keeps a service's removed workers in `stopping` until they are gone."""
-
-    controller: ServiceController
-    stopping: dict[Replica, _Origin]
-
-    def on_replica_event(self, event: str, replica: Replica, reason: str | None = None) -> None:
-        if event == "draining" and replica.is_worker:
-            self.stopping[replica] = _Origin(wall_time(), self.controller.project)
-        elif event == "gone":
-            self.stopping.pop(replica, None)
+    work: EndedWork
 
 
 class EndedWorkLog:
     """The most recent work that has been ended in any service."""
 
-    def __init__(self) -> None:
-        self._records: deque[tuple[EndedWork, _Origin]] = deque(maxlen=MAX_RECORDS)
-        self._stopping: dict[Replica, _Origin] = {}
+    def __init__(self, controllers: Mapping[str, ServiceController]) -> None:
+        self._controllers = controllers
+        self._records: deque[_Record] = deque(maxlen=MAX_RECORDS)
 
     def watch(self, controller: ServiceController) -> None:
         """Record the work that is ended in a service. Call this before the service opens."""
@@ -61,18 +44,24 @@ class EndedWorkLog:
 
         controller.service.on_instance.append(watch_instance)
         controller.service.jobs.on_job.append(watch_job)
-        controller.fleet.replica_set.observers.append(_RemovalObserver(controller, self._stopping))
 
     def select(self, since: float, project: str | None) -> EndedWorkList:
         """Return what has been ended since a Unix time, in one project or in all."""
-        ended = [work for work, origin in self._records if origin.matches(since, project)]
-        stopping = [replica for replica, origin in self._stopping.items() if origin.matches(since, project)]
-        return EndedWorkList(work=ended, stopping=[replica.hostname for replica in stopping])
+        recent = [record for record in self._records if record.time >= since]
+        ended = [record.work for record in recent if project in (None, record.project)]
+
+        loop_since = asyncio.get_running_loop().time() - (wall_time() - since)
+        stopping = [
+            instance.identity.hostname
+            for controller in self._controllers.values()
+            if project in (None, controller.project)
+            for instance in _list_working_instances(controller)
+            if instance.stopping_since is not None and instance.stopping_since >= loop_since
+        ]
+        return EndedWorkList(work=ended, stopping=stopping)
 
     def _record_kill(self, controller: ServiceController, instance: Instance, seconds: float) -> None:
-        restart = instance.unattended_stop
-        is_unattended = restart is not None and not restart.cut_short.done()
-        if is_unattended or not instance.identity.is_worker:
+        if not _is_attended_worker(instance):
             return
 
         name = instance.identity.hostname
@@ -95,7 +84,20 @@ class EndedWorkLog:
 
     def _add(self, controller: ServiceController, kind: str, name: str, message: str) -> None:
         work = EndedWork(service=controller.published_entry.name, kind=kind, name=name, message=message)
-        self._records.append((work, _Origin(wall_time(), controller.project)))
+        self._records.append(_Record(wall_time(), controller.project, work))
+
+
+def _is_attended_worker(instance: Instance) -> bool:
+    """Return whether the instance is a worker, other than one that only a memory restart is stopping."""
+    restart = instance.unattended_stop
+    return instance.identity.is_worker and (restart is None or restart.cut_short.done())
+
+
+def _list_working_instances(controller: ServiceController) -> list[Instance]:
+    """Return the workers, and the containers in which a command of `exec` runs."""
+    workers = filter(_is_attended_worker, controller.fleet.replica_set.list_instances())
+    hosts = [job.runs_in for job in controller.service.jobs.list_instances() if job.version.spec.image]
+    return list(dict.fromkeys((*workers, *filter(None, hosts))))
 
 
 def _was_interrupted(job: Job) -> bool:

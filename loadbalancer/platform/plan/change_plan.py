@@ -136,7 +136,7 @@ def _reject_moved_project(observed: Mapping[str, ObservedService], request: Proj
     for name, service in observed.items():
         if name in request.specs and service.desired is not None and service.desired.move is not None:
             problem = Problem(
-                f"nothing was deployed, because {name} has been stopped for a move",
+                f"{name} has been stopped for a move",
                 "to deploy to the new server, set `server` in the project's file",
                 Remedy("to call off the move, run", Command("resume", service=name)),
             )

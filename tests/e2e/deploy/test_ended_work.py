@@ -63,8 +63,8 @@ def list_killed(output):
 
 def test_commands_name_only_the_workers_that_they_kill(shop):
     assert not list_killed(shop.up(count=2))
+    assert list_killed(shop.run("restart", "quick", "slow")) == ["shop-slow-1", "shop-slow-2"]
     assert list_killed(shop.up()) == ["shop-slow-2"]
-    assert list_killed(shop.run("restart", "slow", "quick")) == ["shop-slow-1"]
     assert list_killed(shop.up('env = { EDIT = "1" }')) == ["shop-slow-1"]
 
 
