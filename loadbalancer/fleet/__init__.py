@@ -10,7 +10,9 @@ condition that may clear. A `reason` explains an event, whether good or bad.
 The modules, in reading order:
 
 - `core`: the class `Fleet`, whose commands and queries other packages call. It wires the parts together.
-- `replica_manager`: membership changes (`/add`, `/rm`, scaling) and restarts.
+- `replica_manager`: adds and removes replicas, for `/add`, `/rm` and scaling.
+- `replica_set_updater`: creates and drains replicas to follow the desired state.
+- `replica_restarter`: restarts one replica.
 - `unattended_restarts`: restarts that nobody has ordered, and that therefore wait for work.
 - `model`: the types that the fleet and the backends share.
 - `rules`: the decisions about health, names and scaling. `rules.health` shows how a replica is judged.
@@ -18,6 +20,7 @@ The modules, in reading order:
 - `reconcile`: starts and stops instances to match the desired state.
 - `health`: active and passive health checks.
 - `replica_count`: applies the configured replica count.
+- `member_planner`: computes which members that count adds and removes.
 - `autoscaler`: adjusts the replica count to the load.
 - `pause`: pauses requests and controls maintenance mode.
 - `freeze`: stops all programs for a moment, so that their files can be copied.

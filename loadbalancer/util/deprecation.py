@@ -60,6 +60,26 @@ def renamed_attribute(old: str, new: str) -> Callable[[ClassT], ClassT]:
     return decorate
 
 
+def moved_methods(collaborator: str, *names: str) -> Callable[[ClassT], ClassT]:
+    """Keep the methods of the decorated class that have moved to its attribute `collaborator`."""
+
+    def make_alias(owner: type, name: str) -> Callable[..., Any]:
+        def call(instance: object, *args: Any, **kwargs: Any) -> Any:
+            warn_deprecated(
+                f"{owner.__name__}.{name}", f"{owner.__name__}.{collaborator}.{name}", stacklevel=3
+            )
+            return getattr(getattr(instance, collaborator), name)(*args, **kwargs)
+
+        return call
+
+    def decorate(owner: ClassT) -> ClassT:
+        for name in names:
+            setattr(owner, name, make_alias(owner, name))
+        return owner
+
+    return decorate
+
+
 def renamed_field(old: str, new: str) -> Callable[[ClassT], ClassT]:
     """Give a field of the decorated data class its `old` name too, as an attribute and as an argument."""
 

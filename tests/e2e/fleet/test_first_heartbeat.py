@@ -66,7 +66,7 @@ class ReplicaStarter:
 
         with (
             mock.patch.object(asyncio, "timeout", record_timeout),
-            mock.patch("loadbalancer.fleet.reconcile.instance_runner.NOT_READY_LOG_SECONDS", 0),
+            mock.patch("loadbalancer.fleet.reconcile.instance_starter.NOT_READY_LOG_SECONDS", 0),
         ):
             runner.launch(Replica(IDENTITY, version, instances=[self.instance]), self.instance)
             if time_out_when is not None:

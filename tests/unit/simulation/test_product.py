@@ -26,7 +26,7 @@ from loadbalancer.fleet.member_list_announcer import MemberListAnnouncer
 from loadbalancer.fleet.model.replica import MembershipState, Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.reconcile import reconciler
-from loadbalancer.fleet.reconcile.instance_runner import InstanceRunner
+from loadbalancer.fleet.reconcile.instance_stopper import InstanceStopper
 from loadbalancer.fleet.replica_manager import ReplicaManager
 from loadbalancer.fleet.rules.autoscale_policy import AutoscalePolicy
 from loadbalancer.fleet.rules.timing import RestartBackoff
@@ -87,7 +87,7 @@ def retry_every_request(patch: Patch) -> None:
 
 
 def leak_old_instances(patch: Patch) -> None:
-    patch.setattr(InstanceRunner, "_stop", noop)
+    patch.setattr(InstanceStopper, "_stop", noop)
 
 
 def leak_in_flight_counts(patch: Patch) -> None:
@@ -123,7 +123,7 @@ def ignore_load_limit(patch: Patch) -> None:
 
 
 def stop_without_draining(patch: Patch) -> None:
-    patch.setattr(InstanceRunner, "_drain", noop)
+    patch.setattr(InstanceStopper, "_drain", noop)
 
 
 def never_shrink(patch: Patch) -> None:
