@@ -229,11 +229,12 @@ class ChangeMachine:
         return True
 
     async def roll_back(self, name: str, scope: str = "project", *, restore_access: bool = False) -> None:
-        """Send `rollback`, which fails only if the last change has succeeded without a new version."""
+        """Send `rollback`, which fails only after a change without a new version, or for a single writer."""
         print(f"rollback of {name}: {scope=}, {restore_access=}")
         before = self.project
         names = [name] if scope == "service" else list(self.file)
-        expected = model.roll_back(before, names, restore_access=restore_access)
+        is_refused = model.refuses_rollback(before, names)
+        expected = before if is_refused else model.roll_back(before, names, restore_access=restore_access)
         self.observer.permit(before.tables, expected.tables)
 
         body = {"scope": scope, "restore_access": restore_access}
@@ -241,6 +242,8 @@ class ChangeMachine:
         if before.last_result is Result.FAILED:
             assert status == 200, result
             assert (result["has_failed"], result["services"]) == (True, [])
+        elif is_refused:
+            assert (status, self.world.last_error_code) == (409, ErrorCode.SINGLE_WRITER), result
         elif expected is before:
             assert (status, self.world.last_error_code) == (400, ErrorCode.NO_PREVIOUS_VERSION), result
         else:

@@ -172,6 +172,26 @@ def fail(project: Project, file: File, *, force: bool, staying: Collection[str] 
     return Project(services, Result.FAILED)
 
 
+def refuses_rollback(project: Project, names: Collection[str]) -> bool:
+    """Return whether a rollback of `names` would multiply a replica that ran alone with `stop-first`."""
+    return any(
+        _multiplies_writer(project.replaced[name].table, project.services[name].table)
+        for name in project.replaced.keys() & set(names)
+    )
+
+
+def _multiplies_writer(earlier: Table, present: Table) -> bool:
+    edits = list_edits(earlier, present) - PASSIVE_KEYS - {"cron"}
+    restarts = any(is_part_of_version(key) and not is_request_setting(key) for key in edits)
+    if earlier.get("update_order") != "stop-first" or not restarts:
+        return False
+
+    has_workers = all("process" in table or "procfile" in table for table in (earlier, present))
+    if has_workers and earlier.get(WORKER_COUNT, 1) == 1 and present.get(WORKER_COUNT, 1) > 1:
+        return True
+    return "target_concurrency" not in present and earlier.get("replicas") == 1 < present.get("replicas", 3)
+
+
 def roll_back(project: Project, names: Collection[str], *, restore_access: bool) -> Project:
     """Return the project after a rollback of those services in `names` that the last change has changed."""
     services = dict(project.services)
