@@ -83,8 +83,8 @@ async def test_crash_add_and_remove_lose_no_request(page, lb):
     assert await page.locator(".story").inner_html() == story
 
     # The ring still shows whom the crash has moved, although the replacement has taken them back.
-    circled = await page.locator("#user-ring [data-key]:has(.halo) > text").all_text_contents()
-    assert sorted(circled) == sorted(users) != []
+    framed = await page.locator("#user-ring [data-key]:has(.halo) > text").all_text_contents()
+    assert sorted(framed) == sorted(users) != []
     await expect(page.locator("#user-ring")).to_contain_text(re.compile(r"\d\d:\d\d:\d\d"))
     await expect(page.locator("#user-moves")).to_contain_text(
         in_order("Server-2", len(users), 12, "Server-2")
