@@ -66,6 +66,9 @@ def test_missing_package_is_named_in_one_line(clone):
     added = """\ntest = ["absent-package", "for-another-system; sys_platform == 'other'","""
     file.write_text(file.read_text().replace("\ntest = [", added))
 
+    for module in ("hypothesis", "pytest_asyncio", "pytest_timeout", "xdist"):
+        (clone / f"{module}.py").write_text("raise ModuleNotFoundError")
+
     result = run_pytest(clone)
 
     (line,) = (result.stdout + result.stderr).splitlines()
