@@ -73,3 +73,16 @@ def test_application_is_scaled_deployed_and_rolled_back(tmp_path: Path) -> None:
         assert "no broker" in failed.stderr
         lb.wait_for(LogCode.REPLICA_UP, 2, replica="shop-beat-1", version=2)
         assert list_replicas() == [(name, "up", "2") for name in workers]
+
+
+def test_scale_warns_when_it_multiplies_a_single_writer() -> None:
+    with LoadBalancer(
+        "--command", replica_command("plain"), "--update-order", "stop-first", replicas=1
+    ) as lb:
+        url = ("--url", f"http://127.0.0.1:{lb.port}")
+        for argument in ("2", "default.web=2"):
+            multiplied = loadbalancer("scale", argument, *url)
+            assert multiplied.returncode == 0
+            assert "scale default.web=1" in multiplied.stderr
+
+            assert loadbalancer("scale", "default.web=1", *url).returncode == 0
