@@ -6,6 +6,7 @@ The modules, in reading order:
 - `lists`: the ways to give several values to a repeatable option.
 - `traits`: the traits with which a declaration says how its option is treated.
 - `data_paths`: the syntax of `persist`, `disposable` and `renamed-from`.
+- `path_patterns`: the syntax of the patterns in `private`.
 - `mounts`: tells which data a volume mount refers to.
 - `command_line`: finds what a command line expects of a shell.
 - `cron_schedule`: evaluates cron schedules.

@@ -123,7 +123,8 @@ class CrashSuspects:
         logs = Command("logs", service=self._fleet.name)
         return Remedies(
             Remedy("a popular or slow page may only have been in flight by chance; to check, run", logs),
-            "until it is fixed, the option `private` can block a literal path and all below it",
+            "until it is fixed, the option `private` can block the path and all below it; a final /* blocks "
+            "the parent path too",
         )
 
 

@@ -14,6 +14,7 @@ The modules, in reading order:
 - `authority`: authority checks for HTTP/2 requests.
 - `path_normalization`: path normalization, on which routing and access controls rely.
 - `private_paths`: paths that are hidden from clients.
+- `private_patterns`: matches the private paths that have wildcards.
 - `error_pages`: HTML error pages for browsers.
 - `max_forwards`: the `Max-Forwards` header.
 - `header_forwarding`: which headers are forwarded.

@@ -1,7 +1,7 @@
 """Private paths (`--private`), which clients cannot access, such as replica-to-replica endpoints.
 
-A path is private if any of its interpretations (see `path_normalization`) is under a private prefix, in
-upper or lower case. With `strip-path`, both the original and the stripped path are checked.
+A path is private if any of its interpretations (see `path_normalization`) is under a private prefix or
+pattern, in upper or lower case. With `strip-path`, both the original and the stripped path are checked.
 """
 
 import re
@@ -10,8 +10,10 @@ from typing import Self
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.options.access_rules import get_members_prefix
+from loadbalancer.config.values.path_patterns import is_pattern
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.message.path_normalization import is_plain_path, normalize_path, split_path
+from loadbalancer.proxy.message.private_patterns import PrivatePatterns
 from loadbalancer.proxy.message.strip_prefix import StripPrefix
 
 
@@ -27,7 +29,7 @@ class PrivatePaths:
 
     Args:
         prefixes: Paths that match on segment boundaries: `/cluster` matches `/cluster` and
-            `/cluster/members`, but not `/clusters`.
+            `/cluster/members`, but not `/clusters`. They may be patterns (see `config.values.path_patterns`).
         strip_prefix: The prefix that is removed before forwarding, or None.
     """
 
@@ -42,6 +44,9 @@ class PrivatePaths:
             self._upstream_paths = PrivatePaths([*prefixes, *shortened])
         alternatives = b"|".join(b"/" + re.escape(b"/".join(prefix)) for prefix in self._prefixes)
         self._plain_pattern = re.compile(rb"(?:%b)(?:/|$)" % alternatives, re.IGNORECASE)
+
+        patterns = [prefix for prefix in prefixes if is_pattern(prefix)]
+        self._patterns = PrivatePatterns(patterns) if patterns else None
 
     @classmethod
     def from_options(
@@ -62,8 +67,18 @@ class PrivatePaths:
     def covers(self, target: bytes) -> bool:
         """Return whether a request target, which is a path with an optional query, is private."""
         path, strip_prefix = target.partition(b"?")[0], self._strip_prefix
+        if self._patterns is not None and self._matches_pattern(self._patterns, path):
+            return True
+
         return self._covers(path) or (
             strip_prefix is not None and self._upstream_paths.covers(strip_prefix.strip(path))
+        )
+
+    def _matches_pattern(self, patterns: PrivatePatterns, path: bytes) -> bool:
+        # A wildcard may stand for the stripped prefix, so that prefix is put back rather than cut off.
+        strip_prefix = self._strip_prefix
+        return patterns.covers(path) or (
+            strip_prefix is not None and patterns.covers(strip_prefix.strip(path), strip_prefix.path)
         )
 
     def _covers(self, path: bytes) -> bool:
