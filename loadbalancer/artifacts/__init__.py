@@ -11,6 +11,7 @@ The modules, in reading order:
 - `image`: image metadata, and the archives of `docker save` and `docker load`.
 - `manifest`: the folder manifest, and validation of its paths and links.
 - `file_selection`: selects the files of a folder to upload.
+- `missed_exclusions`: finds exclusions that do not exclude what they name.
 - `withheld_files`: finds the configuration and secret files that are never published.
 - `dockerignore`: tells whether a file is part of a build context.
 """

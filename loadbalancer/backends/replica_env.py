@@ -1,19 +1,15 @@
 """The environment variables that identify a replica, and their expansion in its command line."""
 
 import os
-import re
 from collections.abc import Mapping
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import is_default_sample
+from loadbalancer.config.values.command_line import REPLICA_VARIABLE
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.model.shared_secret import TOKEN_ENV_VAR, FleetToken
-
-_VARIABLE_REFERENCE = re.compile(
-    r"\$(?:(PORT|HOSTNAME|SERVER_ID|SERVER_NUMBER)\b|\{(PORT|HOSTNAME|SERVER_ID|SERVER_NUMBER)\})"
-)
 
 
 def build_replica_env(
@@ -64,4 +60,4 @@ def expand_variables(argument: str, replica_env: dict[str, str]) -> str:
 
     Other references are left unchanged for any shell that the command starts.
     """
-    return _VARIABLE_REFERENCE.sub(lambda match: replica_env.get(match[1] or match[2], match[0]), argument)
+    return REPLICA_VARIABLE.sub(lambda match: replica_env.get(match[1] or match[2], match[0]), argument)

@@ -6,6 +6,7 @@ The modules, in reading order:
 - `services`: the complete configuration: global options, services and their routes.
 - `service_spec`: `ServiceSpec` and `ServiceVersion`, which describe what a replica runs.
 - `request_settings`: the routes and options with which the proxy treats a version's requests.
+- `notices`: warnings about valid settings that do not do what they seem to do.
 - `raw_options`: gives access to single options in a table that has not been validated.
 - `key_spelling`: writes the flags in a message as the keys of a file.
 - `key_kinds`: sorts the options by what a rollback does to them.

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
+from loadbalancer.config.lints.placeholders import is_placeholder_token
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.config.values.types import parse_listen
 from loadbalancer.net.hostnames import is_loopback
@@ -17,13 +18,15 @@ ADMIN_TOKEN_HINT = (
 def describe_admin_exposure(
     settings: GlobalOptions, published_hosts: Mapping[int, Sequence[str]] | None = None
 ) -> str:
-    """Return a warning if the admin token is short, or if there is no token and other machines can reach the
-    admin API. Otherwise, return an empty string.
+    """Return a warning if the admin token can be guessed, or if there is no token and other machines can
+    reach the admin API. Otherwise, return an empty string.
 
     Args:
         published_hosts: In a container, the host addresses on which each port is published.
     """
     if settings.admin_token is not None:
+        if is_placeholder_token(settings.admin_token):
+            return "--admin-token is a placeholder or a path that is taken literally, so it could be guessed"
         if len(settings.admin_token.get_secret_value()) >= STRONG_TOKEN_LENGTH:
             return ""
         return f"--admin-token has fewer than {STRONG_TOKEN_LENGTH} characters, so it could be guessed"

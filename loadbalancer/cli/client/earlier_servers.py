@@ -11,9 +11,12 @@ from typing import Any
 
 from loadbalancer.api.commands import Command
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.plan import ApplyResult, PlanNote
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.config.notices import AccessNotice, to_plan_note
 from loadbalancer.config.raw_options import RawOptions
+from loadbalancer.config.values.path_patterns import is_pattern
 
 
 def require_release(client: AdminClient, needed: str, feature: str, alternative: str) -> None:
@@ -48,6 +51,20 @@ def check_values(client: AdminClient, tables: Iterable[Mapping[str, Any]]) -> No
         if any(str(entry).strip().startswith("file:") for entry in RawOptions(table).persist):
             require_release(client, "1.3.0", '"file:" in persist', "name the file's directory instead")
             return
+
+
+def check_private_patterns(result: ApplyResult, tables: Iterable[Mapping[str, Any]]) -> Iterator[PlanNote]:
+    """Yield a warning for each pattern in `private` that the server of `result` takes literally."""
+    if result.get("has_private_patterns"):
+        return
+
+    for table in tables:
+        for entry in filter(is_pattern, RawOptions(table).private):
+            notice = AccessNotice(
+                f"private: the load balancer is too old for patterns, so {entry} blocks only that literal "
+                "path; upgrade the server, or list plain paths"
+            )
+            yield to_plan_note(notice)
 
 
 def check_bare_rollback(client: AdminClient, *, has_failed_here: bool) -> None:

@@ -4,6 +4,8 @@ The modules, in reading order:
 
 - `sources`: merges and validates the options from all sources.
 - `combination_checks`: checks options against each other, and against the backend.
+- `value_notices`: finds valid values that do not mean what they seem to.
+- `variable_notices`: finds `LB_` variables that have no effect.
 - `last_good`: falls back to the last good configuration if the file is invalid at startup.
 - `tolerated_errors`: configuration errors that `serve` only reports, and that `apply` rejects.
 - `process_tables`: validates the `[process.NAME]` tables of a service.

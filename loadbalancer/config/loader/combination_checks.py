@@ -2,6 +2,7 @@
 
 import os
 import sys
+from collections.abc import Collection
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError
@@ -12,13 +13,24 @@ from loadbalancer.config.settings import (
     Settings,
     to_option_name,
 )
+from loadbalancer.config.values.traits import AppliesIf, collect_traits
 from loadbalancer.config.values.validators import check_mounts
 
+_CONDITIONS = collect_traits(Settings, AppliesIf)
 
-def check_combinations(settings: Settings, origin: DescribeOrigin, notices: list[str]) -> None:
-    """Raise `SettingsError` if options conflict. Add those that merely have no effect to `notices`."""
-    _check_dependent_options(settings, origin, notices)
-    if "sleep_after" in settings.model_fields_set and settings.target_concurrency and settings.min_replicas:
+
+def check_combinations(
+    settings: Settings, given: Collection[str], origin: DescribeOrigin, notices: list[str]
+) -> None:
+    """Raise `SettingsError` if options conflict. Add those that merely have no effect to `notices`.
+
+    `given` has the names that were set for this service, so that a global option is reported only once.
+    """
+    _check_dependent_options(settings, given, origin, notices)
+    for name, trait in _CONDITIONS.items():
+        if name in given and _is_set(settings, name) and not trait.condition(settings):
+            notices.append(f"{origin(name)}: {trait.problem}")
+    if "sleep_after" in given and settings.target_concurrency and settings.min_replicas:
         notices.append(f"{origin('sleep_after')}: has no effect unless --min-replicas is 0")
 
     _check_conflicts(settings, origin)
@@ -26,14 +38,16 @@ def check_combinations(settings: Settings, origin: DescribeOrigin, notices: list
     _check_volumes(settings, origin)
 
 
-def _check_dependent_options(settings: Settings, origin: DescribeOrigin, notices: list[str]) -> None:
+def _check_dependent_options(
+    settings: Settings, given: Collection[str], origin: DescribeOrigin, notices: list[str]
+) -> None:
     """Reject, or add to `notices`, each option that is set without the option that it needs."""
     for name, needed in DEPENDENT_OPTIONS.items():
-        if _is_set(settings, name) and not getattr(settings, needed.name):
+        if name in given and _is_set(settings, name) and not getattr(settings, needed.name):
             message = f"{origin(name)}: has no effect without {to_option_name(needed.name)}"
             if needed.is_error:
                 raise SettingsError(message, code=ErrorCode.MISSING_OPTION)
-            notices.append(message)
+            notices.append(f"{message}; set that too, or remove the key")
 
 
 def _check_backend(settings: Settings, origin: DescribeOrigin, notices: list[str]) -> None:

@@ -22,7 +22,7 @@ and a mapping from field name to value.
 """
 
 
-_FOREIGN_NAMES = {
+FOREIGN_NAMES = {
     **dict.fromkeys(("domain", "domains", "hostname", "server_name"), "host"),
     **dict.fromkeys(("ports", "expose", "app_port", "internal_port", "container_port"), "replica_port"),
     **dict.fromkeys(("healthcheck", "health_check", "healthcheck_path", "health_path"), "heartbeat_path"),
@@ -61,8 +61,8 @@ def normalize_keys(table: Mapping[str, Any], location: str) -> dict[str, Any]:
 def suggest_name(name: str, known: Iterable[str]) -> str:
     """Return a "did you mean" suffix for an unknown option name, or "" if no name is similar."""
     known = [*known]
-    if _FOREIGN_NAMES.get(name) in known:
-        name = _FOREIGN_NAMES[name]
+    if FOREIGN_NAMES.get(name) in known:
+        name = FOREIGN_NAMES[name]
     names = [RENAMED_OPTIONS.get(field, field) for field in known]
     singular = name.removesuffix("s")  # Fuzzy matching finds `hosts` as close to `hsts` as to `host`.
     matches = [singular] if singular in names else get_close_matches(name, names, n=1)

@@ -95,7 +95,7 @@ def collect_service_sources(
         in_file = normalize_keys(table.get(key, {}), location)
         check_option_names(in_file, location)
         sources[name] = [
-            (partial(_format_variable_name, name), variables.get(name, {})),
+            (partial(format_variable_name, name), variables.get(name, {})),
             (partial(describe_file_key, location), in_file),
         ]
 
@@ -235,7 +235,7 @@ def describe_file_key(location: str, option: str) -> str:
     return f"{RENAMED_OPTIONS.get(option, option).replace('_', '-')} in {location}"
 
 
-def _format_variable_name(name: str, option: str) -> str:
+def format_variable_name(name: str, option: str) -> str:
     return (
         f"{SERVICE_ENV_PREFIX}{name.replace('-', '_').upper()}_{RENAMED_OPTIONS.get(option, option).upper()}"
     )

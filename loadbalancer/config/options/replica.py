@@ -9,6 +9,7 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field
 
 from loadbalancer.config.container_template import TemplateOption
+from loadbalancer.config.lints.placeholders import describe_env_reference, describe_label_reference
 from loadbalancer.config.values import validators
 from loadbalancer.config.values.env_file import MAX_ENV_FILE_BYTES, parse_env_file
 from loadbalancer.config.values.lists import split_lines
@@ -19,10 +20,13 @@ from loadbalancer.config.values.traits import (
     NEEDS_SWARM,
     FileOnly,
     Guide,
+    HoldsPairs,
     HoldsPath,
     Inheritance,
+    Lint,
     NamesSecrets,
     NeedsBackend,
+    OpaqueText,
     SecretMarker,
     Versioned,
 )
@@ -62,9 +66,16 @@ EnvVariables = Annotated[
     tuple[Annotated[str, SecretMarker(), AfterValidator(validators.check_variable)], ...],
     BeforeValidator(_normalize_pairs),
     Inheritance.BY_VARIABLE,
+    HoldsPairs("="),
+    OpaqueText(),
+    Lint(describe_env_reference),
 ]
 Labels = Annotated[
-    tuple[Annotated[str, AfterValidator(validators.check_label)], ...], BeforeValidator(_normalize_pairs)
+    tuple[Annotated[str, AfterValidator(validators.check_label)], ...],
+    BeforeValidator(_normalize_pairs),
+    HoldsPairs("="),
+    OpaqueText(),
+    Lint(describe_label_reference),
 ]
 LogOptions = Annotated[
     tuple[Annotated[str, AfterValidator(validators.check_log_option)], ...], BeforeValidator(_normalize_pairs)

@@ -5,7 +5,13 @@ from typing import Annotated, Any
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from loadbalancer.config.values.traits import Guide, Inheritance
+from loadbalancer.config.lints.names import describe_host
+from loadbalancer.config.lints.paths import describe_prefix
+from loadbalancer.config.values.traits import (
+    Guide,
+    Inheritance,
+    Lint,
+)
 
 RouteKey = tuple[str, str]
 """A route as a (host, path prefix) pair. The prefix has no trailing slash, and an empty host matches any
@@ -29,7 +35,9 @@ class RouteSettings(BaseModel):
 
     model_config = ConfigDict(frozen=True)
 
-    hosts: Annotated[tuple[str, ...], Inheritance.IF_REPEATED, Guide("guides/multiple-services.md")] = Field(
+    hosts: Annotated[
+        tuple[str, ...], Lint(describe_host), Inheritance.IF_REPEATED, Guide("guides/multiple-services.md")
+    ] = Field(
         default=(),
         description="The service receives the requests for these hosts. In a wildcard such as "
         "`*.example.com`, the star stands for one label, and an exact host of another service wins. By "
@@ -37,7 +45,7 @@ class RouteSettings(BaseModel):
         examples=['host = ["shop.example.com", "shop.example.org"]'],
     )
 
-    paths: Annotated[tuple[str, ...], Guide("guides/multiple-services.md")] = Field(
+    paths: Annotated[tuple[str, ...], Lint(describe_prefix), Guide("guides/multiple-services.md")] = Field(
         default=(),
         description="The service receives the requests below these path prefixes. A prefix matches whole "
         "segments, so `/api` matches `/api/users` but not `/apiary`. If several services of a host match, "

@@ -9,11 +9,17 @@ The server adds no shell itself, because that shell would receive the SIGTERM th
 """
 
 import re
+from itertools import pairwise
 
 ASSIGNMENT_PROBLEM = (
     "starts with a variable assignment, but no shell runs it; set the variable with the option `env`, or "
     "write `env NAME=VALUE PROGRAM`"
 )
+
+REPLICA_VARIABLE = re.compile(
+    r"\$(?:(PORT|HOSTNAME|SERVER_ID|SERVER_NUMBER)\b|\{(PORT|HOSTNAME|SERVER_ID|SERVER_NUMBER)\})"
+)
+"""Matches the references that a backend expands itself."""
 
 _ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=")
 _PROGRAM_NAME = re.compile(r"[\w./+~@${}-]*=?")
@@ -34,6 +40,11 @@ _VALUE = re.compile(r"[^|;<>&]*(=|://)")
 _OPERATOR_IN_VALUE = re.compile(r"&&|\|\||\$\(|`|^[^;]*(;)$")
 _EXEC_ACTIONS = frozenset({"-exec", "-execdir", "-ok", "-okdir", "--exec", "--exec-batch"})
 """The arguments of `find` and `fd` that start a command, which a `;` ends."""
+
+_SHELL_CALL = re.compile(r"\b(?:(?:ba|da|a|z|k)?sh|su|runuser)\s+(?:\S+\s+){0,4}?-[a-z]*c[a-z]*\s")
+_REFERENCE = re.compile(r"\$\{?[A-Za-z_]|\{env\.")
+_PATTERN_OPTION = re.compile(r"--[\w-]+|-i?(?:name|path|regex)")
+"""Matches an option whose argument the program usually matches itself, as in `--allow-origin *`."""
 
 
 def find_shell_operator(command: str) -> str:
@@ -58,6 +69,33 @@ def describe_shell_operator(operator: str) -> str:
         f"contains the shell operator {operator}, but no shell runs it, so the program would get it as "
         "an argument; write sh -c 'COMMAND', or put quotes around that argument"
     )
+
+
+def describe_missing_expansion(command: str) -> str:
+    """Return the end of a notice if only a shell would expand a part of the command line, or else ""."""
+    if _SHELL_CALL.search(command) or find_shell_operator(command):
+        return ""
+
+    syntax = _find_expansion(REPLICA_VARIABLE.sub("_", command))
+    return syntax and (
+        f"no shell runs it, so its {syntax} stays literal text; write sh -c 'exec COMMAND', or put single "
+        "quotes around an argument that is meant literally"
+    )
+
+
+def _find_expansion(command: str) -> str:
+    # A shell expands a variable within double quotes too.
+    expandable = _QUOTED.sub(lambda match: match[0] if match[0][0] in '"$' else "_", command)
+    if _REFERENCE.search(expandable.replace("\\$", "")):
+        return "variable reference"
+
+    for previous, word in pairwise(["", *_QUOTED.sub("_", command).split()]):
+        if word == "~" or word.startswith("~/"):
+            return "~"
+        is_glob = re.search(r"[*?]|\{\w*,[\w,]*\}", word) and not re.search("[=:]", word)
+        if is_glob and not _PATTERN_OPTION.fullmatch(previous):
+            return "file pattern"
+    return ""
 
 
 def is_assignment(word: str) -> bool:

@@ -17,6 +17,7 @@ def parse_pattern(entry: str) -> list[str]:
     while not segments[-1].strip("*"):
         segments.pop()
 
-    if segments[-1].startswith(("*.", "**.")):
+    # A suffix such as `*.sql` names a kind of file, wherever that is.
+    if segments[-1].startswith("*"):
         segments.insert(-1, ANY_DEPTH)
     return segments

@@ -134,6 +134,50 @@ class NeedsOption:
 
 
 @dataclass(frozen=True)
+class AppliesIf:
+    """The option gets a notice if it is set while a condition does not hold.
+
+    Args:
+        condition: Takes the service's `Settings`.
+        problem: What the user is told, including the remedy.
+    """
+
+    condition: Callable[[Any], object]
+    problem: str
+
+
+@dataclass(frozen=True)
+class Lint:
+    """A valid value may not mean what its author thinks, and then gets a notice. An option can have several.
+
+    Args:
+        describe: Takes the value, or each entry of a list. Returns what it does and what to write instead, or
+            an empty string if nothing is suspect. The result quotes no secret.
+        takes_list: Whether `describe` takes the whole list.
+        concerns_access: Whether the mistake may admit somebody, even if the option is no `AccessControl`.
+    """
+
+    describe: Callable[[Any], str]
+    _: KW_ONLY
+    takes_list: bool = False
+    concerns_access: bool = False
+
+
+@dataclass(frozen=True)
+class OpaqueText:
+    """The text has a syntax of its own, so what looks like a placeholder in it gets no general notice."""
+
+
+@dataclass(frozen=True)
+class HoldsPairs:
+    """Each entry is a name, `separator` and a value. The option may be a TOML table, which swallows any key
+    that the user writes below it.
+    """
+
+    separator: str
+
+
+@dataclass(frozen=True)
 class SecretMarker:
     """The value is secret. It appears in no message and no unit file. `SecretStr` needs no marker."""
 
@@ -192,8 +236,13 @@ class Guide:
 
 def find_trait(field: FieldInfo, kind: type[Trait]) -> Trait | None:
     """Return an option's trait of the class `kind`, or None if it has none."""
+    return next(iter(list_traits(field, kind)), None)
+
+
+def list_traits(field: FieldInfo, kind: type[Trait]) -> list[Trait]:
+    """Return all of an option's traits of the class `kind`."""
     entries = (*field.metadata, *_walk_annotation(field.annotation))
-    return next((entry for entry in entries if isinstance(entry, kind)), None)
+    return [entry for entry in entries if isinstance(entry, kind)]
 
 
 def collect_traits(model: type[BaseModel], kind: type[Trait]) -> dict[str, Trait]:

@@ -10,9 +10,28 @@ from pydantic import AfterValidator, BeforeValidator, Field, SecretStr
 from yarl import URL
 
 from loadbalancer.api.defaults import format_listen_url as format_listen_url
-from loadbalancer.config.values.command_line import ASSIGNMENT_PROBLEM, is_assignment
+from loadbalancer.config.lints.names import describe_network, describe_sticky_cookie
+from loadbalancer.config.lints.numbers import describe_factor, describe_seconds, describe_short_seconds
+from loadbalancer.config.lints.paths import (
+    describe_open_stems,
+    describe_page,
+    describe_prefix,
+    describe_private_path,
+)
+from loadbalancer.config.lints.placeholders import describe_token
+from loadbalancer.config.values.command_line import (
+    ASSIGNMENT_PROBLEM,
+    describe_missing_expansion,
+    is_assignment,
+)
 from loadbalancer.config.values.lists import split_lines
-from loadbalancer.config.values.traits import HoldsCommand, HoldsPath, MayHoldSecret
+from loadbalancer.config.values.traits import (
+    HoldsCommand,
+    HoldsPath,
+    Lint,
+    MayHoldSecret,
+    OpaqueText,
+)
 from loadbalancer.net.hostnames import is_ip_address, normalize_hostname
 
 HASH_ON_PATTERN = re.compile(r"request-id|client-ip|path|(header|cookie|query):[!#$%&'*+.^_`|~0-9A-Za-z-]+")
@@ -239,20 +258,22 @@ def _is_host(text: str) -> bool:
 
 
 PortNumber = Annotated[int, Field(ge=1, le=65535)]
-Seconds = Annotated[float, Field(gt=0, le=86400, allow_inf_nan=False)]
-SecondsOrZero = Annotated[float, Field(ge=0, le=86400, allow_inf_nan=False)]
-LoadFactor = Annotated[float, AfterValidator(_check_load_factor)]
+Seconds = Annotated[float, Field(gt=0, le=86400, allow_inf_nan=False), Lint(describe_seconds)]
+SecondsOrZero = Annotated[float, Field(ge=0, le=86400, allow_inf_nan=False), Lint(describe_seconds)]
+ShortSeconds = Annotated[Seconds, Lint(describe_short_seconds)]
+LoadFactor = Annotated[float, AfterValidator(_check_load_factor), Lint(describe_factor)]
 HashOn = Annotated[str, AfterValidator(_check_hash_on)]
-OptionalPrefix = Annotated[str, AfterValidator(lambda value: value and _check_prefix(value))]
-UrlPath = Annotated[str, AfterValidator(_check_path)]
-CommandLine = Annotated[str, AfterValidator(_check_command), HoldsCommand(), MayHoldSecret()]
+OptionalPrefix = Annotated[
+    str, AfterValidator(lambda value: value and _check_prefix(value)), Lint(describe_page)
+]
+UrlPath = Annotated[str, AfterValidator(_check_path), Lint(describe_page)]
+_CommandText = Annotated[str, HoldsCommand(), MayHoldSecret(), OpaqueText(), Lint(describe_missing_expansion)]
+CommandLine = Annotated[_CommandText, AfterValidator(_check_command)]
 StrictCommandLine = Annotated[CommandLine, AfterValidator(_reject_assignment)]
 """A command that must start with a program. `command` and `before` need not, because releases have passed any
 first word to an image's `ENTRYPOINT`.
 """
-Entrypoint = Annotated[
-    str, AfterValidator(lambda value: value and _check_command(value)), HoldsCommand(), MayHoldSecret()
-]
+Entrypoint = Annotated[_CommandText, AfterValidator(lambda value: value and _check_command(value))]
 """A command line, or an empty string, which removes an image's `ENTRYPOINT`."""
 StopSignal = Annotated[str, AfterValidator(_normalize_stop_signal)]
 StatusRange = Annotated[str, AfterValidator(_make_validator(parse_statuses))]
@@ -263,11 +284,15 @@ OptionalListenAddress = Annotated[
     str, AfterValidator(lambda value: value and _make_validator(parse_listen)(value))
 ]
 OtlpUrl = Annotated[str, AfterValidator(_check_otlp_url)]
-AdminToken = Annotated[SecretStr, AfterValidator(_check_token)]
+AdminToken = Annotated[
+    SecretStr, AfterValidator(_check_token), OpaqueText(), Lint(describe_token, concerns_access=True)
+]
 SecretUrl = Annotated[SecretStr, AfterValidator(_check_http_url)]
 Weights = Annotated[str, AfterValidator(_make_validator(parse_weights))]
-StickyName = Annotated[str, AfterValidator(_check_sticky)]
-Prefixes = Annotated[tuple[Annotated[str, AfterValidator(_check_prefix)], ...], BeforeValidator(split_lines)]
+StickyName = Annotated[str, AfterValidator(_check_sticky), Lint(describe_sticky_cookie)]
+_PathList = Annotated[tuple[Annotated[str, AfterValidator(_check_prefix)], ...], BeforeValidator(split_lines)]
+Prefixes = Annotated[_PathList, Lint(describe_prefix)]
+PathPatterns = Annotated[_PathList, Lint(describe_private_path), Lint(describe_open_stems, takes_list=True)]
 AcmeHosts = Annotated[
     tuple[Annotated[str, AfterValidator(_check_acme_host)], ...], BeforeValidator(split_lines)
 ]
@@ -276,4 +301,8 @@ PemFiles = Annotated[
 ]
 HttpsUrl = Annotated[str, AfterValidator(_check_https_url)]
 Email = Annotated[str, AfterValidator(_check_email)]
-Networks = Annotated[tuple[Annotated[str, AfterValidator(_check_network)], ...], BeforeValidator(split_lines)]
+Networks = Annotated[
+    tuple[Annotated[str, AfterValidator(_check_network)], ...],
+    BeforeValidator(split_lines),
+    Lint(describe_network, concerns_access=True),
+]

@@ -73,10 +73,10 @@ def test_unclosed_quote_is_refused_before_a_shell_gets_it() -> None:
 
 def test_unexpanded_references_cause_warnings(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KEY", "value")
-    service = read({"lb.toml": '[service.a]\nenv = {KEY = "${KEY}"}\ncommand = "a ${PORT:-80}"'})
-    assert_mentions(" ".join(service.warnings), 'env = ["KEY"]', "$PORT")
+    service = read({"lb.toml": '[service.a]\nenv = {KEY = "${KEY}"}'})
+    assert_mentions(" ".join(service.notices), 'env = ["KEY"]')
     service = read({"lb.toml": '[service.a]\nenv = ["KEY"]\ncommand = "a $PORT"'})
-    assert (service.warnings, service.options["env"]) == ([], ["KEY=value"])
+    assert (service.notices, service.options["env"]) == ([], ["KEY=value"])
 
 
 def test_error_names_the_key_of_the_folder_table() -> None:

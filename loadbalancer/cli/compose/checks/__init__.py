@@ -8,6 +8,7 @@ The modules, in reading order:
 - `discarded_files`: the files that are lost with a container.
 - `mounts`: describes the mounts of services and containers in the same terms.
 - `orphans`: the containers of services that the files no longer have.
+- `unused_sections`: the `x-loadbalancer` sections that have no effect.
 - `host_ports`: refuses a port that is taken.
 - `upgrades`: whether the load balancer's container stays.
 - `restarts`: the services that need a restart although they are unchanged.

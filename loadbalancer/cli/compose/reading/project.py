@@ -91,6 +91,18 @@ class ComposeProject:
             )
         return dict(line.split() for line in result.stdout.splitlines())
 
+    def read_yaml(self) -> str:
+        """Return the model as YAML, which unlike the JSON has the `x-` keys of services."""
+        argv = [*self.options.to_arguments(), "config"]
+        return _call_compose(argv, None, subprocess.PIPE, subprocess.DEVNULL).stdout
+
+    def read_single_file(self, file: str) -> Model:
+        """Return the model of one file, or an empty one if Compose cannot read that file by itself."""
+        options = self.options.model_copy(update={"files": (file,), "project_name": self.name})
+        argv = [*options.to_arguments(), f"--project-directory={self.directory}", "config", "--format=json"]
+        result = _call_compose([*argv, "--no-consistency"], None, subprocess.PIPE, subprocess.DEVNULL)
+        return {} if result.returncode else dict(json.loads(result.stdout))
+
     def _get_model_options(self, model: Model) -> list[str]:
         profiles = {name for service in model["services"].values() for name in service.get("profiles", ())}
         options = ComposeOptions(

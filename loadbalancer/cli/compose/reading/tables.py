@@ -13,7 +13,7 @@ from loadbalancer.cli.compose.reading.settings import EXTENSION, refusing
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project import file as project_file
 from loadbalancer.cli.project.file import ServiceTable
-from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
+from loadbalancer.config.loader.project_tables import LoadedProject, ProjectRequest, load_project
 from loadbalancer.config.loader.service_tables import HOST_PATTERN
 from loadbalancer.config.loader.sources import load_settings
 from loadbalancer.config.raw_options import RawOptions
@@ -55,18 +55,30 @@ def read_table(plan: Plan, web: WebPlan, directory: str) -> ServiceTable:
 
     set_templates(table, web, {process.service: _PLACEHOLDER for process in web.processes})
     definitions.check_https_ports(plan, web)
-    load_spec(plan, web, table)
+    table.notices += _load(plan, web, table).notices
     return table
 
 
 def load_spec(plan: Plan, web: WebPlan, table: ServiceTable) -> ServiceSpec:
     """Return the spec that the load balancer will read from a table, or raise `ProjectRefusedError`."""
+    (service,) = _load(plan, web, table).services
+    return service.settings.service_spec()
+
+
+def _load(plan: Plan, web: WebPlan, table: ServiceTable) -> LoadedProject:
+    notices: list[str] = []
     with refusing(f"{EXTENSION}: "):
-        settings = load_settings({"backend": "docker"}, None, definitions.build_environment(plan, web))
+        settings = load_settings(
+            {"backend": "docker"}, None, definitions.build_environment(plan, web), notices
+        )
+
     request = ProjectRequest.model_validate({"file": EXTENSION, "services": {table.name: table.to_request()}})
     with refusing():
-        (service,) = asyncio.run(run_in_steps(load_project(request, settings))).services
-    return service.settings.service_spec()
+        loaded = asyncio.run(run_in_steps(load_project(request, settings)))
+
+    # The global keys reach the load balancer as variables, which is how their notices name them.
+    global_notices = [type(notice)(f"{EXTENSION}: {notice}") for notice in notices]
+    return LoadedProject(loaded.services, [*global_notices, *loaded.notices])
 
 
 def _list_internal_hosts(plan: Plan, web: WebPlan) -> list[str]:

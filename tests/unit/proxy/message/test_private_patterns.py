@@ -19,6 +19,7 @@ from tests.support.proxy.path_readers import ENCODED, READERS
         ("/admin*", "/admin /admins/a //admins /a/../admins", "/a/admin /a//admin"),
         ("/u/*/pdf", "/u/7/pdf/a /u/a%2Fb/%70df /u//pdf /u/.//pdf /u/;a/pdf", "/u/7 /u/7/8/pdf /u/7/pdfs"),
         ("/*.sql", "/a.sql /a/b.sql.sql /a;b.sql /a%23b.sq%6c /a%3Bb.sq%6c;c", "/a.sqlite /asql /?a.sql"),
+        ("/*~", "/a~ /a/b~", "/~a"),
         ("/data/*.sql", "/data/a.sql /data/a/b.sql", "/a.sql"),
         ("/**/a/b", "/a/b /a/a/b/c", "/a/c/b"),
         ("/.*", "/.env /%2egit/config", "/ /a /./a /a/../b"),

@@ -1,0 +1,82 @@
+"""Finds the patterns, quotes and lists of other tools in URLs and in the paths of files."""
+
+import json
+import re
+from collections.abc import Sequence
+
+from loadbalancer.config.values.path_patterns import is_pattern
+
+_URL_SEPARATOR = re.compile(r",|[:;|&+]+(?=/)")
+_PARAMETER = re.compile(r"(?<=/):[A-Za-z_][^/]*|(?<=/)\*[a-z]+$")
+_FOREIGN_SYNTAX = re.compile(r"[(\[{<'\"^|\\]|\$/?$|\.?\+/?$|\.\+|(?<=/)(?:[:!=]|~\*|\.\.\.)|;$")
+
+# A space between capitalized words is usually part of one name, as in "User Files".
+_FILE_SEPARATOR = re.compile(r"\s*[,;]\s*|(?<=/)\s+|\s+(?=[a-z.*/])")
+
+
+def describe_prefix(path: str) -> str:
+    """Check a URL path that is compared literally. Stars are left to the caller."""
+    if match := _FOREIGN_SYNTAX.search(path):
+        plain = path[: match.start()].rstrip("/.") or "/admin"
+        return f"{path} is taken literally, including its {match[0]}; write a plain path such as {plain}"
+
+    if _URL_SEPARATOR.search(path):
+        paths = [f"/{part.lstrip('/')}" for part in _URL_SEPARATOR.split(path) if part]
+        return f"{path} is taken for one path; write {json.dumps(paths)}, or one on each line of a variable"
+    return ""
+
+
+def describe_page(target: str) -> str:
+    """Check a URL path that has no wildcards, and perhaps a query."""
+    path = target.partition("?")[0]
+    if "*" in path:
+        plain = path.partition("*")[0].rstrip("/.(") or "/"
+        return f"{path} is taken literally, including its *; write a plain path such as {plain}"
+    return describe_prefix(path)
+
+
+def describe_private_path(path: str) -> str:
+    if not path.strip("/*"):
+        return f"{path} blocks only that literal path; list the paths, or close the whole service with allow"
+
+    if match := _PARAMETER.search(path):
+        return f"{path} has {match[0]}, which is not a parameter here; write {_PARAMETER.sub('*', path)}"
+
+    if path == "/.*":
+        return "/.* blocks only names that start with a dot, including /.well-known; list them, as in /.git"
+
+    if "/.*" in path and not _FOREIGN_SYNTAX.search(path):
+        glob = path.replace("/.*", "/*")
+        return f"{path} blocks only names that start with a dot; to block any name, write {glob}"
+
+    if path.endswith(("-", "_")):
+        return f"{path} blocks only that whole segment; to block all that start with it, write {path}*"
+    return describe_prefix(path)
+
+
+def describe_open_stems(paths: Sequence[str]) -> str:
+    """Check for `/admin.*`, which as a regular expression would cover `/admin`, unless that is listed too."""
+    for path in filter(is_pattern, paths):
+        stem, wildcard, _ = path.partition(".*")
+        if wildcard and stem[-1].isalnum() and stem not in paths:
+            glob = path.replace(".*", "*")
+            return f"{path} is no regular expression, and matches only with the dot; write {glob}"
+    return ""
+
+
+def describe_url(url: str) -> str:
+    """Check a URL, which may contain a secret."""
+    if re.search(r"\s|[;'\"]$|,https?://", url):
+        return "is requested as one URL, with its spaces and punctuation; write a single URL and nothing else"
+    return ""
+
+
+def describe_file_path(path: str) -> str:
+    """Check the path of a file that need not exist yet, so that no error reveals the mistake."""
+    if match := re.search(r"[\\{|]|:/|^[!^'\"]|\$$", path):
+        return f"{path} is taken literally, including its {match[0]}; write plain paths such as data/uploads/"
+
+    if _FILE_SEPARATOR.search(path):
+        paths = [part for part in _FILE_SEPARATOR.split(path) if part]
+        return f"{path!r} is taken for one path; for several, write {json.dumps(paths)}"
+    return ""

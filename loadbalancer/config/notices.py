@@ -1,0 +1,21 @@
+"""Notices, which warn of a valid setting that does not do what it seems to do.
+
+A notice is a guess. It refuses nothing, and changes no exit status, health check or `status`. Any string can
+be one.
+"""
+
+from loadbalancer.api.plan import PlanNote
+
+
+class AccessNotice(str):
+    """A notice about an access control. A command repeats it in its last lines."""
+
+    __slots__ = ()
+
+
+def to_plan_note(notice: str, service: str | None = None) -> PlanNote:
+    """Return a notice in the form in which the server sends it, and a command prints it."""
+    note = PlanNote(service=service, code="notice", message=str(notice), is_warning=True)
+    if isinstance(notice, AccessNotice):
+        note["concerns_access"] = True
+    return note

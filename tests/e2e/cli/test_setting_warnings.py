@@ -1,0 +1,62 @@
+"""What the commands say about suspect settings, and what the patterns of `private` block."""
+
+import signal
+
+import pytest
+
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.cli.client.earlier_servers import check_private_patterns
+from tests.support.harness import LoadBalancer, loadbalancer, request
+from tests.support.http2_client import Http2TestClient
+
+
+@pytest.mark.parametrize(("command", "dry_run"), [(["up"], "--dry-run"), (["apply", "lb.toml"], "--check")])
+def test_warnings_about_access_come_last_and_refuse_nothing(tmp_path, monkeypatch, command, dry_run):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/index.html").write_text("home")
+
+    with LoadBalancer(replicas=1) as lb:
+        env = {"LB_URL": f"http://127.0.0.1:{lb.port}"}
+
+        def run(keys, *options):
+            table = f"[service.shop]\npath = '/shop'\nstatic = '{tmp_path}/site'\n"
+            (tmp_path / "lb.toml").write_text(table + keys)
+            result = loadbalancer(*command, *options, env=env)
+            assert result.returncode == 0, result.stderr
+            return result.stderr.splitlines()
+
+        for options in ([dry_run], []):
+            lines = run('private = "/a,/b"\nsticky = "off"', *options)
+            assert lines[-1].startswith("warning: private in [service.shop]")
+            assert sum(line.startswith("warning: sticky") for line in lines) == 1
+
+        status = loadbalancer("status", env=env)
+        assert status.returncode == 0
+        assert "/a,/b" not in status.stdout
+
+        assert "/a,/b" in run("")[-1]
+        assert "private" not in "".join(run('private = "/a/*"', dry_run))
+
+
+def test_patterns_block_visitors_but_no_heartbeat_and_no_admin_request(tmp_path):
+    file = tmp_path / "server.toml"
+    file.write_text('private = ["/.*", "/h*", "/l*", "/r*"]')
+
+    with LoadBalancer("--config", str(file), replicas=1) as lb, Http2TestClient(lb.port) as client:
+        for path in ("/home", "/heartbeat", "/%68ome", "//home", "/./home", "/a/../home"):
+            headers = {":method": "GET", ":scheme": "http", ":authority": "localhost", ":path": path}
+            assert client.read_response(client.send_request([*headers.items()]))[0] == 404
+            assert request(lb.port, "GET", path).status == 404
+
+        assert request(lb.port, "GET", "/rep").status == 200
+        assert request(lb.port, "GET", "/lb/health").status == 200
+
+        lb.process.send_signal(signal.SIGHUP)
+        assert "/.*" in lb.wait_for(LogCode.CONFIG_WARNING, count=2)["reason"]
+
+
+def test_a_server_that_takes_patterns_literally_gets_a_warning():
+    (note,) = check_private_patterns({}, [{"private": ["/plain", "/orders/*"]}])
+    assert "/orders/*" in note["message"]
+    assert note["concerns_access"]

@@ -1,0 +1,203 @@
+"""Valid settings that do not do what they seem to, and similar ones that do."""
+
+import tomllib
+
+import pytest
+
+from loadbalancer.admin.auth.exposure_warning import describe_admin_exposure
+from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
+from loadbalancer.config.loader.sources import load_configuration
+from loadbalancer.config.notices import AccessNotice
+from loadbalancer.config.options.global_options import GlobalOptions
+from loadbalancer.util.time_slicing import run_in_steps
+
+SERVICE = 'backend = "docker"\n[service.shop]\n'
+
+ABOUT_ACCESS = """
+private = "/*"
+private = "/.*"
+private = "/internal/.*"
+private = "/admin.*"
+private = "/wp-"
+private = "/users/:id"
+private = "/files/*rest"
+private = "/metrics$"
+private = "/a,/b"
+private = "/$ADMIN"
+path = "/a,/b" | allow = "10.0.0.0/8"
+allow = "0.0.0.0"
+allow = "10.0.0.0"
+forward-auth = "http://auth/?key=hunter2&rd=$request_uri"
+forward-auth = "http://auth/verify;"
+forward-auth-header = "X-Auth-.*" | forward-auth = "http://auth"
+request-header = "X-Auth-*:"
+request-header = 'X-User: ""'
+request-header = "X-Key: hunter2 {env.KEY}"
+request-header = "X-User: $user"
+env.basic-auth-file = "hunter2"
+env.LB_BASIC_AUTH = "hunter2"
+label.private = "/admin"
+response-header.allow = "10.0.0.0/8"
+"""
+
+OTHERS = """
+path = "/v1/:rest"
+host = "_"
+strip-path = true
+static = "/files*=public"
+heartbeat-path = "/health/{id}"
+disposable = "cache/ tmp/"
+disposable = "!cache/"
+response-header = "Link: <https://example.com$request_uri>"
+response-header = "-Server:"
+response-header = "+Vary: Origin"
+response-header = "Server: off"
+response-header = "frameDeny: true"
+response-header = "X-Frame-Options: DENY always"
+response-header = 'X-Frame-Options: "DENY"'
+response-header = "X-A: 1, X-B: 2"
+command = "app hunter2 $DATA"
+command = 'app "${PORT:-80}"'
+command = "app ~/data"
+cron.a.command = "rm -f *.log" | cron.a.schedule = "@daily"
+process.a.stop-timeout = true | process.a.command = "app"
+env.URL = "db://hunter2:$PASSWORD@db"
+env.persist = "data/"
+env.max-replicas = 2
+label.team = "${TEAM}"
+drain-timeout = 30000
+connect-timeout = 250
+load-factor = 150
+sticky = "off"
+sticky = "ip_hash"
+sticky = "connect.sid"
+upstream-host = "Preserve" | upstream = "http://app"
+check-paths = "/cart" | upstream = "http://app"
+hash-on = "path" | policy = "random"
+load-factor = 2 | policy = "random"
+scale-window = 300
+skip-auth-preflight = true
+hsts = 300
+"""
+
+AS_INTENDED = """
+private = ["/a/*", "/*.sql", "/.env", "/.env.*", "/jobs:purge", "/odata/$metadata"]
+path = "/api" | strip-path = true
+allow = ["10.0.0.0/8", "10.0.0.1"]
+forward-auth-header = ["Remote-User", "X-Auth-*"] | forward-auth = "http://auth"
+request-header = "X-Key: pa$word"
+response-header = ['ETag: "a"', "allow: GET, POST", 'NEL: {"report_to": "a"}', "X-DNS-Prefetch-Control: off"]
+response-header = "Content-Security-Policy: default-src 'self'; img-src data: https:, frame-src *;"
+command = "app --port ${PORT} '$LITERAL' --listen=*:80 --origin *"
+command = 'bash -e -c "app $DATA"'
+env = { port = 1, PRIVATE = "1", log_level = "info", FORMAT = "{time}", HASH = "$2y$10$ABC" }
+log-opt.tag = "{{.Name}}"
+disposable = ["User Files/", "*.csv"]
+response-timeout = 18000 | heartbeat-interval = 300 | compress = true
+upstream-host = "preserve" | upstream = "http://app" | check-paths = "off"
+scale-window = 300 | target-concurrency = 0
+hash-on = "path" | load-factor = 2 | sticky = "lb"
+"""
+
+
+def load(text, environ=None):
+    configuration = load_configuration(
+        {}, None, environ or {}, table=tomllib.loads(text.replace(" | ", "\n"))
+    )
+    assert not configuration.warnings
+    assert "hunter2" not in str(configuration.notices)
+    return configuration
+
+
+@pytest.mark.parametrize("line", [*ABOUT_ACCESS.strip().splitlines(), *OTHERS.strip().splitlines()])
+def test_a_suspect_value_gets_one_notice_with_its_key_and_place(line):
+    (notice,) = load(SERVICE + line).notices
+
+    key, place, _ = notice.partition(" in [service.shop]")
+    assert place
+    assert line.startswith(key)
+    assert isinstance(notice, AccessNotice) is (line in ABOUT_ACCESS)
+
+
+@pytest.mark.parametrize("line", AS_INTENDED.strip().splitlines())
+def test_a_value_that_works_gets_none(line):
+    assert load(SERVICE + line).notices == ()
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "trace-sample = 0.1",
+        "acme-dns-timeout = 600",
+        "max-body = 10",
+        'access-log-format = "json"',
+        'access-log-file = "stdout"',
+        'access-log-file = "access.log main"',
+        'webhook = "http://hooks/hunter2/${KEY}"',
+    ],
+)
+def test_a_global_key_is_reported_once_for_all_services(line):
+    (notice,) = load(f"{line}\n{SERVICE}").notices
+    assert notice.startswith(line.split()[0])
+
+
+@pytest.mark.parametrize(
+    ("variable", "value", "kind"),
+    [
+        ("LB_ADMIN_TOKEN_FILE", "hunter2", AccessNotice),
+        ("LB_ALLOWED_IPS", "a", AccessNotice),
+        ("LB_WHITELIST", "a", AccessNotice),
+        ("LB_BASIC_AUTH_FILE", "", AccessNotice),
+        ("LB_SERVICE_SHOP_ALLOW", "", AccessNotice),
+        ("LB_REPLCIAS", "2", str),
+        ("LB_PERSIST", "data/", str),
+    ],
+)
+def test_a_variable_without_effect(variable, value, kind):
+    (notice,) = load(SERVICE, {variable: value}).notices
+    assert notice.startswith(variable)
+    assert type(notice) is kind
+
+
+@pytest.mark.parametrize(
+    ("line", "environ", "advice"),
+    [
+        ('private = "/.*"', {}, "/.well-known"),
+        ('allow = "0.0.0.0"', {}, "0.0.0.0/0"),
+        ('response-header = "+Vary: Origin"', {}, '"Vary: '),
+        ("", {"LB_BASICAUTH": "a"}, "LB_BASIC_AUTH"),
+    ],
+)
+def test_the_advice_fits_the_mistake(line, environ, advice):
+    assert advice in load(SERVICE + line, environ).notices[0]
+
+
+async def test_the_server_leaves_a_projects_variables_alone():
+    """They may come from a file. A null, as YAML allows it, is no value either."""
+    options = {"command": "app", "env": ["PASSWORD=${A}"], "bake": None}
+    request = ProjectRequest.model_validate({"services": {"shop": {"options": options}}})
+    assert not (await run_in_steps(load_project(request, GlobalOptions()))).notices
+
+
+def test_variables_that_are_as_intended():
+    environ = {"DB_PORT": "1", "LB_TOKEN": "", "LB_PORT_80_TCP": "a", "LB_REPLICAS": "", "LB_ALLOW": ""}
+    assert load('allow = "10.0.0.1"', environ).notices == ()
+
+
+@pytest.mark.parametrize(
+    ("token", "is_guessable"),
+    [
+        ("${SHOP_ADMIN_TOKEN}", True),
+        ("{$SHOP_ADMIN_TOKEN}", True),
+        ("/run/secrets/admin", True),
+        (tomllib.loads(GlobalOptions.model_fields["admin_token"].examples[0])["admin-token"], True),
+        ("$k3Jx9${a}Qm2Zp8Lw4", False),
+    ],
+)
+def test_a_placeholder_as_the_admin_token_works_but_is_exposed(token, is_guessable):
+    configuration = load("", {"LB_ADMIN_TOKEN": token})
+    exposure = describe_admin_exposure(configuration.settings)
+
+    assert configuration.settings.admin_token.get_secret_value() == token
+    assert bool(exposure) is bool(configuration.notices) is is_guessable
+    assert token not in f"{exposure}{configuration.notices}"
