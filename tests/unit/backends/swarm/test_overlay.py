@@ -69,6 +69,7 @@ def engine(monkeypatch):
     return engine
 
 
+@pytest.mark.linux("several loopback addresses")
 async def test_refusal_shows_that_a_host_is_reachable():
     assert not await is_unreachable("127.0.0.1")
     assert shares_network_with(ip_interface("127.0.0.5/8"))
