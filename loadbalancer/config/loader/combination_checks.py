@@ -135,6 +135,12 @@ def _check_conflicts(settings: Settings, origin: DescribeOrigin) -> None:
             code=ErrorCode.MISSING_OPTION,
         )
 
+    if settings.heartbeat_port and not settings.upstream and settings.effective_backend() == "process":
+        raise SettingsError(
+            f"{origin('heartbeat_port')}: requires containers or external servers, because replica processes "
+            "cannot all listen on one port; remove it, or use --backend docker",
+            code=ErrorCode.UNSUPPORTED_BY_BACKEND,
+        )
     if settings.standby and settings.effective_backend() == "process":
         raise SettingsError(
             f"{origin('standby')}: requires containers, because replica processes exit with their load "
