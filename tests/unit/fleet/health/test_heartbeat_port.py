@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager, closing
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.sources import load_settings
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.errors import SettingsError
 from loadbalancer.fleet.health.probe.http2 import MultiProtocolProber
 from loadbalancer.fleet.health.probe.prober import HeartbeatConfig
 from loadbalancer.fleet.model.replica_load import ReportedLoad
