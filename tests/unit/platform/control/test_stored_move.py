@@ -86,14 +86,16 @@ async def test_restart_with_other_options_runs_no_release_command(world):
     await start(world, service_table("shop"))
     await move(world)
 
-    changed = service_table("shop", image="shop:2", before="1")
+    changed = service_table("shop", image="shop:2") + 'release-command = "1"\n'
     await world.restart("stop", changed)
+    await advance_time(10)
     assert not world.migrations
 
     await world.call("POST", "/shop/resume")
     await world.apply(changed)
     await world.settle()
     assert world.running_images() == {"shop": ["shop:2"]}
+    assert world.migrations
 
 
 @pytest.mark.parametrize("edited", [SHOP + service_table("new"), SHOP.replace("shop:1", "shop:2")])
