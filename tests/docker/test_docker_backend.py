@@ -21,9 +21,9 @@ from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.model.shared_secret import FleetToken
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from tests.support.assertions import get_reason_code, raises_code
 from tests.support.docker.backend import DockerBackendRig, StartTrigger, open_backend, wait_for_exit
 from tests.support.docker.engine import ID_FORMAT, SERVER_IMAGE, list_containers, new_fleet, wait_for_health
-from tests.support.error_assertions import get_reason_code, raises_code
 from tests.support.harness import WAIT_TIMEOUT, eventually, wait_until
 
 pytestmark = [pytest.mark.usefixtures("images"), pytest.mark.asyncio(loop_scope="module")]

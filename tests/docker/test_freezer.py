@@ -10,7 +10,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.client import connect
 from loadbalancer.backends.docker.containers.freezer import freeze_containers, thaw_leftovers
 from loadbalancer.errors import BackendError
-from tests.support.error_assertions import raises_code
+from tests.support.assertions import raises_code
 
 
 @pytest.fixture

@@ -6,10 +6,10 @@ import pytest
 
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.platform.state.deployment import RollbackCause
+from tests.support.assertions import assert_mentions
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.deployments import get_deployment, inspect, wait_for_deployment
 from tests.support.docker.engine import list_containers
-from tests.support.error_assertions import assert_mentions
 from tests.support.harness import eventually
 
 pytestmark = pytest.mark.usefixtures("images")

@@ -18,10 +18,10 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from tests.support.assertions import assert_mentions, raises_code
 from tests.support.docker.backend import DockerBackendRig, StartTrigger, open_backend, wait_for_exit
 from tests.support.docker.engine import SERVER_IMAGE, new_fleet
 from tests.support.docker.registry import FakeRegistry, build_registry_responses, serve_registry
-from tests.support.error_assertions import assert_mentions, raises_code
 
 pytestmark = [pytest.mark.usefixtures("images"), pytest.mark.asyncio(loop_scope="module")]
 

@@ -31,10 +31,10 @@ from loadbalancer.cli.client import upload, waiting
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.backend import resolve_version
+from tests.support.assertions import raises_code
 from tests.support.deployments import assert_succeeds, url_of, versions, write_random_file
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.election import extend_election_timeouts
-from tests.support.error_assertions import raises_code
 from tests.support.faulty_proxy import FaultyProxy
 from tests.support.folders import write_files
 from tests.support.harness import CommandResult, eventually, free_port, loadbalancer

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
-from tests.support.error_assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 from tests.support.swarm.engines import IMAGE, WAIT_TIMEOUT_SECONDS, SwarmLoadBalancer, promote
 
 CHECK = 'test "$OK" = 1 -a ! -e /tmp/ill || { echo no database; exit 1; }'

@@ -3,7 +3,7 @@
 from typing import Any
 
 from loadbalancer.api.log_codes import LogCode
-from tests.support.error_assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 from tests.support.harness import eventually
 from tests.support.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
 

@@ -1,7 +1,7 @@
 """A node or a task loses only its overlay network, so that Swarm notices nothing."""
 
 from loadbalancer.api.log_codes import LogCode
-from tests.support.error_assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 from tests.support.harness import eventually
 from tests.support.swarm.engines import IMAGE, WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
 

@@ -7,7 +7,7 @@ import pytest
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.platform.state.deployment import RollbackCause
-from tests.support.error_assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 from tests.support.harness import eventually, loadbalancer
 from tests.support.swarm.engines import WAIT_TIMEOUT_SECONDS, OverlayNetwork, SwarmLoadBalancer
 

@@ -11,7 +11,7 @@ import pytest
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
-from tests.support.error_assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 from tests.support.harness import eventually
 from tests.support.swarm.engines import (
     WAIT_TIMEOUT_SECONDS,

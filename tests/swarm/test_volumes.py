@@ -7,8 +7,8 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
+from tests.support.assertions import assert_mentions
 from tests.support.deployments import assert_succeeds, url_of
-from tests.support.error_assertions import assert_mentions
 from tests.support.harness import CommandResult, eventually, loadbalancer
 from tests.support.releases import WITH_DATA_BACKUPS, Installation
 from tests.support.swarm.engines import (

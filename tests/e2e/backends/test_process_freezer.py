@@ -13,7 +13,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.process import freeze_guard
 from loadbalancer.backends.process.freezer import freeze_processes, thaw_processes
 from loadbalancer.errors import BackendError
-from tests.support.error_assertions import raises_code
+from tests.support.assertions import raises_code
 from tests.support.harness import WAIT_TIMEOUT, eventually
 
 TREE = """

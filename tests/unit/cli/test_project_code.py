@@ -12,7 +12,7 @@ from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project.file import read_services
 from loadbalancer.cli.project.lookup import read_project
-from tests.support.error_assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 from tests.support.folders import write_files
 
 FILES = {"app.py": "", "public/index.html": "", "public/[a] b*": "KEY=secret", "Dockerfile": "FROM scratch"}

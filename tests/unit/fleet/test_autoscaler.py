@@ -9,7 +9,7 @@ from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.fleet.rules.autoscale_policy import AutoscaleOptions, ScalingCause
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.state.desired import DesiredFleet
-from tests.support.error_assertions import raises_code
+from tests.support.assertions import raises_code
 from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,

@@ -12,7 +12,7 @@ from loadbalancer.fleet.freeze import MAX_FREEZE_SECONDS, FreezeTimeoutError, fr
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.platform.deploy.new_volumes import hold_requests
 from loadbalancer.platform.jobs.runner import JobKind, JobRequest
-from tests.support.error_assertions import raises_code
+from tests.support.assertions import raises_code
 from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,

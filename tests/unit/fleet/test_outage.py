@@ -12,7 +12,7 @@ from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.service.event_recorder import EventRecorder
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from tests.support.error_assertions import assert_mentions, get_reason_code
+from tests.support.assertions import assert_mentions, get_reason_code
 from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,

@@ -14,8 +14,8 @@ from loadbalancer.fleet.model.inspector import InstanceInspector, empty_output
 from loadbalancer.fleet.model.version_gate import VersionGate
 from loadbalancer.fleet.rules.autoscale_policy import AutoscaleOptions
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from tests.support.assertions import raises_code
 from tests.support.container_templates import image_id
-from tests.support.error_assertions import raises_code
 from tests.support.fleet.fakes import (
     MISSING_IMAGE,
     FakeBackend,

@@ -6,7 +6,7 @@ from structlog.testing import capture_logs
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from loadbalancer.platform.state.deployment import RollbackCause
-from tests.support.error_assertions import get_reason_code
+from tests.support.assertions import get_reason_code
 from tests.support.fleet.deployments import QUICK_DEPLOYMENT, wait_for_stage
 from tests.support.fleet.fakes import (
     FakeBackend,

@@ -6,7 +6,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.reason_codes import Reason
-from tests.support.error_assertions import raises_code
+from tests.support.assertions import raises_code
 from tests.support.fleet.fakes import FakeBackend, now, running_fleet, scenario
 
 PULL_SECONDS = 60

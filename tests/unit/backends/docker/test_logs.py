@@ -7,7 +7,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.client import CALL_TIMEOUT_SECONDS
 from loadbalancer.backends.docker.streams.logs import make_container_output
 from loadbalancer.errors import EngineUnavailableError
-from tests.support.error_assertions import raises_code
+from tests.support.assertions import raises_code
 from tests.support.fleet.fakes import now, scenario
 
 

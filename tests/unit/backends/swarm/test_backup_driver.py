@@ -20,7 +20,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backup_driver import VolumeUser
 from loadbalancer.fleet.model.instance import ReplicaIdentity
-from tests.support.error_assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 from tests.support.swarm.nodes import make_node
 
 ROWS = ExternalData(kind="volume", name="rows", location="rows")

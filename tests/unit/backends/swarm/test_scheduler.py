@@ -21,7 +21,7 @@ from loadbalancer.backends.swarm.volume_records import (
 from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
-from tests.support.error_assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 from tests.support.swarm.nodes import make_node
 
 DATA = {"data": "/data"}

@@ -20,7 +20,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
-from tests.support.error_assertions import get_reason_code
+from tests.support.assertions import get_reason_code
 
 IDENTITY = ReplicaIdentity("S1", 1)
 

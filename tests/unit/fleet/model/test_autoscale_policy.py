@@ -20,7 +20,7 @@ from loadbalancer.fleet.rules.autoscale_policy import (
     ScalingCause,
     SlidingWindow,
 )
-from tests.support.error_assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 
 TICK = 0.1
 

@@ -9,7 +9,7 @@ import pytest
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.reconcile import external_servers
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
-from tests.support.error_assertions import get_reason_code
+from tests.support.assertions import get_reason_code
 from tests.support.fleet.deployments import get_stage
 from tests.support.fleet.fakes import (
     FakeBackend,

@@ -27,7 +27,7 @@ from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.net.hostnames import LOOPBACK, LOOPBACK_V6
 from loadbalancer.platform.service.builder import ServiceContext
 from loadbalancer.routing.server_kind import ServerKind
-from tests.support.error_assertions import assert_mentions, raises_code
+from tests.support.assertions import assert_mentions, raises_code
 from tests.support.fleet import fakes
 from tests.support.fleet.deployments import QUICK_DEPLOYMENT, get_stage
 from tests.support.fleet.fakes import (

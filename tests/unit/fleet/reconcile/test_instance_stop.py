@@ -18,7 +18,7 @@ from loadbalancer.fleet.rules.exit_reasons import (
 )
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from loadbalancer.platform.deploy.request import DeploymentRequest
-from tests.support.error_assertions import raises_code
+from tests.support.assertions import raises_code
 from tests.support.fleet.deployments import get_stage, start_rollback
 from tests.support.fleet.fakes import (
     advance_time,

@@ -32,7 +32,7 @@ from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.fleet.rules.health.shared_outage import OutageRecord
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.rules.timing import FleetTiming
-from tests.support.error_assertions import assert_mentions, get_reason_code
+from tests.support.assertions import assert_mentions, get_reason_code
 from tests.support.fleet.fakes import run, scenario
 
 TIMING = FleetTiming(stand_in=10, response=77)

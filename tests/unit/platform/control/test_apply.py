@@ -12,8 +12,8 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.loader.sources import SettingsError
 from loadbalancer.errors import BackendError
 from loadbalancer.routing.ring import preset_of
+from tests.support.assertions import assert_mentions, raises_code
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
-from tests.support.error_assertions import assert_mentions, raises_code
 from tests.support.fleet.fakes import advance_time, now
 
 SHOP, BLOG = service_table("shop"), service_table("blog")

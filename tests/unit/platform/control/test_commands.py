@@ -11,8 +11,8 @@ from loadbalancer.config.settings import get_state_folder
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.platform.state.deployment import RollbackCause
 from loadbalancer.routing.ring import capacity
+from tests.support.assertions import assert_mentions
 from tests.support.control.rig import ControlPlaneRig, scenario, service_table
-from tests.support.error_assertions import assert_mentions
 from tests.support.fleet.fakes import advance_time
 
 

@@ -14,7 +14,7 @@ from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.deployment import RollbackCause
-from tests.support.error_assertions import raises_code
+from tests.support.assertions import raises_code
 from tests.support.fleet.deployments import get_stage, get_versions, start_rollback, wait_for_stage
 from tests.support.fleet.fakes import (
     FakeBackend,

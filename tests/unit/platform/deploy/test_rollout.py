@@ -19,7 +19,7 @@ from loadbalancer.platform.deploy.rollout import (
 )
 from loadbalancer.platform.deploy.verdict.evidence import EndpointFailures, FailureHistory
 from loadbalancer.platform.state.deployment import DeploymentStage, RollbackCause
-from tests.support.error_assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 from tests.support.fleet.deployment_records import make_deployment, roll_back_manually
 
 OLD, NEW = 1, 2

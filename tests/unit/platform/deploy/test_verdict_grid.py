@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec
-from tests.support.error_assertions import assert_mentions
+from tests.support.assertions import assert_mentions
 from tests.support.fleet.deployments import start_rollback
 from tests.support.fleet.fakes import advance_time, run, scenario, wait_until
 from tests.support.grid.wires import GrpcConnection
