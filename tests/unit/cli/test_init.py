@@ -15,6 +15,8 @@ from loadbalancer.cli.project.file import read_services
 from loadbalancer.cli.project.guess import Guess
 from loadbalancer.cli.project.lookup import read_project
 from loadbalancer.config.loader.project_tables import list_option_errors
+from loadbalancer.config.loader.value_notices import check_values
+from loadbalancer.config.options.service_options import ServiceOptions
 from tests.support.assertions import assert_mentions
 from tests.support.folders import git, write_files
 from tests.support.harness import CommandResult, loadbalancer
@@ -45,6 +47,10 @@ def read_valid_table() -> dict[str, Any]:
     """Return the service's table as it is written, after the checks of `up`."""
     (service,), _ = read_services(read_project(Path("lb.toml")), ())
     assert not list(list_option_errors(service.options, ""))
+
+    options = {name: value for name, value in service.options.items() if name in ServiceOptions.model_fields}
+    assert not list(check_values(ServiceOptions.model_validate(options), options, str))
+
     table: dict[str, Any] = tomllib.loads(Path("lb.toml").read_text())["service"]["shop"]
     return table
 
