@@ -203,11 +203,12 @@ class DataExporter:
             for name, controller in move.writers.items()
             if (problem := controller.service.fleet.store.problem)
         ]
+        still_working = self._list_still_working()
         return MoveResult(
             services=list(move.writers),
             seconds=seconds,
             warnings=warnings,
-            still_working=self._list_still_working(),
+            still_working=still_working,
         )
 
     def _list_still_working(self) -> dict[str, list[str]]:

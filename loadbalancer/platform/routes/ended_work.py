@@ -43,8 +43,8 @@ def add_ended_work_route(app: Quart, control: Control) -> None:
     @app.after_request
     async def add_query_header(response: Response) -> Response:
         is_authorized = response.status_code not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
-        if is_authorized and (query := g.get("ended_work_query")):
-            response.headers[ENDED_WORK_HEADER] = query
+        if is_authorized and "ended_work_query" in g:
+            response.headers[ENDED_WORK_HEADER] = g.ended_work_query
         return response
 
     @app.get("/lb/ended-work")
