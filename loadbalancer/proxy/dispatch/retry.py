@@ -74,6 +74,7 @@ class RetryBudget:
         increments this attribute directly, which avoids a method call per request.
         """
         self._updated_at = clock()
+        self._overloaded_until = self._updated_at
         # Each bucket holds a clock reading, the requests before it and the retries since.
         self._buckets: deque[list[float]] = deque()
 
@@ -81,8 +82,12 @@ class RetryBudget:
         """Take one retry from the budget. Return False if the fraction `share` of it is spent.
 
         Args:
-            ratio_factor: Multiplies the budget's ratio for this retry, but not its minimum.
+            ratio_factor: Multiplies the budget's ratio for this retry, but not its minimum. It is ignored for
+                one window after `record_overload`.
         """
+        if self._clock() < self._overloaded_until:
+            ratio_factor = 1.0
+
         current = self._update_buckets()
         requests = sum(bucket[1] for bucket in self._buckets)
         retries = sum(bucket[2] for bucket in self._buckets)
@@ -90,6 +95,10 @@ class RetryBudget:
             return False
         current[2] += 1
         return True
+
+    def record_overload(self) -> None:
+        """Record that a retry has lost its connection too, so that more than one replica is in trouble."""
+        self._overloaded_until = self._clock() + self._window
 
     def advance(self) -> None:
         """Move the window to the present. Call this regularly while requests arrive, or a burst would be

@@ -251,3 +251,20 @@ async def test_budget_of_a_burst_after_a_quiet_hour(failure, requests, retries):
 
     error = ERRORS[failure](failure)
     assert sum(dispatcher.should_retry(request, upstream, error, True) for request in burst) == retries
+
+
+@pytest.mark.parametrize(("later", "retries"), [(9, 199), (10, 500)])
+async def test_closed_retry_suspends_the_wider_budget(later, retries):
+    other, (upstream, *_) = make_service()
+    seconds = 0.0
+    budget = RetryBudget(lambda: seconds)
+    dispatcher = Dispatcher(other.source, budget, 2.0, 10)
+    assert list_attempts(dispatcher, "GET", "closed closed") == "S1 S2"
+
+    seconds += later
+    budget.requests += 999
+
+    error = ERRORS["closed"]("closed")
+    assert (
+        sum(dispatcher.should_retry(RetryState("key"), upstream, error, True) for _ in range(999)) == retries
+    )
