@@ -280,10 +280,13 @@ def may_pages_hang(work: Work) -> bool:
 def _do_only_its_pages_hang(upstream: Upstream, in_rotation: Sequence[Upstream], now: float) -> bool:
     """Return whether a replica's pages may hang while another replica serves pages.
 
-    A service of images needs that comparison. Its only page may be a broken one that a bot keeps requesting.
+    A service of images needs that comparison. Nearly all its pages may be a bot's requests for a broken one,
+    which hang on the other replicas too.
     """
     if not may_pages_hang(upstream.work):
         return False
 
-    others = (other.work for other in in_rotation if other is not upstream)
+    others = (
+        other.work for other in in_rotation if other is not upstream and not other.work.has_hanging_pages
+    )
     return any(now - (work.page_sent_at + work.page_latency) <= _RECENT_PAGE_SECONDS for work in others)

@@ -75,6 +75,18 @@ async def test_file_after_a_hanging_file_does_not_end_a_probation():
 
 
 @scenario
+async def test_file_shows_a_recovery_if_pages_hang_on_the_other_replica_too():
+    own, other = Upstream("S1", 1, "fake", 1), Upstream("S2", 2, "fake", 2)
+    other.work.record_served(now(), 0)
+    for upstream in (own, other):
+        outcomes.record(upstream, outcomes.ABANDONED, now)
+
+    outcomes.record(own, outcomes.SERVED, now, is_page=False, in_rotation=[own, other])
+
+    assert own.penalty is None
+
+
+@scenario
 async def test_replica_whose_pages_hang_is_restarted_although_it_serves_files():
     async with running_site(hang_pages_of_suspect, "round-robin", response=10) as site:
         await site.visit(60, ["/page", "/site.css"])
