@@ -35,8 +35,8 @@ CONTENT_SECURITY_POLICY = "; ".join(
 )
 
 
-_COMMENT_LINES = re.compile(rb"^ *(?://[^\n]*|/\*\*.*?\*/)", re.MULTILINE | re.DOTALL)
-"""Matches the `//` and JSDoc comments that start a line. A vendored library's license notice is neither."""
+_COMMENT_LINES = re.compile(rb"^ *(?://[^\n]*|/\*(?!!).*?\*/)", re.MULTILINE | re.DOTALL)
+"""Matches the comments that start a line, except a vendored library's license notice."""
 
 
 @dataclass(frozen=True)
@@ -55,7 +55,7 @@ class StaticAsset:
 
 
 def strip_comments(script: bytes) -> bytes:
-    """Remove a script's documentation, which browsers need not download. Line numbers stay the same."""
+    """Remove the comments of a script or a style sheet, to save bytes. Line numbers stay the same."""
     return _COMMENT_LINES.sub(lambda comment: b"\n" * comment[0].count(b"\n"), script)
 
 
@@ -66,7 +66,10 @@ def load_assets() -> dict[str, StaticAsset]:
     for file in files("loadbalancer.admin").joinpath("static").iterdir():
         content_type = CONTENT_TYPES.get(file.name.rpartition(".")[2])
         if content_type is not None:
-            content = strip_comments(file.read_bytes()) if file.name.endswith(".js") else file.read_bytes()
+            content = file.read_bytes()
+            if file.name.endswith((".js", ".css")):
+                content = strip_comments(content)
+
             headers = {
                 "Content-Type": content_type,
                 "Content-Security-Policy": CONTENT_SECURITY_POLICY,
