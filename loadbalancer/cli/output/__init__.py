@@ -8,6 +8,7 @@ The modules, in reading order:
 - `stdout`: writes raw output, and reports its failures.
 - `hints`: writes the commands that a message suggests, with the running command's options.
 - `problems`: lays out a problem, with its output and its remedies.
+- `final_warnings`: repeats important warnings in a command's last lines.
 - `plan_notes`: the notes of a plan, and their confirmation.
 - `ring_chart`: draws the hash ring as an SVG chart.
 - `systemd`: generates a systemd unit.

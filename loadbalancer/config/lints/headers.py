@@ -6,6 +6,7 @@ from loadbalancer.config.lints.names import SWITCH_WORDS
 from loadbalancer.config.lints.placeholders import describe_header_placeholder
 
 _FORWARDING_HEADERS = frozenset({"host", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto"})
+_CLIENT_ADDRESS_HEADERS = frozenset({"x-real-ip", "x-client-ip", "true-client-ip", "forwarded"})
 
 _QUOTED_HEADERS = ("etag", "if-", "clear-site-data", "sec-", "soapaction", "idempotency-key")
 """The starts of the names whose values are quoted strings by their specifications."""
@@ -41,11 +42,17 @@ def _describe_name(name: str) -> str:
 
 def _describe_value(name: str, value: str) -> str:
     if problem := describe_header_placeholder(value):
+        if name.lower() in _CLIENT_ADDRESS_HEADERS:
+            return f"{problem}, or remove the entry and read X-Forwarded-For, which is set for you"
+
         is_automatic = name.lower() in _FORWARDING_HEADERS
         return f"{problem}, or remove the entry" + (", because it is set for you" if is_automatic else "")
 
+    if value in ('""', "''"):
+        return f'is sent with the two quotes as its value; to remove the header, write "{name}:"'
+
     is_banner = name.lower() in ("server", "x-powered-by")
-    if value in ('""', "''") or (is_banner and value.lower() in SWITCH_WORDS):
+    if is_banner and value.lower() in SWITCH_WORDS:
         return f'is sent with that text as its value; to remove the header, write "{name}:"'
 
     if re.search(r"\salways;?$", value) or re.fullmatch(r"[\w/*-]+;", value):

@@ -3,25 +3,37 @@
 import json
 import re
 from collections.abc import Sequence
+from fnmatch import fnmatchcase
+from itertools import takewhile
 
-from loadbalancer.config.values.path_patterns import is_pattern
+from loadbalancer.config.values.path_patterns import ANY_DEPTH, is_pattern, parse_pattern
 
 _URL_SEPARATOR = re.compile(r",|[:;|&+]+(?=/)")
 _PARAMETER = re.compile(r"(?<=/):[A-Za-z_][^/]*|(?<=/)\*[a-z]+$")
 _FOREIGN_SYNTAX = re.compile(r"[(\[{<'\"^|\\]|\$/?$|\.?\+/?$|\.\+|(?<=/)(?:[:!=]|~\*|\.\.\.)|;$")
 
+# Underscores on both sides, as in /__debug__, make a whole name.
+_NAME_START = re.compile(r"(?:-|/_+|/[^/_][^/]*_|/\.ht)$")
+
 # A space between capitalized words is usually part of one name, as in "User Files".
 _FILE_SEPARATOR = re.compile(r"\s*[,;]\s*|(?<=/)\s+|\s+(?=[a-z.*/])")
+
+
+def guess_intended_paths(path: str) -> list[str]:
+    """Return the paths that a value seems to mean, without the syntax of other tools."""
+    if match := _FOREIGN_SYNTAX.search(path):
+        return [path[: match.start()].rstrip("/.") or "/admin"]
+    return [f"/{part.lstrip('/')}" for part in _URL_SEPARATOR.split(path) if part]
 
 
 def describe_prefix(path: str) -> str:
     """Check a URL path that is compared literally. Stars are left to the caller."""
     if match := _FOREIGN_SYNTAX.search(path):
-        plain = path[: match.start()].rstrip("/.") or "/admin"
+        (plain,) = guess_intended_paths(path)
         return f"{path} is taken literally, including its {match[0]}; write a plain path such as {plain}"
 
     if _URL_SEPARATOR.search(path):
-        paths = [f"/{part.lstrip('/')}" for part in _URL_SEPARATOR.split(path) if part]
+        paths = guess_intended_paths(path)
         return f"{path} is taken for one path; write {json.dumps(paths)}, or one on each line of a variable"
     return ""
 
@@ -43,15 +55,29 @@ def describe_private_path(path: str) -> str:
         return f"{path} has {match[0]}, which is not a parameter here; write {_PARAMETER.sub('*', path)}"
 
     if path == "/.*":
-        return "/.* blocks only names that start with a dot, including /.well-known; list them, as in /.git"
+        return (
+            "/.* blocks only top-level names that start with a dot, including /.well-known; for any depth, "
+            "write /**/.*, or list the names, as in /**/.git"
+        )
 
-    if "/.*" in path and not _FOREIGN_SYNTAX.search(path):
+    if "/.*" in path.replace("/**/.*", "") and not _FOREIGN_SYNTAX.search(path):
         glob = path.replace("/.*", "/*")
         return f"{path} blocks only names that start with a dot; to block any name, write {glob}"
 
-    if path.endswith(("-", "_")):
+    if _NAME_START.search(path):
         return f"{path} blocks only that whole segment; to block all that start with it, write {path}*"
     return describe_prefix(path)
+
+
+def is_outside_routes(entry: str, prefixes: Sequence[str]) -> bool:
+    """Return whether an entry of `private` matches nothing below a service's path prefixes."""
+    entry = entry.lower()
+    segments = parse_pattern(entry) if is_pattern(entry) else entry.strip("/").split("/")
+    leading = list(takewhile(lambda segment: segment != ANY_DEPTH, segments))
+
+    return bool(prefixes) and not any(
+        all(map(fnmatchcase, filter(None, prefix.lower().split("/")), leading)) for prefix in prefixes
+    )
 
 
 def describe_open_stems(paths: Sequence[str]) -> str:

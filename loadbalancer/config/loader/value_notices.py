@@ -11,6 +11,7 @@ from pydantic import BaseModel, SecretStr
 from pydantic.fields import FieldInfo
 
 from loadbalancer.config.access_controls import ACCESS_CONTROLS, select_access
+from loadbalancer.config.lints.paths import is_outside_routes
 from loadbalancer.config.lints.placeholders import describe_placeholder
 from loadbalancer.config.loader.named_tables import TableLocation
 from loadbalancer.config.loader.option_origins import DescribeOrigin
@@ -77,6 +78,13 @@ def check_routes(given: dict[str, Any], origin: DescribeOrigin) -> Iterator[str]
 
     if raw.strip_path and not any(path.strip("/") for path in raw.path):
         yield f'{origin("strip_path")}: has no effect without a prefix; add one, as in path = "/api"'
+
+    for entry in map(str, raw.private):
+        if not raw.strip_path and is_outside_routes(entry, raw.path):
+            yield AccessNotice(
+                f"{origin('private')}: {entry} blocks nothing below {', '.join(raw.path)}, because it is "
+                f"compared with the whole path; write {raw.path[0].rstrip('/')}{entry}"
+            )
 
 
 def _cite_example(name: str, field: FieldInfo) -> str:

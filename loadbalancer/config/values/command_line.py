@@ -43,7 +43,7 @@ _EXEC_ACTIONS = frozenset({"-exec", "-execdir", "-ok", "-okdir", "--exec", "--ex
 
 _SHELL_CALL = re.compile(r"\b(?:(?:ba|da|a|z|k)?sh|su|runuser)\s+(?:\S+\s+){0,4}?-[a-z]*c[a-z]*\s")
 _REFERENCE = re.compile(r"\$\{?[A-Za-z_]|\{env\.")
-_PATTERN_OPTION = re.compile(r"--[\w-]+|-i?(?:name|path|regex)")
+_PATTERN_OPTION = re.compile(r"--[\w-]+|-i?(?:name|path|regex)|-cp|-classpath")
 """Matches an option whose argument the program usually matches itself, as in `--allow-origin *`."""
 
 

@@ -114,6 +114,16 @@ def _check_prefix(value: str) -> str:
     return value
 
 
+def _check_path_pattern(value: str) -> str:
+    try:
+        return _check_prefix(value)
+    except ValueError:
+        raise ValueError(
+            "must be one path or pattern that starts with /, such as /admin, /*.sql or /**/.ht*, without "
+            'regular expressions or percent-encoding; for several, write a list such as ["/a", "/b"]'
+        ) from None
+
+
 def _make_validator(parse: Callable[[str], object]) -> Callable[[str], str]:
     """Return a pydantic validator that checks a string by calling `parse`, and keeps the string rather than
     the parsed result.
@@ -290,9 +300,17 @@ AdminToken = Annotated[
 SecretUrl = Annotated[SecretStr, AfterValidator(_check_http_url)]
 Weights = Annotated[str, AfterValidator(_make_validator(parse_weights))]
 StickyName = Annotated[str, AfterValidator(_check_sticky), Lint(describe_sticky_cookie)]
-_PathList = Annotated[tuple[Annotated[str, AfterValidator(_check_prefix)], ...], BeforeValidator(split_lines)]
-Prefixes = Annotated[_PathList, Lint(describe_prefix)]
-PathPatterns = Annotated[_PathList, Lint(describe_private_path), Lint(describe_open_stems, takes_list=True)]
+Prefixes = Annotated[
+    tuple[Annotated[str, AfterValidator(_check_prefix)], ...],
+    BeforeValidator(split_lines),
+    Lint(describe_prefix),
+]
+PathPatterns = Annotated[
+    tuple[Annotated[str, AfterValidator(_check_path_pattern)], ...],
+    BeforeValidator(split_lines),
+    Lint(describe_private_path),
+    Lint(describe_open_stems, takes_list=True),
+]
 AcmeHosts = Annotated[
     tuple[Annotated[str, AfterValidator(_check_acme_host)], ...], BeforeValidator(split_lines)
 ]

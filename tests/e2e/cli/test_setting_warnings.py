@@ -30,13 +30,15 @@ def test_warnings_about_access_come_last_and_refuse_nothing(tmp_path, monkeypatc
             lines = run('private = "/a,/b"\nsticky = "off"', *options)
             assert lines[-1].startswith("warning: private in [service.shop]")
             assert sum(line.startswith("warning: sticky") for line in lines) == 1
+            assert not options or lines.count(lines[-1]) == 1
 
         status = loadbalancer("status", env=env)
         assert status.returncode == 0
         assert "/a,/b" not in status.stdout
 
+        assert "removes" not in "".join(run('private = ["/shop/a", "/shop/b"]', dry_run))
         assert "/a,/b" in run("")[-1]
-        assert "private" not in "".join(run('private = "/a/*"', dry_run))
+        assert "private" not in "".join(run('private = "/shop/a/*"', dry_run))
 
 
 def test_patterns_block_visitors_but_no_heartbeat_and_no_admin_request(tmp_path):
@@ -52,8 +54,11 @@ def test_patterns_block_visitors_but_no_heartbeat_and_no_admin_request(tmp_path)
         assert request(lb.port, "GET", "/rep").status == 200
         assert request(lb.port, "GET", "/lb/health").status == 200
 
-        lb.process.send_signal(signal.SIGHUP)
+        lb.wait_for(LogCode.READY)
         assert "/.*" in lb.wait_for(LogCode.CONFIG_WARNING, count=2)["reason"]
+
+        lb.process.send_signal(signal.SIGHUP)
+        assert "/.*" in lb.wait_for(LogCode.CONFIG_WARNING, count=3)["reason"]
 
 
 def test_a_server_that_takes_patterns_literally_gets_a_warning():

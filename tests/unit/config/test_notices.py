@@ -6,7 +6,7 @@ import pytest
 
 from loadbalancer.admin.auth.exposure_warning import describe_admin_exposure
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
-from loadbalancer.config.loader.sources import load_configuration
+from loadbalancer.config.loader.sources import SettingsError, load_configuration
 from loadbalancer.config.notices import AccessNotice
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.util.time_slicing import run_in_steps
@@ -19,6 +19,9 @@ private = "/.*"
 private = "/internal/.*"
 private = "/admin.*"
 private = "/wp-"
+private = "/wp_"
+private = "/.ht"
+private = "/admin/*" | path = "/api"
 private = "/users/:id"
 private = "/files/*rest"
 private = "/metrics$"
@@ -82,7 +85,11 @@ hsts = 300
 
 AS_INTENDED = """
 private = ["/a/*", "/*.sql", "/.env", "/.env.*", "/jobs:purge", "/odata/$metadata"]
-path = "/api" | strip-path = true
+private = ["/__debug__", "/**/.*", "/**/.ht*"]
+path = "/api" | strip-path = true | private = "/admin"
+path = ["/api/v1", "/b"] | private = ["/API", "/a*/v1/c", "/b/c", "/*.sql", "/**/.git"]
+path = ["/api", "/"] | private = "/admin"
+command = "java -cp lib/* Main"
 allow = ["10.0.0.0/8", "10.0.0.1"]
 forward-auth-header = ["Remote-User", "X-Auth-*"] | forward-auth = "http://auth"
 request-header = "X-Key: pa$word"
@@ -163,6 +170,10 @@ def test_a_variable_without_effect(variable, value, kind):
     ("line", "environ", "advice"),
     [
         ('private = "/.*"', {}, "/.well-known"),
+        ('private = "/.*"', {}, "/**/.*"),
+        ('private = "/admin/*" | path = "/api/"', {}, "/api/admin/*"),
+        ('request-header = "X-Real-IP: $remote_addr"', {}, "X-Forwarded-For"),
+        ("""request-header = 'Accept-Encoding: ""'""", {}, "quotes"),
         ('allow = "0.0.0.0"', {}, "0.0.0.0/0"),
         ('response-header = "+Vary: Origin"', {}, '"Vary: '),
         ("", {"LB_BASICAUTH": "a"}, "LB_BASIC_AUTH"),
@@ -170,6 +181,18 @@ def test_a_variable_without_effect(variable, value, kind):
 )
 def test_the_advice_fits_the_mistake(line, environ, advice):
     assert advice in load(SERVICE + line, environ).notices[0]
+
+
+@pytest.mark.parametrize("value", ["*.sql", r"/\.ht", "/a /b"])
+def test_a_refused_private_path_shows_a_pattern_and_a_list(value):
+    with pytest.raises(SettingsError, match=r'/\*\.sql.*\["/a", "/b"\]'):
+        load(f"{SERVICE}path = '/api' | private = '{value}'")
+
+
+@pytest.mark.parametrize("value", ["5", "[5]", "{a = 1}", "true"])
+def test_a_private_path_of_another_type_is_refused(value):
+    with pytest.raises(SettingsError, match="private"):
+        load(f"{SERVICE}path = '/api' | private = {value}")
 
 
 async def test_the_server_leaves_a_projects_variables_alone():
