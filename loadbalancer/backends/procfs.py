@@ -40,14 +40,14 @@ def _list_pids() -> list[str]:
 
 
 def _iter_group_members(group: int) -> Iterator[tuple[int, list[str]]]:
-    """Yield the PID and the /proc stat fields of each process in a process group.
+    """Yield the PID and the /proc stat fields of each process in a process group, or in the session it leads.
 
-    Membership is checked with `getpgid`, because reading the stat file of every process on the machine would
-    delay requests.
+    Membership is checked with system calls, because reading the stat file of every process on the machine
+    would delay requests.
     """
     for pid in _list_pids():
         try:
-            belongs = os.getpgid(int(pid)) == group
+            belongs = group in (os.getsid(int(pid)), os.getpgid(int(pid)))
         except OSError:  # The process has exited.
             continue
         if belongs and (fields := read_stat_fields(pid)):
@@ -55,16 +55,18 @@ def _iter_group_members(group: int) -> Iterator[tuple[int, list[str]]]:
 
 
 def is_group_alive(group: int) -> bool:
-    """Whether any process in a process group is still alive."""
+    """Whether any process in a process group, or in the session that it leads, is still alive."""
+    # Zombies stay in the group until their parent waits for them.
+    if any(fields[0] not in EXITED_STATES for _, fields in _iter_group_members(group)):
+        return True
+
     try:
         os.killpg(group, 0)
     except ProcessLookupError:
         return False
     except PermissionError:
         return True
-    # Zombies stay in the group until their parent waits for them.
-    alive = any(fields[0] not in EXITED_STATES for _, fields in _iter_group_members(group))
-    return alive or not Path("/proc/self").exists()
+    return not Path("/proc/self").exists()
 
 
 def are_leaves_stopped(processes: Sequence[Sequence[str]]) -> bool:

@@ -1,13 +1,12 @@
 """Runs the `health-command` of a worker process."""
 
-import contextlib
 import os
-import signal
 import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.backends.process.shim import kill_session
 from loadbalancer.backends.process.spawn import ChildProcess
 from loadbalancer.config.values.command_line import mask_program
 from loadbalancer.errors import BackendError
@@ -28,8 +27,7 @@ async def run_health_command(argv: Sequence[str], environ: Mapping[str, str], fo
             try:
                 status = await process.wait()
             finally:
-                with contextlib.suppress(ProcessLookupError, PermissionError):
-                    os.killpg(process.pid, signal.SIGKILL)
+                kill_session(process.pid)
                 await process.wait()
             output.seek(max(0, output.seek(0, os.SEEK_END) - MAX_OUTPUT_BYTES))
             return exit_reasons.describe_health_result(status, output.read())
