@@ -12,6 +12,8 @@ class MemberList(TypedDict):
 
     N: int
     replicas: list[str]
+    is_finishing_job: NotRequired[bool]
+    """Present after a restart if the worker is replaced only once it has finished its job."""
 
 
 class ReplicaState(TypedDict):

@@ -26,6 +26,7 @@ class ReplicaRestarter:
     async def restart(self, hostname: str) -> None:
         async with self._replica_set.lock.write():
             self._replica_set.check_not_closing()
+            self._replica_set.check_not_quiesced()
             replica = self._replica_set.get_member(hostname, or_worker=True)
             if replica.is_finishing_job:
                 return  # It takes no further job, and its successor has yet to start.

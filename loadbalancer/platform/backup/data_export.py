@@ -203,11 +203,17 @@ class DataExporter:
             for name, controller in move.writers.items()
             if (problem := controller.service.fleet.store.problem)
         ]
+
+        projects: dict[str, list[str]] = {}
+        for name, controller in move.writers.items():
+            projects.setdefault(controller.project, []).append(name)
+
         still_working = self._list_still_working()
         return MoveResult(
             services=list(move.writers),
             seconds=seconds,
             warnings=warnings,
+            projects=projects,
             still_working=still_working,
         )
 
@@ -223,15 +229,19 @@ class DataExporter:
         if self._move is not None and self._move.lease.id == id:
             await self._move.lease.release()
 
-    async def resume_project(self, resumed: ServiceController) -> None:
+    async def resume_project(self, resumed: ServiceController) -> list[str]:
         """Start the other services that a move has stopped together with one that has just resumed. A site
-        is of no use without its database.
+        is of no use without its database. Return the names of them all.
         """
         writers = select_writers(self._controllers, {resumed.project})
         if resumed not in writers.values():
-            return
+            return []
 
+        names = [
+            name for name, writer in writers.items() if writer is resumed or writer.fleet.replica_set.is_moved
+        ]
         await asyncio.gather(*(controller.fleet.pauses.end_move() for controller in writers.values()))
+        return names
 
     async def close(self) -> None:
         if self._move is not None:

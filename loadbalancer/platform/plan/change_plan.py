@@ -124,7 +124,9 @@ def plan_change(
     if request.project and any(
         change["action"] == "add" or change["creates_version"] for change in planner.changes
     ):
-        _reject_moved_project(observed, request)
+        # `up NAME` sends only some of the project's services.
+        members = {entry.name for entry in (*state.wanted, *wanted) if entry.project == request.project}
+        _reject_moved_project(observed, members)
 
     planner.notes += data_notes.check_services_left_removed(state, request.project, wanted)
 
@@ -132,9 +134,9 @@ def plan_change(
     return ChangePlan(wanted, planner.changes, planner.notes, uploads, planner.replaced)
 
 
-def _reject_moved_project(observed: Mapping[str, ObservedService], request: ProjectChangeRequest) -> None:
+def _reject_moved_project(observed: Mapping[str, ObservedService], members: Collection[str]) -> None:
     for name, service in observed.items():
-        if name in request.specs and service.desired is not None and service.desired.move is not None:
+        if name in members and service.desired is not None and service.desired.move is not None:
             problem = Problem(
                 f"{name} has been stopped for a move",
                 "to deploy to the new server, set `server` in the project's file",
@@ -181,7 +183,12 @@ class _ServicePlanner:
             self.notes += data_notes.check_later_backups(entry, self._wanted)
 
         if service.desired is not None and (settings := _list_manual_settings(service.desired)):
-            message = f"removing it also ends {' and '.join(settings)}, so it will start as its file says"
+            # The client joins the services that have the same note, so the text must also fit several.
+            command = "up" if entry.project else "apply"
+            message = (
+                f"the removal also ends {' and '.join(settings)}, so the next `{command}` starts what the "
+                "file says"
+            )
             self.notes.append(PlanNote(service=name, code="notice", message=message))
 
     def check_volumes(self, entry: ServiceEntry) -> None:
@@ -276,13 +283,13 @@ def _list_manual_settings(desired: DesiredFleet) -> list[str]:
     """Describe what commands have set for a service, and what `DesiredFleet.retire` discards."""
     settings = []
     if desired.maintenance:
-        settings.append("its stop for the move" if desired.move else "its maintenance mode")
+        settings.append("the stop for the move" if desired.move else "maintenance mode")
 
     # A type that only a Procfile names has one replica.
     configured = {WEB: desired.applied_replicas, **desired.applied_worker_counts}
     counts = {WEB: len(desired.members), **desired.worker_counts}
     if scaled := [f"{name}={count}" for name, count in counts.items() if count != configured.get(name, 1)]:
-        settings.append(f"its scaling to {', '.join(scaled)}")
+        settings.append(f"the scaling to {', '.join(scaled)}")
     return settings
 
 

@@ -104,4 +104,4 @@ def test_commands_explain_their_side_effects(shop):
     assert "0 replicas" in shop.run("restart", "quick")
 
     shop.run("pause", "--maintenance")
-    assert "maintenance mode and its scaling to quick=0, so" in shop.run("down")
+    assert "maintenance mode and the scaling to quick=0, so the next `up`" in shop.run("down")

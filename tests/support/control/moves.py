@@ -14,10 +14,10 @@ async def move(world, project="", *, confirm=True):
     return await world.lb.spawn(exporter.confirm_move(begun.lease.id)) if confirm else None
 
 
-async def up(world, text):
+async def up(world, text, **fields):
     services = {name: {"options": table} for name, table in tomllib.loads(text)["service"].items()}
     status, _ = await world.admin_request(
-        "PUT", "/lb/projects/shop", {"file": "lb.toml", "services": services}
+        "PUT", "/lb/projects/shop", {"file": "lb.toml", "services": services, **fields}
     )
     await world.settle()
     return status

@@ -151,7 +151,7 @@ async def test_finishing_worker_counts_as_restarted(world, memory, jobs):
     await start(world, shop() + process_table("worker", update_order="stop-first"))
     old = await begin_large_job(world, memory, jobs, 60)
 
-    await world.controllers["shop"].fleet.restart("shop-worker-1")
+    assert (await world.call("POST", "/shop/replicas/shop-worker-1/restart"))["is_finishing_job"]
     assert not jobs.finished
 
     await advance_time(70)

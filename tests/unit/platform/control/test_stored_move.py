@@ -34,7 +34,7 @@ async def test_nothing_runs_after_a_restart_until_resume(world, how):
     assert is_serving(service.fleet)
     assert not is_starting(service)
 
-    await world.call("POST", "/db/resume")
+    assert (await world.call("POST", "/db/resume")).endswith("starting shop, db")
     assert await world.request("shop") == "shop"
     await advance_time(70)
     assert running(world)["worker", 1] == 2
@@ -113,6 +113,14 @@ async def test_up_is_refused_until_down(world, edited):
     await world.admin_request("DELETE", "/lb/projects/shop?services=shop")
     await up(world, edited)
     assert await world.request("shop") == "shop"
+
+
+@scenario
+async def test_restart_names_the_move(world):
+    await start(world, SHOP)
+    await move(world)
+    await world.admin_request("POST", "/lb/services/shop/replicas/shop-1/restart")
+    assert world.last_error_code is ErrorCode.MAINTENANCE
 
 
 @scenario
