@@ -11,7 +11,8 @@ The modules, in reading order:
 
 - `core`: the class `Fleet`, whose commands and queries other packages call. It wires the parts together.
 - `replica_manager`: adds and removes replicas, for `/add`, `/rm` and scaling.
-- `replica_set_updater`: creates and drains replicas to follow the desired state.
+- `worker_updater`: keeps the workers at their desired counts.
+- `replica_handover`: adopts the replicas at startup, and lets them go at shutdown.
 - `replica_restarter`: restarts one replica.
 - `unattended_restarts`: restarts that nobody has ordered, and that therefore wait for work.
 - `model`: the types that the fleet and the backends share.

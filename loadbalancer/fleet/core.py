@@ -109,7 +109,7 @@ class Fleet(Generic[DesiredT]):
             wall_clock,
             on_manual_resize=lambda: self.autoscaler.delay_scale_down(),
         )
-        self._updater, self._restarter = manager.updater, manager.restarter
+        self._handover, self._restarter = manager.handover, manager.restarter
         self._reconciler = Reconciler(
             backend,
             probe,
@@ -298,7 +298,7 @@ class Fleet(Generic[DesiredT]):
         self.pauses.apply_state(self.store.desired)
         self.publisher.publish_has_web(has_web=self.running_spec.has_web)
         if self.replica_set.phase is not FleetPhase.CLOSING:
-            self._updater.apply_state(self.store.desired)
+            self._replica_manager.apply_state(self.store.desired)
 
         if has_new_options:
             self.replica_set.publish()
@@ -308,7 +308,7 @@ class Fleet(Generic[DesiredT]):
     async def follow_versions(self) -> None:
         """Add or remove the members and the workers that the progress of a deployment requires."""
         await self.replica_count.follow_rollout()
-        await self._updater.follow_process_types()
+        await self._replica_manager.workers.follow_process_types()
 
     # Startup and shutdown
 
@@ -324,7 +324,7 @@ class Fleet(Generic[DesiredT]):
 
         async with self.replica_set.lock.write():
             self.pauses.apply_state(desired)  # Must precede any replica entering the rotation.
-            self._updater.adopt(desired, found, serving, self._reconciler)
+            self._handover.adopt(desired, found, serving, self._reconciler)
 
         await self.store.update(lambda _: desired)
 
@@ -343,8 +343,8 @@ class Fleet(Generic[DesiredT]):
 
     async def stop_workers(self) -> None:
         """Stop the workers, while the web replicas keep serving."""
-        await self._updater.release_compose_workers()
-        await self._updater.stop_workers()
+        await self._handover.release_compose_workers()
+        await self._handover.stop_workers()
 
     async def drain(self, *, keep: bool = False, wait: bool = True) -> list[str]:
         """Take all replicas out of rotation and stop them. Return the errors of those that did not stop.
@@ -355,12 +355,12 @@ class Fleet(Generic[DesiredT]):
         """
         self.replica_set.phase = FleetPhase.CLOSING
         async with self.replica_set.lock.write():
-            self._updater.drain_all(keep=keep)
+            self._handover.drain_all(keep=keep)
         await self._changes.join()
 
         if not wait:
             return []
-        return await self._updater.wait_until_removed(list(self.replica_set.all_replicas))
+        return await self._replica_manager.wait_until_removed(list(self.replica_set.all_replicas))
 
     async def close(self) -> None:
         """Stop watching the instances. Call `drain` first."""
