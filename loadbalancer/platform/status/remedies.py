@@ -34,7 +34,7 @@ _HINTS = (
         "the replica needs more memory: raise --memory, or free some memory; if it leaks, set "
         "--max-memory-restart",
         (ReasonCode.OUT_OF_MEMORY,),
-        r"out of memory|(OutOf|No|_?Array)?MemoryError|cannot allocate memory",
+        r"out of memory|(OutOf\w*|No|_?Array)?MemoryError|cannot allocate memory",
     ),
     _Hint(
         "a package needs pkg_resources: upgrade that package, or add `setuptools<81` to the dependencies",
@@ -134,7 +134,8 @@ def find_remedy(reason: Reason, output: str) -> str:
     is_symptom = reason.code is ReasonCode.HEALTH_CHECK_BAD_STATUS and starts_with_error(output)
     code = None if is_symptom else reason.code
 
-    third_party_text = f"{reason.detail} {output}"
+    # In a JSON log, the letter of an escaped line break or tab would join the next word.
+    third_party_text = re.sub(r"\\[nt]", " ", f"{reason.detail} {output}")
     for text, codes, pattern in _HINTS:
         if code in codes or (pattern and re.search(rf"\b(?:{pattern})\b", third_party_text, re.IGNORECASE)):
             return text

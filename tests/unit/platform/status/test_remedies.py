@@ -43,6 +43,8 @@ def test_part_of_a_word_gets_no_remedy(output):
     [
         ("Error: getaddrinfo ENOTFOUND db", "database"),
         ("socket.gaierror: [Errno -2] Name or service not known", "database"),
+        (r"failed:\nConnection refused", "database"),
+        ("io.netty.util.internal.OutOfDirectMemoryError", "--memory"),
         ("java.lang.OutOfMemoryError: Java heap space", "--memory"),
         ("failed to allocate memory (NoMemoryError)", "--memory"),
         ("ModuleNotFoundError: No module named 'pkg_resources'", "setuptools"),
