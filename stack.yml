@@ -25,6 +25,7 @@ services:
       LB_ENV: # one value per line
       LB_PLACEMENT: # one value per line
       LB_HEARTBEAT_PATH:
+      LB_HEARTBEAT_PORT:
       LB_ADMIN_TOKEN:
       LB_ACME_EMAIL:
       LB_ACME_HOST: # one value per line

@@ -138,7 +138,7 @@ def _check_conflicts(settings: Settings, origin: DescribeOrigin) -> None:
     if settings.heartbeat_port and not settings.upstream and settings.effective_backend() == "process":
         raise SettingsError(
             f"{origin('heartbeat_port')}: requires containers or external servers, because replica processes "
-            "cannot all listen on one port; remove it, or use --backend docker",
+            "cannot all listen on one port; remove it, or start the load balancer with --backend docker",
             code=ErrorCode.UNSUPPORTED_BY_BACKEND,
         )
     if settings.standby and settings.effective_backend() == "process":

@@ -54,7 +54,7 @@ async def test_closed_management_port_is_named():
             pass
         miss = await PROBER.probe(*application.getsockname(), spec)
 
-    assert_mentions(miss.reason, str(spec.heartbeat_port))
+    assert_mentions(miss.reason, "heartbeat-port", str(spec.heartbeat_port))
     assert_mentions(miss.hint, "heartbeat-port")
 
 
