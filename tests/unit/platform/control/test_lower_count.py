@@ -347,3 +347,41 @@ async def test_count_of_zero_starts_nothing(world):
     await world.settle()
     assert not moments
     assert world.controllers["shop"].service.desired.current == 2
+
+
+@scenario
+async def test_rollout_skips_a_surplus_replica_that_has_recovered(world):
+    await start(world, shop(3))
+    backend = world.lb.backends["shop"]
+    backend.start_time = 10
+    backend.crash("shop-1")
+    await advance_time(5)
+
+    await world.apply(shop(2, "shop:2", canary=100, batch=3))
+    await advance_time(8)
+    members = world.controllers["shop"].fleet.replica_set.members()
+    assert [one.target.number for one in members] == [1, 2, 2]
+
+    await world.settle()
+    assert running(world) == {("web", 2): 2}
+
+
+@pytest.mark.parametrize("how", ["crash", "reboot"])
+@scenario
+async def test_failure_returns_a_stopped_surplus_from_a_superseded_version(world, how):
+    await start(world, shop(3))
+    await world.apply(shop(3, "shop:2", canary=100, batch=3))
+    await wait_for_bake(world)
+
+    world.lb.backends["shop"].start_time = 10
+    world.file.write_text(shop(1, "bad"))
+    await world.apply(shop(1, "bad"))
+    await advance_time(1)
+    if how == "crash":
+        world.lb.backends["shop"].crash("shop-3")
+    else:
+        await world.restart(how)
+
+    await world.settle()
+    await advance_time(30)
+    assert running(world) == {("web", 1): 3}

@@ -169,3 +169,13 @@ async def test_failed_or_aborted_deployment_returns_and_marks_nothing(world):
     await deploy(world, single(3))
     await scale(world, "web", 3)
     assert await roll_back(world) == 1
+
+
+@PROCESSES
+@scenario
+async def test_unedited_count_marks_nothing(world, process):
+    await start(world, shop(1, 3, process, update_order="stop-first"))
+    await scale(world, process, 1)
+    await deploy(world, shop(2, 3, process))
+    await scale(world, process, 3)
+    assert await roll_back(world) == 1
