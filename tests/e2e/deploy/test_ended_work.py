@@ -1,5 +1,6 @@
 """What commands say about the work that they end or leave running, with process replicas."""
 
+import json
 import re
 import shlex
 import sys
@@ -92,6 +93,19 @@ def test_move_prints_the_command_that_stops_a_project_without_data(shop, tmp_pat
         r"`loadbalancer (down .*?)`", shop.run("backup", tmp_path / "backup.tar", "--move")
     )
     assert list_killed(shop.run(*shlex.split(command))) == ["shop-slow-1"]
+
+
+def test_one_resume_calls_off_the_move_of_several_services(shop, tmp_path):
+    shop.up(
+        'persist = "data/"\n[service.jobs]\nfolder = "."\n[service.jobs.process.mail]\ncommand = "sleep 600"',
+        count=0,
+    )
+    result = loadbalancer("backup", str(tmp_path / "backup.tar"), "--move", "--url", url_of(shop.lb))
+    assert result.stdout.count("loadbalancer resume") == 1
+
+    shop.run("resume")
+    services = json.loads(shop.lb.call("GET", "/lb/status").body)["message"]["services"]
+    assert [row["is_moved"] for row in services] == [False, False]
 
 
 @pytest.mark.wording

@@ -116,6 +116,17 @@ async def test_up_is_refused_until_down(world, edited):
 
 
 @scenario
+async def test_up_of_only_a_new_service_is_refused(world):
+    await start(world, service_table("other"))
+    await up(world, SHOP)
+    await move(world, "shop")
+
+    await up(world, service_table("new"), names=["shop", "new"])
+    assert world.last_error_code is ErrorCode.MAINTENANCE
+    assert world.running_images().keys() == {"other"}
+
+
+@scenario
 async def test_restart_names_the_move(world):
     await start(world, SHOP)
     await move(world)
