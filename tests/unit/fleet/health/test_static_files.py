@@ -96,6 +96,18 @@ async def test_replica_whose_pages_hang_is_restarted_although_it_serves_files():
 
 
 @scenario
+async def test_file_stays_inconclusive_on_a_replica_without_a_penalty():
+    async with running_site(lambda *_: QUICK, "round-robin") as site:
+        await site.visit(1, ["/page"], rate=3)
+
+        # The hanging pages of a single key leave this state.
+        site.suspect.work.has_hanging_pages = True
+        await site.visit(1, ["/site.css"], rate=3)
+
+        assert (site.suspect.penalty, site.suspect.inconclusive_successes) == (None, 1)
+
+
+@scenario
 async def test_bot_on_a_hanging_page_ejects_no_replica_of_an_image_service():
     async with running_site(lambda _, path: NEVER if path == "/page" else QUICK, "round-robin") as site:
         await site.visit(30, ["/page", "/photo.png"])
