@@ -120,6 +120,8 @@ def test_example_of_key_is_accepted(key: key_help.Key, servers: Servers, directo
         else:
             text = complete_project(example, has_containers="docker" in key.backends)
 
+        # A reader must replace the token, because a published one rightly gets a warning.
+        text = re.sub(r'admin-token = ".*"', 'admin-token = "q7Vd2kLx9RmT4bWz8NcY"', text)
         assert check_example(text, servers, directory) == []
 
 
