@@ -270,6 +270,13 @@ def test_refuses_streams_over_limit() -> None:
     assert drain_output(state).reset == {2 * MAX_STREAMS + 1: REFUSED}
 
 
+def test_ping_is_acknowledged_with_its_payload() -> None:
+    state = make_server_state()
+    state.receive(frame(PING, 0, 0, b"12345678"), 0.0)
+
+    assert frame(PING, ACK, 0, b"12345678") in state.take_output(1 << 30)[0]
+
+
 def test_tolerates_unknown_and_late_frames() -> None:
     state = make_server_state()
     unknown = frame(22, 0xFF, 0, b"whatever") + frame(22, 0, 1, b"whatever")
