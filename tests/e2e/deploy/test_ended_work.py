@@ -10,7 +10,9 @@ from unittest import mock
 import pytest
 
 from loadbalancer.artifacts.backup.file import BackupReader
+from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.backup import BackupDownload
+from loadbalancer.cli.errors import ConnectionLostError
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.harness import LoadBalancer, loadbalancer
 
@@ -106,6 +108,23 @@ def test_one_resume_calls_off_the_move_of_several_services(shop, tmp_path):
     shop.run("resume")
     services = json.loads(shop.lb.call("GET", "/lb/status").body)["message"]["services"]
     assert [row["is_moved"] for row in services] == [False, False]
+
+
+@pytest.mark.wording
+def test_interrupted_move_says_whether_the_services_start_again(shop, tmp_path):
+    def move(step, error):
+        with mock.patch.object(AdminClient, step, side_effect=error):
+            result = loadbalancer("backup", str(tmp_path / step), "--move", "--url", url_of(shop.lb))
+        return result.stderr
+
+    shop.up('persist = "data/"', count=0)
+    assert "move is called off" in move("export_data", KeyboardInterrupt)
+    assert "move is called off" in move("export_data", ConnectionLostError("the connection broke"))
+
+    # The server may have received the confirmation.
+    output = move("confirm_move", KeyboardInterrupt)
+    assert "loadbalancer status" in output
+    assert "called off" not in output
 
 
 @pytest.mark.wording
