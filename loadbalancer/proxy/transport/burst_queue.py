@@ -22,7 +22,7 @@ MIN_STARTS_PER_ITERATION: Final = 32
 class _HeldPacket:
     __slots__ = ("counters", "data", "read_at")
 
-    def __init__(self, data: bytes, counters: Counters) -> None:
+    def __init__(self, data: bytes, counters: Counters | None) -> None:
         self.data = data
         self.counters = counters
         self.read_at: float = precise_time()
@@ -57,10 +57,11 @@ class BurstQueue:
         self._arrivals += 1
         return self._arrivals > BURST_REQUESTS or bool(self._packets)
 
-    def hold(self, receiver: BatchReceiver, data: bytes, counters: Counters) -> None:
+    def hold(self, receiver: BatchReceiver, data: bytes, counters: Counters | None = None) -> None:
         """Queue a packet for which `count_arrival` has returned True, and count it for its service."""
         self._packets[receiver] = _HeldPacket(data, counters)
-        counters.open_connections[HELD_IN_BURST] += 1
+        if counters is not None:
+            counters.open_connections[HELD_IN_BURST] += 1
 
     def release(self, receiver: BatchReceiver) -> bool:
         """Process a connection's packet ahead of its turn, and return whether it had one."""
@@ -79,7 +80,8 @@ class BurstQueue:
 
     def _take(self, receiver: BatchReceiver) -> _HeldPacket:
         packet = self._packets.pop(receiver)
-        packet.counters.open_connections[HELD_IN_BURST] -= 1
+        if packet.counters is not None:
+            packet.counters.open_connections[HELD_IN_BURST] -= 1
         return packet
 
     def _schedule(self, earlier_events: int) -> None:
