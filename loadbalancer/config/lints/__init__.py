@@ -9,5 +9,6 @@ The modules, in reading order:
 - `paths`: patterns and lists in URLs and in the paths of files.
 - `headers`: operators, patterns, quotes and lists in headers.
 - `names`: keywords in the place of a name or an address.
+- `entries`: the settings of other tools among labels and variables.
 - `numbers`: numbers in another unit.
 """

@@ -20,6 +20,22 @@ _SECOND_HEADER = re.compile(
     re.VERBOSE,
 )
 
+_VALUE_FORMATS = {
+    "access-control-allow-origin": (
+        re.compile(r"\*|null|[\w+.-]+://[^\s,*/]+"),
+        "write * or one origin without a wildcard or a final slash, such as https://example.com",
+    ),
+    "expires": (
+        re.compile(r"0|-1|.*\d\d:\d\d.*"),
+        'write a date, or a duration as in "Cache-Control: max-age=3600"',
+    ),
+    "strict-transport-security": (
+        re.compile(r".*max-age\s*=.*", re.IGNORECASE),
+        "write max-age=SECONDS, or use the key hsts",
+    ),
+}
+"""The syntax and the remedy for each header whose value other proxies compute from a shorter form."""
+
 
 def describe_header(header: str) -> str:
     """Check an entry of the form `Name: value`."""
@@ -65,7 +81,15 @@ def _describe_value(name: str, value: str) -> str:
         return (
             'gets all that follows as its value; for several headers, write a list such as ["A: 1", "B: 2"]'
         )
-    return ""
+    return _describe_format(name, value)
+
+
+def _describe_format(name: str, value: str) -> str:
+    if not value or name.lower() not in _VALUE_FORMATS:
+        return ""
+
+    syntax, remedy = _VALUE_FORMATS[name.lower()]
+    return "" if syntax.fullmatch(value) else f"is sent as it is, in a form that browsers reject; {remedy}"
 
 
 def describe_header_pattern(name: str) -> str:

@@ -1,6 +1,7 @@
 """Finds the patterns, quotes and lists of other tools in URLs and in the paths of files."""
 
 import json
+import posixpath
 import re
 from collections.abc import Sequence
 from fnmatch import fnmatchcase
@@ -87,6 +88,19 @@ def describe_open_stems(paths: Sequence[str]) -> str:
         if wildcard and stem[-1].isalnum() and stem not in paths:
             glob = path.replace(".*", "*")
             return f"{path} is no regular expression, and matches only with the dot; write {glob}"
+    return ""
+
+
+def describe_asset_path(path: str, mounts: Sequence[tuple[str, str]]) -> str:
+    """Check for a directory in the place of a URL path. `mounts` has each URL prefix with its directory."""
+    if any(prefix and f"{path}/".startswith(f"{prefix}/") for prefix, _ in mounts):
+        return ""
+
+    for prefix, directory in mounts:
+        _, found, rest = f"{path}/".partition(f"/{posixpath.normpath(directory).strip('/')}/")
+        if found:
+            url_path = f"{prefix}/{rest}".rstrip("/") or "/"
+            return f"{path} is taken for a URL path, and not for a directory; write {url_path}"
     return ""
 
 

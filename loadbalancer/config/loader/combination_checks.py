@@ -5,7 +5,9 @@ import sys
 from collections.abc import Collection
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.lints.paths import describe_asset_path
 from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError
+from loadbalancer.config.options.static import split_mount
 from loadbalancer.config.settings import (
     BACKEND_OPTIONS,
     DEPENDENT_OPTIONS,
@@ -32,6 +34,10 @@ def check_combinations(
             notices.append(f"{origin(name)}: {trait.problem}")
     if "sleep_after" in given and settings.target_concurrency and settings.min_replicas:
         notices.append(f"{origin('sleep_after')}: has no effect unless --min-replicas is 0")
+
+    mounts = [*map(split_mount, settings.static)]
+    problems = [describe_asset_path(path, mounts) for path in settings.asset_path]
+    notices += [f"{origin('asset_path')}: {problem}" for problem in problems if problem]
 
     _check_conflicts(settings, origin)
     _check_backend(settings, origin, notices)

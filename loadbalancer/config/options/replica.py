@@ -9,6 +9,7 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field
 
 from loadbalancer.config.container_template import TemplateOption
+from loadbalancer.config.lints.entries import describe_access_label, describe_secret_names
 from loadbalancer.config.lints.placeholders import describe_env_reference, describe_label_reference
 from loadbalancer.config.values import validators
 from loadbalancer.config.values.env_file import MAX_ENV_FILE_BYTES, parse_env_file
@@ -69,12 +70,14 @@ EnvVariables = Annotated[
     HoldsPairs("="),
     OpaqueText(),
     Lint(describe_env_reference),
+    Lint(describe_secret_names),
 ]
 Labels = Annotated[
     tuple[Annotated[str, AfterValidator(validators.check_label)], ...],
     BeforeValidator(_normalize_pairs),
     HoldsPairs("="),
     OpaqueText(),
+    Lint(describe_access_label, concerns_access=True),
     Lint(describe_label_reference),
 ]
 LogOptions = Annotated[

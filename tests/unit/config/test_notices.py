@@ -40,6 +40,10 @@ request-header = "X-User: $user"
 env.basic-auth-file = "hunter2"
 env.LB_BASIC_AUTH = "hunter2"
 label.private = "/admin"
+label = "traefik.http.middlewares.office.ipWhiteList.sourceRange=10.0.0.0/8"
+label = "traefik.http.middlewares.login.basicauth.users=a:hunter2"
+label = "traefik.frontend.auth.basic=a:hunter2"
+label = "caddy_0.forward_auth=auth:9091"
 response-header.allow = "10.0.0.0/8"
 """
 
@@ -59,6 +63,14 @@ response-header = "frameDeny: true"
 response-header = "X-Frame-Options: DENY always"
 response-header = 'X-Frame-Options: "DENY"'
 response-header = "X-A: 1, X-B: 2"
+response-header = "Access-Control-Allow-Origin: *.example.com"
+response-header = "Access-Control-Allow-Origin: https://a.example, https://b.example"
+response-header = "Access-Control-Allow-Origin: https://a.example/"
+response-header = "Expires: 1y"
+response-header = "Expires: max"
+response-header = "Strict-Transport-Security: 31536000"
+asset-path = "/rails/public/assets" | static = "./public/"
+env.secret = "RAILS_MASTER_KEY"
 command = "app hunter2 $DATA"
 command = 'app "${PORT:-80}"'
 command = "app ~/data"
@@ -98,6 +110,12 @@ response-header = "Content-Security-Policy: default-src 'self'; img-src data: ht
 command = "app --port ${PORT} '$LITERAL' --listen=*:80 --origin *"
 command = 'bash -e -c "app $DATA"'
 env = { port = 1, PRIVATE = "1", log_level = "info", FORMAT = "{time}", HASH = "$2y$10$ABC" }
+env = { secret = "HUNTER2", SECRET = "A_B" }
+label = ["traefik.http.routers.basicauth.rule=Host(`a`)", "com.example.basicauth=yes"]
+response-header = ["Access-Control-Allow-Origin: *", "Expires: 0", "Strict-Transport-Security:"]
+response-header = ["Access-Control-Allow-Origin: http://[::1]:3000", "Expires: Thu, 01 Jan 1970 00:00:01 GMT"]
+response-header = "Strict-Transport-Security: includeSubDomains; Max-Age=300"
+static = ["public", "/static=static", "/app=."] | asset-path = ["/assets", "/static/js", "/publications"]
 log-opt.tag = "{{.Name}}"
 disposable = ["User Files/", "*.csv"]
 response-timeout = 18000 | heartbeat-interval = 300 | compress = true
@@ -176,6 +194,8 @@ def test_a_variable_without_effect(variable, value, kind):
         ("""request-header = 'Accept-Encoding: ""'""", {}, "quotes"),
         ('allow = "0.0.0.0"', {}, "0.0.0.0/0"),
         ('response-header = "+Vary: Origin"', {}, '"Vary: '),
+        ('label = "traefik.http.middlewares.a.ipallowlist.sourcerange=::1"', {}, "set allow"),
+        ('static = "/app=public" | asset-path = "/rails/public/assets"', {}, "write /app/assets"),
         ("", {"LB_BASICAUTH": "a"}, "LB_BASIC_AUTH"),
     ],
 )

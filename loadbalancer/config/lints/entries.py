@@ -1,0 +1,36 @@
+"""Finds the settings of other tools among labels and variables. No message quotes a value."""
+
+import re
+
+_PROXY_LABEL = re.compile(
+    r"(?:traefik\.(?:http|tcp)\.middlewares\.[^.]+|traefik\.frontend|caddy(?:_\d+)?)(\..+)"
+)
+
+_ACCESS_LABELS = {
+    "basic-auth": re.compile(r"\.(?:(?:basic|digest)_?auth|auth\.(?:basic|digest))\b"),
+    "forward-auth": re.compile(r"\.(?:forward_?auth|auth\.forward)\b"),
+    "allow": re.compile(r"\.(?:(?:ip)?(?:white|allow)list|remote_ip|client_ip)\b"),
+}
+"""Maps each of our access controls to its names in the labels of Traefik and caddy-docker-proxy."""
+
+_SECRET_NAMES = re.compile(r"secret=[A-Z]+_[A-Z_, ]+")
+
+
+def describe_access_label(assignment: str) -> str:
+    """Check for a label with which another proxy would restrict access."""
+    name = assignment.partition("=")[0]
+    if match := _PROXY_LABEL.fullmatch(name.lower()):
+        for key, pattern in _ACCESS_LABELS.items():
+            if pattern.search(match[1]):
+                return f"{name} is for another proxy, and the load balancer does not enforce it; set {key}"
+    return ""
+
+
+def describe_secret_names(assignment: str) -> str:
+    """Check for Kamal's `env.secret`, which lists the names of variables."""
+    if not _SECRET_NAMES.fullmatch(assignment):
+        return ""
+    return (
+        "secret is taken for the name of a variable; to take a value from the environment, write "
+        'env = ["NAME"], or move it to an env-file'
+    )
