@@ -11,7 +11,7 @@ from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 
 class _Hint(NamedTuple):
     """A suggested fix. It applies if a failure has one of the `codes`, or if the output of a replica or
-    another program matches the regular expression `pattern` with whole words.
+    another program matches the regular expression `pattern`. A match inside a longer word does not count.
     """
 
     text: str
@@ -83,7 +83,8 @@ _HINTS = (
     _Hint(
         "the replica cannot reach a dependency, such as its database: start it, or fix its address",
         pattern=r"connection refused|ECONNREFUSED|(could not|cannot|can't) connect|connect call failed"
-        r"|service not known|name resolution|translate host name|ENOTFOUND",
+        r"|service not known|name resolution|translate host name|ENOTFOUND|EAI_AGAIN|UnknownHostException"
+        r"|nodename nor servname|name does not resolve|no address associated with hostname|no such host",
     ),
     _Hint(
         "the replica lacks a permission: check the file's owner and --user",

@@ -43,6 +43,12 @@ def test_part_of_a_word_gets_no_remedy(output):
     [
         ("Error: getaddrinfo ENOTFOUND db", "database"),
         ("socket.gaierror: [Errno -2] Name or service not known", "database"),
+        ("socket.gaierror: [Errno 8] nodename nor servname provided, or not known", "database"),
+        ("socket.gaierror: [Errno -2] Name does not resolve", "database"),
+        ("socket.gaierror: [Errno -5] No address associated with hostname", "database"),
+        ("Error: getaddrinfo EAI_AGAIN db", "database"),
+        ("dial tcp: lookup db on 127.0.0.11:53: no such host", "database"),
+        ("java.net.UnknownHostException: db", "database"),
         (r"failed:\nConnection refused", "database"),
         ("io.netty.util.internal.OutOfDirectMemoryError", "--memory"),
         ("java.lang.OutOfMemoryError: Java heap space", "--memory"),
