@@ -196,7 +196,9 @@ def test_own_limit_of_open_files_is_named_first_and_fails_no_request():
         result = subprocess.run(limited, cwd=Path(__file__).parents[3], capture_output=True, text=True)
 
     assert result.returncode == 0, result.stdout
-    assert "ulimit" in result.stdout.splitlines()[0]
+    advice = result.stdout.splitlines()[0]
+    assert "ulimit" in advice
+    assert "464" in advice  # A load balancer with the same limit needs two files for each request.
 
 
 @pytest.mark.parametrize("docker", ["absent", "other port", "this port"])
