@@ -23,7 +23,8 @@ _HINTS = (
     _Hint(
         "a disk is full: free some space (`df -h` shows which disk)",
         (ErrorCode.DISK_FULL,),
-        r"no space left|ENOSPC|disk is full|quota exceeded",
+        # Node also reports the limit on file watchers as ENOSPC.
+        r"no space left|ENOSPC(?!: System limit)|disk is full|dis[ck] quota exceeded",
     ),
     _Hint(
         "Node's heap is full: raise --max-old-space-size in NODE_OPTIONS; if the replica leaks, set "

@@ -37,10 +37,19 @@ def test_part_of_a_word_gets_no_remedy(output):
     assert find_remedy(Reason("exited"), output) == ""
 
 
+@pytest.mark.parametrize(
+    "output", ["API quota exceeded", "Error: ENOSPC: System limit for number of file watchers reached"]
+)
+def test_other_limit_is_no_full_disk(output):
+    assert find_remedy(Reason("exited"), output) == ""
+
+
 @pytest.mark.wording
 @pytest.mark.parametrize(
     ("output", "subject"),
     [
+        ("OSError: [Errno 122] Disk quota exceeded", "disk"),
+        ("Error: write ENOSPC", "disk"),
         ("Error: getaddrinfo ENOTFOUND db", "database"),
         ("socket.gaierror: [Errno -2] Name or service not known", "database"),
         ("socket.gaierror: [Errno 8] nodename nor servname provided, or not known", "database"),
