@@ -56,7 +56,7 @@ class MemberPlanner(Generic[DesiredT]):
 
     def remove_surplus(self, desired: DesiredT, limit: int) -> DesiredT:
         """Return a copy of `desired` without the members beyond `limit`, once the running deployment lets
-        them go. It remembers those that it lacks.
+        them go. They are kept in `surplus_members`, so that a failed deployment can bring them back.
         """
         surplus = self._replica_set.gate.list_due_surplus(self._replica_set.members(), limit)
         removed = {replica.hostname: replica.number for replica in surplus}
