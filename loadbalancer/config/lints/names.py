@@ -58,8 +58,9 @@ def describe_log_file(path: str) -> str:
 
 
 def describe_network(network: str) -> str:
+    # The advice is not 0.0.0.0/0, because `trusted-proxies` would then trust the headers of every client.
     if network in ("0.0.0.0", "::"):  # noqa: S104
-        return f"{network} is one address, which no client has; list networks, or write {network}/0 for all"
+        return f"{network} is one address, which no client has; list networks, such as 10.0.0.0/8"
     if "/" not in network and network.endswith((".0", "::")):
         return f"{network} is one address; for a network, add the length of its prefix, as in 10.0.0.0/8"
     return ""

@@ -192,7 +192,7 @@ def test_a_variable_without_effect(variable, value, kind):
         ('private = "/admin/*" | path = "/api/"', {}, "/api/admin/*"),
         ('request-header = "X-Real-IP: $remote_addr"', {}, "X-Forwarded-For"),
         ("""request-header = 'Accept-Encoding: ""'""", {}, "quotes"),
-        ('allow = "0.0.0.0"', {}, "0.0.0.0/0"),
+        ('allow = "0.0.0.0"', {}, "10.0.0.0/8"),
         ('response-header = "+Vary: Origin"', {}, '"Vary: '),
         ('label = "traefik.http.middlewares.a.ipallowlist.sourcerange=::1"', {}, "set allow"),
         ('static = "/app=public" | asset-path = "/rails/public/assets"', {}, "write /app/assets"),
