@@ -1,13 +1,12 @@
 """The first requests of a burst start over several iterations, and none is lost while it waits."""
 
 import asyncio
-from unittest import mock
 
 import pytest
 
 from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
 from loadbalancer.proxy.transport import burst_queue
-from loadbalancer.proxy.transport.burst_queue import BURST_REQUESTS, MIN_STARTS_PER_ITERATION, BurstQueue
+from loadbalancer.proxy.transport.burst_queue import BURST_REQUESTS, MIN_STARTS_PER_ITERATION
 from loadbalancer.telemetry.counters import HELD_IN_BURST, Counters
 from tests.support.fleet.fakes import scenario
 from tests.support.proxy.rig import proxy_rig
@@ -143,13 +142,15 @@ async def test_held_request_counts_for_its_own_service(packet, is_for_shop):
         disconnect([client, *clients])
 
 
-def test_packet_can_be_held_without_counters():
-    batch, receiver = mock.Mock(), object()
-    batch.poller.total_events = batch.poller.latest_events = BURST_REQUESTS + 1
-    queue = BurstQueue(batch)
+@scenario
+async def test_packet_can_be_held_without_counters():
+    async with proxy_rig() as proxy:
+        clients = send_together(proxy, BURST_REQUESTS + 1)
+        client = proxy.connect_client()
 
-    queue.count_arrival()
-    queue.hold(receiver, b"GET")
+        proxy.server.burst_queue.hold(client.protocol, REQUEST)
+        assert count_held(proxy.service) == 1
 
-    assert queue.release(receiver)
-    batch.receive.assert_called_once_with(receiver, b"GET", False)
+        assert proxy.server.burst_queue.release(client.protocol)
+        assert proxy.in_flight == BURST_REQUESTS + 1
+        disconnect([client, *clients])
