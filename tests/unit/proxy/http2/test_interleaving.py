@@ -90,8 +90,8 @@ class Simulation:
             await self._play()
             await advance_time(0.2)  # Let the proxy flush buffered responses.
             assert_no_leaks(lane, [client.wire for client in self._clients])
-            for client in self._clients:
-                client.wire.disconnect()
+            for each in self._clients:
+                each.wire.disconnect()
             assert lane.server.counters.open_connections["http2"] == 0
 
     def _accept(self, wire: FakeTransport) -> None:

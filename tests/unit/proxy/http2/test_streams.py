@@ -249,11 +249,11 @@ def _client() -> h2.connection.H2Connection:
 def test_interoperates_with_h2_client(data: st.DataObject) -> None:
     """Covers requests with and without bodies, any packet split, any response order and any window size."""
     client, state = _client(), make_server_state(begun=False)
-    client.update_settings({4: data.draw(st.sampled_from([1_000, 65_535, 200_000]), "window")})
+    client.update_settings({4: data.draw(st.sampled_from([1_000, 65_535, 200_000]), label="window")})
     bodies: dict[int, bytes] = {}
     got: dict[int, bytes] = {}
     answers: dict[int, bytes] = {}
-    for _ in range(data.draw(st.integers(1, 6), "requests")):
+    for _ in range(data.draw(st.integers(1, 6), label="requests")):
         stream = client.get_next_available_stream_id()
         bodies[stream] = b"q" * data.draw(st.sampled_from([0, 1, 5_000, 16_000]))
         client.send_headers(stream, POST, end_stream=not bodies[stream])
@@ -261,7 +261,7 @@ def test_interoperates_with_h2_client(data: st.DataObject) -> None:
             client.send_data(stream, bodies[stream], end_stream=True)
     wire = client.data_to_send()
     for _ in range(2_000):
-        size = data.draw(st.integers(1, 30_000), "cut") if wire else 0
+        size = data.draw(st.integers(1, 30_000), label="cut") if wire else 0
         for asked, received in state.receive(wire[:size], 0.0).items():
             assert received.error is None
             if received.body:
