@@ -7,6 +7,7 @@ A budget limits the retries of requests that a replica has accepted, so that ret
 overload.
 """
 
+import math
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -74,7 +75,7 @@ class RetryBudget:
         increments this attribute directly, which avoids a method call per request.
         """
         self._updated_at = clock()
-        self._overloaded_until = self._updated_at
+        self._overloaded_until = -math.inf
         # Each bucket holds a clock reading, the requests before it and the retries since.
         self._buckets: deque[list[float]] = deque()
 
