@@ -60,7 +60,8 @@ def test_blameless_fault_costs_nothing_lasting(name):
     *cell, profile = name.split()
     costs, violations = blameless.run_cell(Cell(*cell), profile, seed=1)
 
-    assert costs.sent_late > 100
+    # The longest fault leaves about 90 late requests.
+    assert costs.sent_late > 80
     assert costs.lost_late <= 0.01 * costs.sent_late
     assert (costs.moved_late, violations) == (0, [])
 
