@@ -18,7 +18,8 @@ _SECRET_NAMES = re.compile(r"secret=[A-Z]+_[A-Z_, ]+")
 
 def describe_access_label(assignment: str) -> str:
     """Check for a label with which another proxy would restrict access."""
-    name = assignment.partition("=")[0]
+    # A label that was pasted from YAML has its value after a colon or a space.
+    name = re.split(r"[=:\s]", assignment, maxsplit=1)[0]
     if match := _PROXY_LABEL.fullmatch(name.lower()):
         for key, pattern in _ACCESS_LABELS.items():
             if pattern.search(match[1]):

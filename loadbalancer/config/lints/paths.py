@@ -96,10 +96,11 @@ def describe_asset_path(path: str, mounts: Sequence[tuple[str, str]]) -> str:
     if any(prefix and f"{path}/".startswith(f"{prefix}/") for prefix, _ in mounts):
         return ""
 
-    for prefix, directory in mounts:
+    # A directory at the root serves every path that has no other prefix.
+    for prefix, directory in [mount for mount in mounts if not mount[0]] or mounts:
         _, found, rest = f"{path}/".partition(f"/{posixpath.normpath(directory).strip('/')}/")
-        if found:
-            url_path = f"{prefix}/{rest}".rstrip("/") or "/"
+        url_path = f"{prefix}/{rest}".rstrip("/")
+        if found and url_path:
             return f"{path} is taken for a URL path, and not for a directory; write {url_path}"
     return ""
 

@@ -203,6 +203,18 @@ def test_the_advice_fits_the_mistake(line, environ, advice):
     assert advice in load(SERVICE + line, environ).notices[0]
 
 
+@pytest.mark.parametrize("separator", ["=", ": ", " "])
+def test_a_notice_quotes_no_value_of_a_label(separator):
+    (notice,) = load(f'{SERVICE}label = "caddy.basicauth.bob{separator}hunter2"').notices
+
+    assert "hunter2" not in notice
+
+
+@pytest.mark.parametrize("static", ['["build", "/docs=static"]', '"static/js"'])
+def test_an_asset_path_below_the_root_directory_gets_no_notice(static):
+    assert not load(f'{SERVICE}static = {static} | asset-path = "/static/js"').notices
+
+
 @pytest.mark.parametrize("value", ["*.sql", r"/\.ht", "/a /b"])
 def test_a_refused_private_path_shows_a_pattern_and_a_list(value):
     with pytest.raises(SettingsError, match=r'/\*\.sql.*\["/a", "/b"\]'):
