@@ -24,7 +24,7 @@ _HINTS = (
         "a disk is full: free some space (`df -h` shows which disk)",
         (ErrorCode.DISK_FULL,),
         # Node also reports the limit on file watchers as ENOSPC.
-        r"no space left|ENOSPC(?!: System limit)|disk is full|dis[ck] quota exceeded",
+        r"no space left|ENOSPC(?!: System limit|')|disk is full|dis[ck] quota exceeded|Errno 122|EDQUOT",
     ),
     _Hint(
         "Node's heap is full: raise --max-old-space-size in NODE_OPTIONS; if the replica leaks, set "

@@ -38,7 +38,11 @@ def test_part_of_a_word_gets_no_remedy(output):
 
 
 @pytest.mark.parametrize(
-    "output", ["API quota exceeded", "Error: ENOSPC: System limit for number of file watchers reached"]
+    "output",
+    [
+        "API quota exceeded",
+        "Error: ENOSPC: System limit for number of file watchers reached\n  code: 'ENOSPC',",
+    ],
 )
 def test_other_limit_is_no_full_disk(output):
     assert find_remedy(Reason("exited"), output) == ""
@@ -49,6 +53,7 @@ def test_other_limit_is_no_full_disk(output):
     ("output", "subject"),
     [
         ("OSError: [Errno 122] Disk quota exceeded", "disk"),
+        ("OSError: [Errno 122] Quota exceeded", "disk"),
         ("Error: write ENOSPC", "disk"),
         ("Error: getaddrinfo ENOTFOUND db", "database"),
         ("socket.gaierror: [Errno -2] Name or service not known", "database"),
