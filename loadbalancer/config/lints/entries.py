@@ -2,6 +2,8 @@
 
 import re
 
+from loadbalancer.config.values.validators import get_entry_name
+
 _PROXY_LABEL = re.compile(
     r"(?:traefik\.(?:http|tcp)\.middlewares\.[^.]+|traefik\.frontend|caddy(?:_\d+)?)(\..+)"
 )
@@ -18,11 +20,12 @@ _SECRET_NAMES = re.compile(r"secret=[A-Z]+_[A-Z_, ]+")
 
 def describe_access_label(assignment: str) -> str:
     """Check for a label with which another proxy would restrict access."""
-    # A label that was pasted from YAML has its value after a colon or a space.
-    name = re.split(r"[=:\s]", assignment, maxsplit=1)[0]
+    name = get_entry_name(assignment)
     if match := _PROXY_LABEL.fullmatch(name.lower()):
+        # In caddy-docker-proxy, a number before a directive sets its order.
+        directives = re.sub(r"\.\d+_", ".", match[1])
         for key, pattern in _ACCESS_LABELS.items():
-            if pattern.search(match[1]):
+            if pattern.search(directives):
                 return f"{name} is for another proxy, and the load balancer does not enforce it; set {key}"
     return ""
 

@@ -101,7 +101,7 @@ def describe_asset_path(path: str, mounts: Sequence[tuple[str, str]]) -> str:
         _, found, rest = f"{path}/".partition(f"/{posixpath.normpath(directory).strip('/')}/")
         url_path = f"{prefix}/{rest}".rstrip("/")
         if found and url_path:
-            return f"{path} is taken for a URL path, and not for a directory; write {url_path}"
+            return f"{path} is taken for a URL path; if you mean the directory, write {url_path}"
     return ""
 
 

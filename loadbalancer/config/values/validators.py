@@ -71,6 +71,14 @@ def is_variable_name(text: str) -> bool:
     )
 
 
+def get_entry_name(assignment: str) -> str:
+    """Return the start of `NAME=VALUE` that a message may quote.
+
+    An entry that was pasted from YAML has its value, which may be a secret, after a colon or a space.
+    """
+    return re.split(r"[=:\s]", assignment.lstrip(), maxsplit=1)[0]
+
+
 def check_variable(text: str) -> str:
     """Validate an `--env` value: `NAME=VALUE`, or just `NAME` to copy the variable from the load balancer's
     environment.
@@ -79,7 +87,9 @@ def check_variable(text: str) -> str:
     if not name:
         raise ValueError("must be NAME=VALUE, or NAME to pass on the load balancer's value")
     if not is_variable_name(name):
-        raise ValueError(f"must have a name without spaces, not {name!r}")
+        raise ValueError(
+            f"starts with {get_entry_name(text)!r}, and must be NAME=VALUE with no space in NAME"
+        )
     if not is_valid_text(text):
         raise ValueError(INVALID_TEXT_MESSAGE)
     if name in RESERVED_VARIABLES:

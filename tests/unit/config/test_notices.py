@@ -44,6 +44,7 @@ label = "traefik.http.middlewares.office.ipWhiteList.sourceRange=10.0.0.0/8"
 label = "traefik.http.middlewares.login.basicauth.users=a:hunter2"
 label = "traefik.frontend.auth.basic=a:hunter2"
 label = "caddy_0.forward_auth=auth:9091"
+label = "caddy.route.1_forward_auth=auth:9091"
 response-header.allow = "10.0.0.0/8"
 """
 
@@ -208,6 +209,14 @@ def test_a_notice_quotes_no_value_of_a_label(separator):
     (notice,) = load(f'{SERVICE}label = "caddy.basicauth.bob{separator}hunter2"').notices
 
     assert "hunter2" not in notice
+
+
+@pytest.mark.parametrize("entry", ["PASSWORD: hunter2", "PASSWORD hunter2==", " PASSWORD = hunter2"])
+def test_a_refused_variable_is_named_without_its_value(entry):
+    with pytest.raises(SettingsError, match="PASSWORD") as raised:
+        load(f'{SERVICE}env = ["{entry}"]')
+
+    assert "hunter2" not in str(raised.value)
 
 
 @pytest.mark.parametrize("static", ['["build", "/docs=static"]', '"static/js"'])
