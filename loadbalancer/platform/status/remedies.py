@@ -24,7 +24,7 @@ _HINTS = (
         "a disk is full: free some space (`df -h` shows which disk)",
         (ErrorCode.DISK_FULL,),
         # Node also reports the limit on file watchers as ENOSPC.
-        r"no space left|ENOSPC(?!: System limit|')|disk is full|dis[ck] quota exceeded|Errno 122|EDQUOT",
+        r"no space left|ENOSPC(?!: System limit|['\"])|disk is full|dis[ck] quota exceeded|Errno 122|EDQUOT",
     ),
     _Hint(
         "Node's heap is full: raise --max-old-space-size in NODE_OPTIONS; if the replica leaks, set "
@@ -85,7 +85,8 @@ _HINTS = (
         "the replica cannot reach a dependency, such as its database: start it, or fix its address",
         pattern=r"connection refused|ECONNREFUSED|(could not|cannot|can't) connect|connect call failed"
         r"|service not known|name resolution|translate host name|ENOTFOUND|EAI_AGAIN|UnknownHostException"
-        r"|nodename nor servname|name does not resolve|no address associated with hostname|no such host",
+        r"|nodename nor servname|name does not resolve|no address associated with hostname|no such host"
+        r"|gaierror|server misbehaving",
     ),
     _Hint(
         "the replica lacks a permission: check the file's owner and --user",

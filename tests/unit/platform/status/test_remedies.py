@@ -42,6 +42,7 @@ def test_part_of_a_word_gets_no_remedy(output):
     [
         "API quota exceeded",
         "Error: ENOSPC: System limit for number of file watchers reached\n  code: 'ENOSPC',",
+        '{"message":"ENOSPC: System limit for number of file watchers reached","code":"ENOSPC"}',
     ],
 )
 def test_other_limit_is_no_full_disk(output):
@@ -61,6 +62,8 @@ def test_other_limit_is_no_full_disk(output):
         ("socket.gaierror: [Errno -2] Name does not resolve", "database"),
         ("socket.gaierror: [Errno -5] No address associated with hostname", "database"),
         ("Error: getaddrinfo EAI_AGAIN db", "database"),
+        ("socket.gaierror: [Errno -3] Try again", "database"),
+        ("dial tcp: lookup db on 127.0.0.11:53: server misbehaving", "database"),
         ("dial tcp: lookup db on 127.0.0.11:53: no such host", "database"),
         ("java.net.UnknownHostException: db", "database"),
         (r"failed:\nConnection refused", "database"),
