@@ -285,9 +285,13 @@ def _list_manual_settings(desired: DesiredFleet) -> list[str]:
     if desired.maintenance:
         settings.append("the stop for the move" if desired.move else "maintenance mode")
 
+    # The members of external servers come from `upstream`, and have no configured count.
+    counts = dict(desired.worker_counts)
+    if desired.applied_replicas or not any(version.spec.upstream for version in desired.versions):
+        counts = {WEB: len(desired.members), **counts}
+
     # A type that only a Procfile names has one replica.
     configured = {WEB: desired.applied_replicas, **desired.applied_worker_counts}
-    counts = {WEB: len(desired.members), **desired.worker_counts}
     if scaled := [f"{name}={count}" for name, count in counts.items() if count != configured.get(name, 1)]:
         settings.append(f"the scaling to {', '.join(scaled)}")
     return settings

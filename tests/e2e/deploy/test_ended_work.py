@@ -138,3 +138,13 @@ def test_commands_explain_their_side_effects(shop):
 
     shop.run("pause", "--maintenance")
     assert "maintenance mode and the scaling to quick=0, so the next `up`" in shop.run("down")
+
+
+@pytest.mark.wording
+def test_removal_of_external_servers_ends_no_scaling(shop):
+    shop.folder.mkdir()
+    with LoadBalancer("--backend", "process", replicas=1) as server:
+        (shop.folder / "lb.toml").write_text(f'[service.shop]\nupstream = "{url_of(server)}"\nbake = 0\n')
+        shop.run("up")
+
+        assert "scaling" not in shop.run("down")
