@@ -42,7 +42,7 @@ class ReplicaState(TypedDict):
     weight: NotRequired[int]
     """With 0, it gets new clients only while no other replica can. Servers up to 1.7.0 omit it."""
     condition: NotRequired[str | None]
-    """`ejected`, `stuck`, `unhealthy` or `down`, shown in place of `state`. Servers up to 1.6.0 omit it."""
+    """A `ReplicaCondition`, which is shown in place of `state`. Servers up to 1.6.0 omit it."""
     avoided: NotRequired[str | None]
     """Why the replica gets fewer requests: `failures`, `rate_limits` or `unanswered`. 1.7.0 omits it."""
 

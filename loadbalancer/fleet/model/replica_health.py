@@ -18,6 +18,8 @@ class ReplicaCondition(StrEnum):
     DOWN = "down"
     """An external server does not pass its heartbeats. Nobody starts it, although it is `starting`."""
     EJECTED = "ejected"
+    STOPPED = "stopped"
+    """The service has moved. Nothing starts the replica until `resume`, although it is `starting`."""
     STUCK = "stuck"
     """The replica is on probation, or leaves far more requests unanswered than the others."""
     UNHEALTHY = "unhealthy"

@@ -111,6 +111,19 @@ def test_one_resume_calls_off_the_move_of_several_services(shop, tmp_path):
 
 
 @pytest.mark.wording
+def test_status_calls_the_replicas_of_a_moved_service_stopped(shop, tmp_path):
+    shop.up('persist = "data/"', count=0)
+    shop.run("backup", tmp_path / "backup.tar", "--move")
+
+    output = loadbalancer("status", "--once", "--url", url_of(shop.lb)).stdout
+    assert re.findall(r"^(\S+)\tstopped\t", output, re.MULTILINE) == ["shop-1", "shop-quick-1"]
+    assert "restarted" not in output
+
+    shop.run("resume")
+    assert "stopped" not in loadbalancer("status", "--once", "--url", url_of(shop.lb)).stdout
+
+
+@pytest.mark.wording
 def test_interrupted_move_says_whether_the_services_start_again(shop, tmp_path):
     def move(step, error):
         with mock.patch.object(AdminClient, step, side_effect=error):
