@@ -12,6 +12,10 @@ from loadbalancer.routing.upstream import Upstream
     ("result", "facts", "expected"),
     [
         (404, {}, "success"),
+        (200, {"is_background": True}, "success"),
+        (200, {"predates_stall": True}, "success"),
+        (200, {"is_background": True, "predates_stall": True}, ""),
+        (500, {"is_background": True, "predates_stall": True}, "penalty failure"),
         (429, {}, "penalty success"),
         (to_health_status(GrpcStatus.RESOURCE_EXHAUSTED), {}, "penalty success"),
         (500, {}, "penalty failure"),
