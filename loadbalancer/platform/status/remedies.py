@@ -20,11 +20,15 @@ class _Hint(NamedTuple):
 
 
 _HINTS = (
+    # Node reports this limit as ENOSPC, so it comes before the full disk.
+    _Hint(
+        "too many files are watched: turn off the watch mode, or raise fs.inotify.max_user_watches",
+        pattern=r"limit for number of file watchers",
+    ),
     _Hint(
         "a disk is full: free some space (`df -h` shows which disk)",
         (ErrorCode.DISK_FULL,),
-        # Node also reports the limit on file watchers as ENOSPC.
-        r"no space left|ENOSPC(?!: System limit|['\"])|disk is full|dis[ck] quota exceeded|Errno 122|EDQUOT",
+        r"no space left|ENOSPC|disk is full|dis[ck] quota exceeded|Errno 122|EDQUOT",
     ),
     _Hint(
         "Node's heap is full: raise --max-old-space-size in NODE_OPTIONS; if the replica leaks, set "
@@ -86,7 +90,7 @@ _HINTS = (
         pattern=r"connection refused|ECONNREFUSED|(could not|cannot|can't) connect|connect call failed"
         r"|service not known|name resolution|translate host name|ENOTFOUND|EAI_AGAIN|UnknownHostException"
         r"|nodename nor servname|name does not resolve|no address associated with hostname|no such host"
-        r"|gaierror|server misbehaving",
+        r"|Errno -3|server misbehaving",
     ),
     _Hint(
         "the replica lacks a permission: check the file's owner and --user",

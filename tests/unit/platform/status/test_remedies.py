@@ -37,16 +37,8 @@ def test_part_of_a_word_gets_no_remedy(output):
     assert find_remedy(Reason("exited"), output) == ""
 
 
-@pytest.mark.parametrize(
-    "output",
-    [
-        "API quota exceeded",
-        "Error: ENOSPC: System limit for number of file watchers reached\n  code: 'ENOSPC',",
-        '{"message":"ENOSPC: System limit for number of file watchers reached","code":"ENOSPC"}',
-    ],
-)
-def test_other_limit_is_no_full_disk(output):
-    assert find_remedy(Reason("exited"), output) == ""
+def test_other_quota_is_no_full_disk():
+    assert find_remedy(Reason("exited"), "API quota exceeded") == ""
 
 
 @pytest.mark.wording
@@ -56,6 +48,8 @@ def test_other_limit_is_no_full_disk(output):
         ("OSError: [Errno 122] Disk quota exceeded", "disk"),
         ("OSError: [Errno 122] Quota exceeded", "disk"),
         ("Error: write ENOSPC", "disk"),
+        ('{"errno":-28,"code":"ENOSPC","syscall":"write"}', "disk"),
+        ("ENOSPC: System limit for number of file watchers reached\n  code: 'ENOSPC',", "watch"),
         ("Error: getaddrinfo ENOTFOUND db", "database"),
         ("socket.gaierror: [Errno -2] Name or service not known", "database"),
         ("socket.gaierror: [Errno 8] nodename nor servname provided, or not known", "database"),
