@@ -87,9 +87,8 @@ def check_variable(text: str) -> str:
     if not name:
         raise ValueError("must be NAME=VALUE, or NAME to pass on the load balancer's value")
     if not is_variable_name(name):
-        raise ValueError(
-            f"starts with {get_entry_name(text)!r}, and must be NAME=VALUE with no space in NAME"
-        )
+        shown = get_entry_name(text) or "NAME"
+        raise ValueError(f"must be written as {shown}=VALUE, with no space before the equals sign")
     if not is_valid_text(text):
         raise ValueError(INVALID_TEXT_MESSAGE)
     if name in RESERVED_VARIABLES:

@@ -79,6 +79,12 @@ def test_unexpanded_references_cause_warnings(monkeypatch: pytest.MonkeyPatch) -
     assert (service.notices, service.options["env"]) == ([], ["KEY=value"])
 
 
+def test_error_quotes_no_value_after_a_colon() -> None:
+    with pytest.raises(CommandError, match="PASSWORD=VALUE") as raised:
+        read({"lb.toml": '[service.a]\nenv = ["PASSWORD:hunter2"]'})
+    assert "hunter2" not in raised.value.message
+
+
 def test_error_names_the_key_of_the_folder_table() -> None:
     with expect_error(CommandError, ErrorCode.INVALID_PARAMETER, "`include`", "absent"):
         read({"lb.toml": '[service.a]\nfolder = { include = "absent" }'})
