@@ -108,6 +108,18 @@ async def test_names_the_node_in_a_swarm(page: Page, lb: LoadBalancer) -> None:
     await page.unroute_all(behavior="wait")
 
 
+async def test_shows_the_condition_of_a_worker(page: Page, lb: LoadBalancer) -> None:
+    async def stop(route: Route) -> None:
+        response = await route.fetch()
+        body = re.sub(r'"condition": ?null', '"condition": "stopped"', await response.text())
+        await route.fulfill(response=response, body=body)
+
+    await page.route(re.compile(r"/status$"), stop)
+    await open_service(page, lb, "shop")
+    await expect(page.locator("[data-name=shop-worker-1] .badge")).to_have_text("stopped")
+    await page.unroute_all(behavior="wait")
+
+
 @pytest.mark.parametrize(
     ("service", "actions", "panels"),
     [

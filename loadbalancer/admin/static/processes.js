@@ -48,12 +48,12 @@ function renderType({ name, up, desired }) {
   return element("li", {}, element("b", { text: name }), ` ${up} of ${desired} up `, button("scale", name, "Scale…", `Scale ${name}…`));
 }
 
-function renderWorker(type, { hostname, node, state, version, restarts, since, reason }, resources) {
+function renderWorker(type, { hostname, node, state, condition, version, restarts, since, reason }, resources) {
   const actions = [
     button("output", hostname, "Logs", `Logs of ${hostname}`),
     button("restart-worker", hostname, "Restart…", `Restart ${hostname}…`, state === "starting" || state === "draining"),
   ];
-  const badge = element("span", { class: "badge", "data-state": state, text: state });
+  const badge = element("span", { class: "badge", "data-state": condition ?? state, text: condition ?? state });
   const age = duration((Date.now() - Date.parse(since)) / 1000);
   const cells = [[hostname, element("small", { class: "node", text: onNode(node) })], badge, type.name, version, restarts, ...usage(resources), age, actions];
   const hasFailed = state !== "up" || restarts > 0;
