@@ -104,7 +104,7 @@ def test_last_variable_wins_and_bare_name_inherits() -> None:
         ),
         ({"env": ("=secret",)}, "", {}, ErrorCode.INVALID_OPTION, ["--env", "NAME=VALUE"]),
         ({"env": ("A=1", "PORT=secret")}, "", {}, ErrorCode.INVALID_OPTION, ["--env", "PORT"]),
-        ({}, "", {"LB_ENV": "A=1\nB C=secret"}, ErrorCode.INVALID_OPTION, ["LB_ENV", "B C"]),
+        ({}, "", {"LB_ENV": "A=1\nB C=secret"}, ErrorCode.INVALID_OPTION, ["LB_ENV", "B=VALUE"]),
         ({}, "[env]\nA = true", {}, ErrorCode.INVALID_OPTION, ["env", "A"]),
         (
             {"env_file": ("/no/such/file",)},
