@@ -124,22 +124,22 @@ def follow_policy_tutorial(checkout: Checkout) -> None:
     assert set(re.findall(r"Hello from Server: Server-(\d)", output)) == {"1", "2", "3", "4"}
 
 
-def run_sample_example(example: str, port: int) -> None:
+def run_sample_example(example: str, port: int, folder: Path) -> None:
     """Run the commands of a console example, and check that each prints the lines that are shown."""
     for command, shown in split_steps(example):
         if command.startswith("curl -N"):
-            output = read_first_event(command, port)
+            output = read_first_event(command, port, folder)
         else:
-            output = run_in_shell(command, port)
+            output = run_in_shell(command, port, folder)
         for line in shown.splitlines():
             # An ellipsis, a causal label and a booking's ID stand for any text.
             parts = re.split(r"…|Server-\d~\S+|[0-9a-f-]{36}", line)
             assert re.search(".+".join(map(re.escape, parts)), output), f"{command} printed {output}"
 
 
-def read_first_event(command: str, port: int) -> str:
+def read_first_event(command: str, port: int, folder: Path) -> str:
     argv = [*command.replace(":5000/", f":{port}/").split(), "--max-time", str(WAIT_TIMEOUT)]
-    with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as curl:
+    with subprocess.Popen(argv, cwd=folder, stdout=subprocess.PIPE, text=True) as curl:
         assert curl.stdout is not None
         event = curl.stdout.readline() + curl.stdout.readline()
         curl.terminate()
@@ -185,7 +185,7 @@ def test_examples_work_in_order(tmp_path: Path) -> None:
     examples = [text for text in find_examples("console", SAMPLES_PAGE) if "analysis demo" not in text]
     for command, example, replicas in zip(commands, examples, (3, 3, 5), strict=True):
         with checkout.serve(command, replicas):
-            run_sample_example(example, port)
+            run_sample_example(example, port, tmp_path)
             assert request(port, "GET", "/page").status == 200
 
     with checkout.serve("make run", replicas=3):
