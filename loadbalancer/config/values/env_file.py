@@ -172,8 +172,8 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
 
         name = head["name"].strip()
         if not is_variable_name(name):
-            shown = repr(name) if head["sign"] else "the text"  # Without a sign, it may be part of a secret.
-            raise ValueError(f"line {line}: {shown} is not a valid variable name; use a name without spaces")
+            # The text is not quoted, because it may include a secret, as in `KEY c2VjcmV0==`.
+            raise ValueError(f"line {line}: is not of the form NAME=VALUE; use a name without spaces")
 
         scope = _Scope(variables, interpolated_chars=scope.interpolated_chars)
         try:

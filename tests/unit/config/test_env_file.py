@@ -40,8 +40,10 @@ def test_parses_like_compose(text: str, values: dict[str, str]) -> None:
 @pytest.mark.parametrize(
     ("text", "values"),
     [
-        ("A=1\n\na b=secret", ['line 3', "'a b'"]),
-        ("=secret", ['line 1', "''"]),
+        ("A=1\n\na b=secret", ['line 3', 'NAME=VALUE']),
+        ("KEY secret==", ['line 1', 'NAME=VALUE']),
+        ("ENV LOGIN secret:1", ['line 1', 'NAME=VALUE']),
+        ("=secret", ['line 1', 'NAME=VALUE']),
         ('A="1\n2"\nB="secret\nC=1', ['line 3', 'B']),
         ("A=${NO:?secret}", ['line 1', 'A', 'NO']),
     ],
