@@ -591,6 +591,16 @@ async def test_story_fits_a_phone(simulator):
     await expect(simulator.locator(".state #collections")).to_have_count(1)
 
 
+async def test_next_brings_the_caption_back_into_view(simulator):
+    await simulator.set_viewport_size({"width": 375, "height": 667})
+    await go_to_scene(simulator, "election", 3, 195)
+
+    await simulator.locator("#story-next").evaluate("(next) => { next.scrollIntoView(); next.click(); }")
+
+    await expect(simulator.locator("#time")).not_to_have_text("step 195")
+    await expect(simulator.locator("#story")).to_be_in_viewport(ratio=0.99)
+
+
 async def test_next_waits_for_the_first_scene(simulator):
     begin = "(story) => { story.click(); return document.getElementById('story-next').disabled; }"
     assert await simulator.locator("[data-story=election]").evaluate(begin)

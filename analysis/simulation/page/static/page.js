@@ -384,13 +384,14 @@ function placeCollections() {
   if (anchor.nextElementSibling !== byId("collections")) anchor.after(byId("collections"));
 }
 
-/** Scroll the header away if the caption, the world and the logs do not fit below it, as on a phone. */
+/** Scroll to the caption unless it is in the window together with the world and the logs. On a phone, the header has to give way. */
 function revealStory() {
   showAll();
   const measure = (id) => byId(id).getBoundingClientRect();
   if (narrowWindow.matches) world.fit(innerHeight - (measure("world").top - measure("story").top) - measure("collections").height);
 
-  if (measure(narrowWindow.matches ? "collections" : "world").bottom > innerHeight) byId("story").scrollIntoView();
+  const { bottom } = measure(narrowWindow.matches ? "collections" : "world");
+  if (measure("story").top < 0 || bottom > innerHeight) byId("story").scrollIntoView();
 }
 
 /** Scroll to the verdict, and fit the world below it into the window. */
