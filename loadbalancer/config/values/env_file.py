@@ -173,7 +173,7 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
         name = head["name"].strip()
         if not is_variable_name(name):
             # The text is not quoted, because it may include a secret, as in `KEY c2VjcmV0==`.
-            raise ValueError(f"line {line}: is not of the form NAME=VALUE; use a name without spaces")
+            raise ValueError(f"line {line} is not of the form NAME=VALUE; use a name without spaces")
 
         scope = _Scope(variables, interpolated_chars=scope.interpolated_chars)
         try:
@@ -183,7 +183,7 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
 
         if _is_stray_text(name, has_value=bool(head["sign"])):
             parsed.errors.append(
-                f"line {line}: is not of the form NAME=VALUE; put quotes around a value that spans "
+                f"line {line} is not of the form NAME=VALUE; put quotes around a value that spans "
                 "lines, and none around a name"
             )
         elif problem := _find_quote_problem(raw, text[head.end() + len(raw) : position], line):

@@ -87,8 +87,10 @@ def check_variable(text: str) -> str:
     if not name:
         raise ValueError("must be NAME=VALUE, or NAME to pass on the load balancer's value")
     if not is_variable_name(name):
-        shown = get_entry_name(text) or "NAME"
-        raise ValueError(f"must be written as {shown}=VALUE, with no space before the equals sign")
+        raise ValueError(
+            "must be NAME=VALUE with no space in or around NAME; "
+            f"fix the entry that starts with {get_entry_name(text)!r}"
+        )
     if not is_valid_text(text):
         raise ValueError(INVALID_TEXT_MESSAGE)
     if name in RESERVED_VARIABLES:

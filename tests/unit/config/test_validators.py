@@ -104,7 +104,8 @@ def test_last_variable_wins_and_bare_name_inherits() -> None:
         ),
         ({"env": ("=secret",)}, "", {}, ErrorCode.INVALID_OPTION, ["--env", "NAME=VALUE"]),
         ({"env": ("A=1", "PORT=secret")}, "", {}, ErrorCode.INVALID_OPTION, ["--env", "PORT"]),
-        ({}, "", {"LB_ENV": "A=1\nB C=secret"}, ErrorCode.INVALID_OPTION, ["LB_ENV", "B=VALUE"]),
+        ({}, "", {"LB_ENV": "A=1\nB C=secret"}, ErrorCode.INVALID_OPTION, ["LB_ENV", "'B'"]),
+        ({"env": ("export A=secret",)}, "", {}, ErrorCode.INVALID_OPTION, ["'export'", "NAME=VALUE"]),
         ({}, "[env]\nA = true", {}, ErrorCode.INVALID_OPTION, ["env", "A"]),
         (
             {"env_file": ("/no/such/file",)},
