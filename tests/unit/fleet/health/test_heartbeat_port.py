@@ -73,6 +73,11 @@ async def test_request_port_as_the_management_port_keeps_http2():
     assert lines == [b"PRI * HTTP/2.0"]
 
 
+async def test_probe_needs_no_spec():
+    async with serve_management_port() as (spec, _):
+        assert await PROBER.probe("127.0.0.1", spec.heartbeat_port) is ReportedLoad.DRAINING
+
+
 def test_processes_refuse_the_port():
     with expect_error(SettingsError, ErrorCode.UNSUPPORTED_BY_BACKEND, "LB_HEARTBEAT_PORT"):
         load_settings({}, None, {"LB_HEARTBEAT_PORT": "8081", "LB_BACKEND": "process"})

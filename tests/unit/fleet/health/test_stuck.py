@@ -52,6 +52,17 @@ def test_stuck_replica_is_restarted(options):
     run(body())
 
 
+@scenario
+async def test_restart_that_has_helped_does_not_delay_the_next_one():
+    async with running_site(stuck, "round-robin", response=30) as site:
+        for restarts in (1, 2, 3):
+            site.suspect = site.fleet.replica_set.get_member("Server-2").upstream
+            await site.visit(70)
+            assert site.events("replaced") == ["Server-2"] * restarts
+
+            assert await site.visit(30) == 0
+
+
 @pytest.mark.parametrize(
     ("own", "others"), [((5, 500), QUICK), (NEVER, QUICK), (NEVER, (0.8, 200))], ids=["500", "504", "slow"]
 )
