@@ -84,7 +84,7 @@ def check_variable(text: str) -> str:
     environment.
     """
     name = text.partition("=")[0]
-    if not name:
+    if not name.strip():
         raise ValueError("must be NAME=VALUE, or NAME to pass on the load balancer's value")
     if not is_variable_name(name):
         raise ValueError(

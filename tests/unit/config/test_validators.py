@@ -103,6 +103,7 @@ def test_last_variable_wins_and_bare_name_inherits() -> None:
             ["--pull", "often", "never", "missing", "always"],
         ),
         ({"env": ("=secret",)}, "", {}, ErrorCode.INVALID_OPTION, ["--env", "NAME=VALUE"]),
+        ({"env": (" =secret",)}, "", {}, ErrorCode.INVALID_OPTION, ["--env", "or NAME"]),
         ({"env": ("A=1", "PORT=secret")}, "", {}, ErrorCode.INVALID_OPTION, ["--env", "PORT"]),
         ({}, "", {"LB_ENV": "A=1\nB C=secret"}, ErrorCode.INVALID_OPTION, ["LB_ENV", "'B'"]),
         ({"env": ("export A=secret",)}, "", {}, ErrorCode.INVALID_OPTION, ["'export'", "NAME=VALUE"]),
