@@ -43,6 +43,9 @@ class FailedStartCleanup:
             create_task: The create call, which may still be in flight.
             hostname: The replica's hostname, for log messages.
         """
+        # After a cancelled start, nobody awaits the call, and asyncio would log its error as unhandled.
+        create_task.add_done_callback(lambda task: task.cancelled() or task.exception())
+
         tried = asyncio.Event()
 
         async def remove() -> None:
