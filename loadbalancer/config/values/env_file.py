@@ -173,7 +173,9 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
         name = head["name"].strip()
         if not is_variable_name(name):
             # The text is not quoted, because it may include a secret, as in `KEY c2VjcmV0==`.
-            raise ValueError(f"line {line} is not of the form NAME=VALUE; start it with a name of one word")
+            raise ValueError(
+                f"line {line} is not of the form NAME=VALUE; start it with a one-word name and '='"
+            )
 
         scope = _Scope(variables, interpolated_chars=scope.interpolated_chars)
         try:
