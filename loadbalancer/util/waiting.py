@@ -24,8 +24,11 @@ class WakeupEvent:
         future.set_result(None)
 
 
-async def wait_shielded(task: "asyncio.Task[T]") -> T:
-    """Wait for a task and return its result. If the caller is cancelled, the task keeps running."""
+async def wait_shielded(task: "asyncio.Future[T]") -> T:
+    """Wait for a task and return its result. If the caller is cancelled, the task keeps running.
+
+    A later error is left to the task's owner, whereas `asyncio.shield` of Python 3.14 always logs it.
+    """
     await asyncio.wait({task})
     return get_task_result(task)
 
