@@ -24,6 +24,9 @@ def lb(chromium):
     sample = LoadBalancer("--backend", "process", "--load-factor", "0", "--max-fail-count", "2")
     sample.change("loadbalancer.platform.playground.session", IDLE_SECONDS=300, EXPERIMENT_IDLE_SECONDS=300)
     sample.change("loadbalancer.platform.playground.experiment", REQUESTS=200)
+
+    # On a fast machine, two calls of `/add` would count as one change.
+    sample.change("loadbalancer.fleet.ring_history", MERGE_SECONDS=0)
     with sample:
         yield sample
 
