@@ -36,6 +36,21 @@ _COMPOSE_NAME = re.compile(r"[\w.\[\]-]+")
 _ASSIGNMENT_LINE = re.compile(r"\n(?:export )?[A-Z_][A-Z0-9_]*=[^=\n]")
 """Matches a line of a value that looks like a variable. The padded last line of Base64 data does not."""
 
+_WRAPPED_BASE64 = re.compile(
+    r"""
+    (?<=[A-Za-z0-9+/]{64}\n) (?<![0-9a-fA-F]{64}\n)  # The line before is Base64, and not hexadecimal.
+    (?=.*[A-Z]) (?=.*[a-z])  # An empty variable such as `API=` has only one letter case.
+    (?:[A-Za-z0-9+/]{4})* [A-Za-z0-9+/]{2} [A-Za-z0-9+/=] =$
+    """,
+    re.MULTILINE | re.VERBOSE,
+)
+"""Matches the padded last line of what `openssl rand -base64 64` prints, which would read as `NAME=`."""
+
+_NO_ASSIGNMENT = (
+    "is not of the form NAME=VALUE; write a name without spaces or quotes before '=', "
+    "or put quotes around a value that spans lines"
+)
+
 _REFERENCE = r"""
     \$(?:
         (?P<dollar>\$)
@@ -173,9 +188,7 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
         name = head["name"].strip()
         if not is_variable_name(name):
             # The text is not quoted, because it may include a secret, as in `KEY c2VjcmV0==`.
-            raise ValueError(
-                f"line {line} is not of the form NAME=VALUE; start it with a one-word name and '='"
-            )
+            raise ValueError(f"line {line} {_NO_ASSIGNMENT}")
 
         scope = _Scope(variables, interpolated_chars=scope.interpolated_chars)
         try:
@@ -183,11 +196,8 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
         except ValueError as error:
             raise ValueError(f"line {line}: the value of {name} {error}") from None
 
-        if _is_stray_text(name, has_value=bool(head["sign"])):
-            parsed.errors.append(
-                f"line {line} is not of the form NAME=VALUE; put quotes around a value that spans "
-                "lines, and none around a name"
-            )
+        if _is_stray_text(name, has_value=bool(head["sign"])) or _WRAPPED_BASE64.match(text, head.start()):
+            parsed.errors.append(f"line {line} {_NO_ASSIGNMENT}")
         elif problem := _find_quote_problem(raw, text[head.end() + len(raw) : position], line):
             parsed.errors.append(f"line {line}: the value of {name} {problem}")
         elif _ASSIGNMENT_LINE.search(raw):

@@ -1,6 +1,8 @@
 """Env files are parsed as `docker compose config` parses them."""
 
+import base64
 import codecs
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -147,6 +149,39 @@ def test_error_does_not_quote_a_line_without_a_name() -> None:
     with pytest.raises(ValueError, match="line 2") as raised:
         parse_env_file("PHRASE=correct horse\nbattery secret", {})
     assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize("width", [64, 76])
+@pytest.mark.parametrize("size", [64, 80])
+def test_wrapped_base64_needs_quotes(width, size):
+    first, last = textwrap.wrap(base64.b64encode((b"secret " * 20)[:size]).decode(), width)
+
+    (error,) = parse_env_file(f"KEY={first}\n{last}\nB=1\n", {}).errors
+    assert_mentions(error, "line 2", "spans lines")
+    assert last.rstrip("=") not in error
+
+    assert parse_env_file(f'KEY="{first}\n{last}"\nB=1\n', {}).errors == []
+
+
+@pytest.mark.parametrize(
+    ("key", "line"),
+    [
+        *(
+            ("Zx" * 32, line)
+            for line in ("API=", "foo=", "ApiKey=", "Log=info", "Log_Dir=", "Log=''", "\nLog=")
+        ),
+        ("0f" * 32, "Log="),
+        ("Zx" * 16, "Log="),
+    ],
+)
+def test_variable_after_a_key_is_no_base64(key, line):
+    parsed = parse_env_file(f"KEY={key}\n{line}\n", {})
+    assert (len(parsed.values), parsed.errors) == (2, [])
+
+
+def test_unquoted_pem_key_gets_the_advice_to_quote_it():
+    with pytest.raises(ValueError, match="quotes around a value that spans lines"):
+        parse_env_file("KEY=-----BEGIN PRIVATE KEY-----\nMIIB\n-----END PRIVATE KEY-----\n", {})
 
 
 @pytest.mark.parametrize("reference", ["$A", "${A}", "${A:-x}", "${B:-$A}", "${A:+$A}"])
