@@ -30,6 +30,14 @@ def describe_access_label(assignment: str) -> str:
     return ""
 
 
+def describe_colon_entry(assignment: str) -> str:
+    """Check for `NAME:VALUE`, as in Kamal's `--env`. It is valid, because the names of .NET have colons."""
+    if "=" in assignment or ":" not in assignment:
+        return ""
+    name = get_entry_name(assignment) or "NAME"
+    return f"{name}:… is taken for the name of a variable; to set a value, write {name}=VALUE"
+
+
 def describe_secret_names(assignment: str) -> str:
     """Check for Kamal's `env.secret`, which lists the names of variables."""
     if not _SECRET_NAMES.fullmatch(assignment):

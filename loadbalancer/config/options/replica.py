@@ -9,7 +9,11 @@ from typing import Annotated, Any
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field
 
 from loadbalancer.config.container_template import TemplateOption
-from loadbalancer.config.lints.entries import describe_access_label, describe_secret_names
+from loadbalancer.config.lints.entries import (
+    describe_access_label,
+    describe_colon_entry,
+    describe_secret_names,
+)
 from loadbalancer.config.lints.placeholders import describe_env_reference, describe_label_reference
 from loadbalancer.config.values import validators
 from loadbalancer.config.values.env_file import MAX_ENV_FILE_BYTES, parse_env_file
@@ -70,6 +74,7 @@ EnvVariables = Annotated[
     HoldsPairs("="),
     OpaqueText(),
     Lint(describe_env_reference),
+    Lint(describe_colon_entry),
     Lint(describe_secret_names),
 ]
 Labels = Annotated[

@@ -69,6 +69,7 @@ def test_all_fields_are_optional(body: str, asked: DeploymentRequest) -> None:
         ('{"env": "A=1"}', ErrorCode.INVALID_PARAMETER, ["env", "NAME=VALUE"]),
         ('{"env": {"A": 1}}', ErrorCode.INVALID_VARIABLE_VALUE, ["env", "A"]),
         ('{"env": {"PORT": "1"}}', ErrorCode.RESERVED_VARIABLE, ["env", "PORT"]),
+        ('{"env": {"KEY: 1": null}}', ErrorCode.INVALID_VARIABLE_NAME, ["'KEY'", "NAME=VALUE"]),
         ('{"env": {"": "1"}}', ErrorCode.EMPTY_VARIABLE_NAME, ["env"]),
         *(
             (body, ErrorCode.INVALID_VARIABLE_NAME, ["env", "UTF-8"])

@@ -40,3 +40,13 @@ def test_invalid_file_deploys_nothing(tmp_path: Path, sent: list[Any], content: 
     assert (result.returncode, sent) == (2, [])
     assert "prod.env" in result.stderr
     assert "s3cret" not in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("entry", "is_warned"), [("KEY:s3cret", True), ("Log:Level=1", False), ("KEY", False)]
+)
+def test_warns_about_a_colon_in_place_of_the_equals_sign(sent, entry, is_warned):
+    result = loadbalancer("deploy", "--env", entry)
+    assert len(sent) == 1
+    assert ("KEY=VALUE" in result.stderr, "warning" in result.stderr.lower()) == (is_warned, is_warned)
+    assert "s3cret" not in result.stderr

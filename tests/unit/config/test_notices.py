@@ -49,6 +49,7 @@ response-header.allow = "10.0.0.0/8"
 """
 
 OTHERS = """
+env = ["KEY:hunter2"]
 path = "/v1/:rest"
 host = "_"
 strip-path = true
@@ -112,6 +113,7 @@ command = "app --port ${PORT} '$LITERAL' --listen=*:80 --origin *"
 command = 'bash -e -c "app $DATA"'
 env = { port = 1, PRIVATE = "1", log_level = "info", FORMAT = "{time}", HASH = "$2y$10$ABC" }
 env = { secret = "HUNTER2", SECRET = "A_B" }
+env = ["Logging:Level=Debug", "HOME"]
 label = ["traefik.http.routers.basicauth.rule=Host(`a`)", "com.example.basicauth=yes"]
 response-header = ["Access-Control-Allow-Origin: *", "Expires: 0", "Strict-Transport-Security:"]
 response-header = ["Access-Control-Allow-Origin: http://[::1]:3000", "Expires: Thu, 01 Jan 1970 00:00:01 GMT"]
