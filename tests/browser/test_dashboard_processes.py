@@ -9,7 +9,7 @@ import pytest
 from playwright.async_api import Page, Route, expect
 
 from loadbalancer.api.log_codes import LogCode
-from tests.support.browser.dashboard import confirm_dialog, expect_success, replica_row
+from tests.support.browser.dashboard import action_button, confirm_dialog, expect_success, replica_row
 from tests.support.browser.pages import check_layout_and_accessibility, in_order
 from tests.support.harness import LoadBalancer, replica_command
 
@@ -105,6 +105,24 @@ async def test_names_the_node_in_a_swarm(page: Page, lb: LoadBalancer) -> None:
     await confirm_dialog(page)
     await expect_success(page)
     await expect(replica_row(page, "shop-1").locator("th")).to_have_text("shop-1 on rack-2")
+    await page.unroute_all(behavior="wait")
+
+
+async def test_resume_warns_that_it_calls_off_a_move(page: Page, lb: LoadBalancer) -> None:
+    async def move(route: Route) -> None:
+        response = await route.fetch()
+        body = re.sub(r'"is_moved": ?false', '"is_moved": true', await response.text())
+        await route.fulfill(response=response, body=body)
+
+    await page.route(re.compile(r"/status$"), move)
+    assert lb.call("POST", "/lb/services/shop/pause", {"maintenance": True}).status == 200
+    await open_service(page, lb, "shop")
+
+    await action_button(page, "resume").click()
+    await expect(page.get_by_role("dialog")).to_contain_text("calls off the move")
+
+    await confirm_dialog(page)
+    await expect_success(page)
     await page.unroute_all(behavior="wait")
 
 

@@ -7,7 +7,7 @@ import pytest
 from playwright.async_api import Browser, Page, expect
 
 from tests.replicas.shop import PROSE
-from tests.support.browser.dashboard import open_dashboard, run_action
+from tests.support.browser.dashboard import action_button, confirm_dialog, open_dashboard
 from tests.support.browser.pages import check_layout_and_accessibility, new_context
 from tests.support.middleware_rig import ANN_ENTRY, MultiServiceLoadBalancer
 
@@ -43,7 +43,9 @@ async def test_dashboard_shows_middleware_and_rejections(page: Page, lb: MultiSe
     assert lb.call("POST", "/lb/services/staging/pause", {"maintenance": True}).status == 200
     await expect(page.locator("#verdict")).to_contain_text("503")
     await check_layout_and_accessibility(page)
-    await run_action(page, "resume")
+    await action_button(page, "resume").click()
+    await expect(page.get_by_role("dialog")).to_contain_text("forwarded")
+    await confirm_dialog(page)
     await expect(page.locator("#verdict[data-level=good]")).to_be_visible()
     await expect(page.locator("[data-action=resume]")).to_be_hidden()
 

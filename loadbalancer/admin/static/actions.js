@@ -115,8 +115,15 @@ export const ACTIONS = {
     send: ({ seconds }) => call("POST", "/lb/pause", { seconds: Number(seconds) }),
     done: (message) => message,
   }),
-  resume: () => ({
-    question: { title: "Resume", text: "Requests are forwarded to the replicas again.", confirm: "Resume" },
+  resume: ({ isMoved = false } = {}) => ({
+    question: {
+      title: "Resume",
+      text: isMoved
+        ? "This calls off the move, and starts the whole project on this server again. If it also runs on the new server, its jobs run twice."
+        : "Requests are forwarded to the replicas again.",
+      confirm: "Resume",
+      danger: isMoved,
+    },
     progress: () => "Resuming",
     send: () => call("POST", "/lb/resume"),
     done: (message) => message,

@@ -331,6 +331,7 @@ showServices(() => playground.getStatusPath(), (current, lastMinute, hasProblems
   if (hasProblems || isAnyMarked || current.traffic.requests) refreshRows();
   state.lastMinute = lastMinute ?? {};
   state.maintenance = current.front.some((entry) => entry.rule === "maintenance");
+  subjects.resume = { isMoved: current.is_moved };
   // No event announces the build and release commands with which a deployment begins.
   if (current.deploying && !deployment.isPolling) deployment.refresh(0);
   processes.show(current, state.usage);
