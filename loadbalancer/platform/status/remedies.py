@@ -20,10 +20,11 @@ class _Hint(NamedTuple):
 
 
 _HINTS = (
-    # Node reports this limit as ENOSPC, so it comes before the full disk.
+    # Node reports this limit as ENOSPC, so this hint must precede the one for a full disk.
     _Hint(
-        "too many files are watched: turn off the watch mode, or raise fs.inotify.max_user_watches",
-        pattern=r"limit for number of file watchers",
+        "the application watches too many files: turn off its watch or reload mode, or raise the server's "
+        "sysctl fs.inotify.max_user_watches",
+        pattern=r"limit for number of file watchers|(?:inotify|file) watch limit",
     ),
     _Hint(
         "a disk is full: free some space (`df -h` shows which disk)",

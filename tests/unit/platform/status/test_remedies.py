@@ -50,6 +50,8 @@ def test_other_quota_is_no_full_disk():
         ("Error: write ENOSPC", "disk"),
         ('{"errno":-28,"code":"ENOSPC","syscall":"write"}', "disk"),
         ("ENOSPC: System limit for number of file watchers reached\n  code: 'ENOSPC',", "watch"),
+        ("OSError: [Errno 28] inotify watch limit reached", "watch"),
+        ("OSError: OS file watch limit reached.", "watch"),
         ("Error: getaddrinfo ENOTFOUND db", "database"),
         ("socket.gaierror: [Errno -2] Name or service not known", "database"),
         ("socket.gaierror: [Errno 8] nodename nor servname provided, or not known", "database"),
