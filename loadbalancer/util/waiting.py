@@ -27,7 +27,7 @@ class WakeupEvent:
 async def wait_shielded(task: "asyncio.Future[T]") -> T:
     """Wait for a task and return its result. If the caller is cancelled, the task keeps running.
 
-    A later error is left to the task's owner, whereas `asyncio.shield` of Python 3.14 always logs it.
+    If the task then fails, its owner handles the error. On Python 3.14, `asyncio.shield` would log it too.
     """
     await asyncio.wait({task})
     return get_task_result(task)
