@@ -36,19 +36,13 @@ _COMPOSE_NAME = re.compile(r"[\w.\[\]-]+")
 _ASSIGNMENT_LINE = re.compile(r"\n(?:export )?[A-Z_][A-Z0-9_]*=[^=\n]")
 """Matches a line of a value that looks like a variable. The padded last line of Base64 data does not."""
 
-_WRAPPED_BASE64 = re.compile(
-    r"""
-    (?<=[A-Za-z0-9+/]{64}\n) (?<![0-9a-fA-F]{64}\n)  # The line before is Base64, and not hexadecimal.
-    (?=.*[A-Z]) (?=.*[a-z])  # An empty variable such as `API=` has only one letter case.
-    (?:[A-Za-z0-9+/]{4})* [A-Za-z0-9+/]{2} [A-Za-z0-9+/=] =$
-    """,
-    re.MULTILINE | re.VERBOSE,
-)
-"""Matches the padded last line of what `openssl rand -base64 64` prints, which would read as `NAME=`."""
+_BASE64_LINE = re.compile(r"(?:[A-Za-z0-9+/]{4})*[A-Za-z0-9+/]{2}(?:[A-Za-z0-9+/][A-Za-z0-9+/=]|==)")
+_FULL_BASE64_LINE = re.compile(r"(?![0-9a-fA-F]{64})[A-Za-z0-9+/]{64}[^\S\n]*\n[^\S\n]*\Z")
+"""Matches the end of a line at which `openssl` or `base64` wraps its output. Hexadecimal keys do not wrap."""
 
 _NO_ASSIGNMENT = (
-    "is not of the form NAME=VALUE; write a name without spaces or quotes before '=', "
-    "or put quotes around a value that spans lines"
+    "is not of the form NAME=VALUE; if it continues a value, put quotes around that whole value, and "
+    "otherwise write NAME without spaces or quotes"
 )
 
 _REFERENCE = r"""
@@ -196,7 +190,12 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
         except ValueError as error:
             raise ValueError(f"line {line}: the value of {name} {error}") from None
 
-        if _is_stray_text(name, has_value=bool(head["sign"])) or _WRAPPED_BASE64.match(text, head.start()):
+        if _continues_base64(text, head.start()):
+            parsed.errors.append(
+                f"line {line} seems to continue the Base64 value above it; put quotes around that whole "
+                "value, or an empty line between two variables"
+            )
+        elif _is_stray_text(name, has_value=bool(head["sign"])):
             parsed.errors.append(f"line {line} {_NO_ASSIGNMENT}")
         elif problem := _find_quote_problem(raw, text[head.end() + len(raw) : position], line):
             parsed.errors.append(f"line {line}: the value of {name} {problem}")
@@ -225,6 +224,21 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
         position = _skip(_IGNORED, text, position)
 
     return parsed
+
+
+def _continues_base64(text: str, position: int) -> bool:
+    """Return whether the line at `position` is the rest of a wrapped Base64 value that lacks its quotes.
+
+    With its padding, such a line has the form of the empty variable `NAME=`. It must therefore look random,
+    which names such as `S3URL` and `RedisDb` do not.
+    """
+    line = text[position : _find_line_end(text, position)].rstrip()
+    has_both_cases = not line.isupper() and not line.islower()
+    is_random = line.endswith("==") or (has_both_cases and not line.removesuffix("=").isalpha())
+    if not (is_random and _BASE64_LINE.fullmatch(line)):
+        return False
+
+    return _FULL_BASE64_LINE.search(text, max(0, position - 128), position) is not None
 
 
 def _is_stray_text(name: str, *, has_value: bool) -> bool:

@@ -151,13 +151,13 @@ def test_error_does_not_quote_a_line_without_a_name() -> None:
     assert "secret" not in str(raised.value)
 
 
-@pytest.mark.parametrize("width", [64, 76])
-@pytest.mark.parametrize("size", [64, 80])
-def test_wrapped_base64_needs_quotes(width, size):
+@pytest.mark.parametrize("separator", ["\n", " \n  "])
+@pytest.mark.parametrize(("width", "size"), [(64, 49), (64, 64), (64, 72), (64, 80), (76, 80)])
+def test_wrapped_base64_needs_quotes(width, size, separator):
     first, last = textwrap.wrap(base64.b64encode((b"secret " * 20)[:size]).decode(), width)
 
-    (error,) = parse_env_file(f"KEY={first}\n{last}\nB=1\n", {}).errors
-    assert_mentions(error, "line 2", "spans lines")
+    (error,) = parse_env_file(f"KEY={first}{separator}{last} \nB=1\n", {}).errors
+    assert_mentions(error, "line 2", "Base64", "quotes")
     assert last.rstrip("=") not in error
 
     assert parse_env_file(f'KEY="{first}\n{last}"\nB=1\n', {}).errors == []
@@ -168,10 +168,10 @@ def test_wrapped_base64_needs_quotes(width, size):
     [
         *(
             ("Zx" * 32, line)
-            for line in ("API=", "foo=", "ApiKey=", "Log=info", "Log_Dir=", "Log=''", "\nLog=")
+            for line in ("S3A=", "s3a=", "RedisDb=", "S3Url=", "S3a=info", "S3a=''", "\nS3a=")
         ),
-        ("0f" * 32, "Log="),
-        ("Zx" * 16, "Log="),
+        ("0f" * 32, "S3a="),
+        ("Zx" * 16, "S3a="),
     ],
 )
 def test_variable_after_a_key_is_no_base64(key, line):
@@ -180,7 +180,7 @@ def test_variable_after_a_key_is_no_base64(key, line):
 
 
 def test_unquoted_pem_key_gets_the_advice_to_quote_it():
-    with pytest.raises(ValueError, match="quotes around a value that spans lines"):
+    with pytest.raises(ValueError, match="quotes around that whole value"):
         parse_env_file("KEY=-----BEGIN PRIVATE KEY-----\nMIIB\n-----END PRIVATE KEY-----\n", {})
 
 
