@@ -119,7 +119,7 @@ export const ACTIONS = {
     question: {
       title: "Resume",
       text: isMoved
-        ? "This calls off the move, and starts the whole project on this server again. If it also runs on the new server, its jobs run twice."
+        ? "This calls off the move, and starts the whole project on this server again. Its workers and cron jobs would then run beside those of the new server."
         : "Requests are forwarded to the replicas again.",
       confirm: "Resume",
       danger: isMoved,

@@ -15,6 +15,9 @@ _ACCESS_LABELS = {
 }
 """Maps each of our access controls to its names in the labels of Traefik and caddy-docker-proxy."""
 
+_COLON_ENTRY = re.compile(r"[^=:\s]*:(?:[^=\s]*(?:==)?|[A-Za-z0-9]{27,}=|[^=\s/@+]*[/@+].*)")
+"""Matches `NAME:VALUE` if the value has no equals sign, or only that of padded Base64 or of a URL."""
+
 _SECRET_NAMES = re.compile(r"secret=[A-Z]+_[A-Z_, ]+")
 
 
@@ -31,11 +34,11 @@ def describe_access_label(assignment: str) -> str:
 
 
 def describe_colon_entry(assignment: str) -> str:
-    """Check for `NAME:VALUE`, as in Kamal's `--env`. It is valid, because the names of .NET have colons."""
-    if "=" in assignment or ":" not in assignment:
+    """Check for `NAME:VALUE`, as in Kamal's `--env`. It is no error, because .NET has colons in names."""
+    if not _COLON_ENTRY.fullmatch(assignment):
         return ""
     name = get_entry_name(assignment) or "NAME"
-    return f"{name}:… is taken for the name of a variable; to set a value, write {name}=VALUE"
+    return f"{name} is not set, because the colon after it counts as a part of the name; write {name}=VALUE"
 
 
 def describe_secret_names(assignment: str) -> str:

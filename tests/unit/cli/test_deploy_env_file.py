@@ -43,7 +43,18 @@ def test_invalid_file_deploys_nothing(tmp_path: Path, sent: list[Any], content: 
 
 
 @pytest.mark.parametrize(
-    ("entry", "is_warned"), [("KEY:s3cret", True), ("Log:Level=1", False), ("KEY", False)]
+    ("entry", "is_warned"),
+    [
+        ("KEY:s3cret", True),
+        ("KEY:s3cret==", True),
+        (f"KEY:{'s3cret' * 7}A=", True),
+        ("KEY:postgres://u:s3cret@db/shop?sslmode=require", True),
+        ("Log:Level=1", False),
+        ("ConnectionStrings:DefaultConnection=", False),
+        ("Api:Url=http://api/?a=1", False),
+        ("URL=http://api/", False),
+        ("KEY", False),
+    ],
 )
 def test_warns_about_a_colon_in_place_of_the_equals_sign(sent, entry, is_warned):
     result = loadbalancer("deploy", "--env", entry)
