@@ -5,9 +5,11 @@ The modules, in reading order:
 - `limits`: size limits, connection limits and timeouts.
 - `raw_head`: the byte representation that all message heads share.
 - `request`: parses a request head and builds the upstream head.
+- `request_line`: which methods are forwarded, and how a target is encoded.
 - `rejected_request`: details of a request that was rejected during parsing.
 - `request_body`: buffers a request body for retries.
 - `response`: parses a response head and builds the downstream head.
+- `response_repair`: repairs the defects of a response that leave no doubt about its meaning.
 - `live_transfers`: recognizes the live streams and resumable uploads that must not be buffered.
 - `page_requests`: tells pages from static files, for the health checks.
 - `peer`: the remote end of a client connection.

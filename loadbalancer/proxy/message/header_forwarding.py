@@ -83,9 +83,11 @@ local proxy. The application would then see a different path from the one that w
 SCRIPT_NAME_HEADERS: Final = (b"script_name", b"script-name")
 """The spellings of `SCRIPT_NAME` that are accepted from a trusted proxy."""
 
-_FORBIDDEN_TRAILERS: Final = HOP_BY_HOP | {
-    # Framing, and the format of the content (RFC 9110, section 6.5.1).
-    *(b"content-length", b"content-encoding", b"content-type", b"content-range", TRAILER),
+_FORBIDDEN_RESPONSE_TRAILERS: Final = HOP_BY_HOP | {b"content-length", TRAILER}
+
+_FORBIDDEN_TRAILERS: Final = _FORBIDDEN_RESPONSE_TRAILERS | {
+    # The format of the content (RFC 9110, section 6.5.1).
+    *(b"content-encoding", b"content-type", b"content-range"),
     # Routing, and headers that the load balancer adds.
     *(b"host", *ID_HEADERS, *CGI_VARIABLE_HEADERS),
     # Request modifiers: controls and conditions.
@@ -148,10 +150,19 @@ def get_connection_headers(options: list[bytes]) -> list[bytes]:
 
 
 def is_allowed_trailer(name: bytes) -> bool:
-    """Return whether a field may be forwarded as a trailer (RFC 9110, section 6.5.1).
+    """Return whether a field may be forwarded as a trailer of a request (RFC 9110, section 6.5.1).
 
     Fields are dropped if the recipient needs them before the body, or could mistake them for headers that the
     load balancer has validated.
     """
     name = canonicalize_name(name)
     return name not in _FORBIDDEN_TRAILERS and not is_forwarding_header(name)
+
+
+def is_allowed_response_trailer(name: bytes) -> bool:
+    """Return whether a field with this lowercase name may be forwarded as a trailer of a response.
+
+    Only hop-by-hop and framing fields are dropped. A replica could have sent any other as a header, so it can
+    forge nothing with a trailer, and gRPC applications give their metadata names such as `retry-after`.
+    """
+    return name not in _FORBIDDEN_RESPONSE_TRAILERS
