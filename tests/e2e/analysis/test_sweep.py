@@ -4,9 +4,12 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from analysis.bench import sweep, sweep_subject
 
 
+@pytest.mark.smoke  # CI runs the main tier on the distribution's Python, whose `ssl` module can do less.
 def test_every_case_serves_its_requests(tmp_path: Path) -> None:
     """The subject fails unless every response has the status 200."""
     command = [sys.executable, "-P", sweep_subject.__file__, str(tmp_path), *sweep_subject.CASES]
