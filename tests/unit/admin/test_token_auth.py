@@ -17,7 +17,7 @@ from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.telemetry.throttled_log import PERIOD_SECONDS
 from tests.support.admin.rig import DirectPeer
-from tests.support.fleet.fakes import advance_time, now, scenario
+from tests.support.fleet.fakes import advance_time, now
 
 TOKEN = "sesame"
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
@@ -93,13 +93,13 @@ def select_logs(logs, code):
         ("sesame", ErrorCode.TOKEN_REQUIRED),
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_only_the_exact_bearer_token_is_accepted(authorization, error):
     response = await Admin().send("GET", "/lb/replicas", {"Authorization": authorization})
     assert (response.status_code, get_error(response)) == (401 if error else 200, error)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_only_the_open_paths_need_no_token():
     admin = Admin()
     for path in ("/rep", "/lb/rep", "/lb/health", "/lb", "/lb/", "/lb/session", "/lb/page/app.js"):
@@ -110,7 +110,7 @@ async def test_only_the_open_paths_need_no_token():
 
 
 @pytest.mark.parametrize("token", [TOKEN, None])
-@scenario
+@pytest.mark.virtual_time
 async def test_another_site_cannot_make_changes_or_sign_in(token):
     admin, headers = Admin(token), {**BEARER, "Sec-Fetch-Site": "cross-site"}
     for path in ("/lb/pause", "/lb/session"):
@@ -130,7 +130,7 @@ async def test_another_site_cannot_make_changes_or_sign_in(token):
         ({"Origin": "http://localhost:8080"}, ErrorCode.CROSS_SITE_REQUEST),
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_a_session_makes_changes_only_from_the_same_origin(headers, error):
     admin = Admin()
     headers = {**headers, "Cookie": (await admin.sign_in())["Cookie"]}
@@ -141,7 +141,7 @@ async def test_a_session_makes_changes_only_from_the_same_origin(headers, error)
 
 
 @pytest.mark.parametrize(("length", "status"), [(STRONG_TOKEN_LENGTH - 1, 429), (STRONG_TOKEN_LENGTH, 200)])
-@scenario
+@pytest.mark.virtual_time
 async def test_wrong_tokens_lock_an_address_out_only_if_the_token_is_weak(length, status):
     admin = Admin("x" * length)
     for _ in range(MAX_LOGIN_BURST):
@@ -151,7 +151,7 @@ async def test_wrong_tokens_lock_an_address_out_only_if_the_token_is_weak(length
     assert response.status_code == status
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_attempts_during_a_lockout_are_logged():
     admin = Admin()
     for _ in range(MAX_LOGIN_BURST):
@@ -166,7 +166,7 @@ async def test_attempts_during_a_lockout_are_logged():
     assert [record["code"] for record in logs] == [LogCode.ADMIN_TOKEN_REJECTED]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_audit_log_records_who_asked_for_a_change():
     admin, long_path = Admin(), "/lb/" + "x" * MAX_LOGGED_PATH_LENGTH
     with capture_logs() as logs:
@@ -184,7 +184,7 @@ async def test_audit_log_records_who_asked_for_a_change():
     ]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_audit_log_leaves_out_reads_chunks_and_rejected_requests():
     admin = Admin()
     with capture_logs() as logs:
@@ -198,7 +198,7 @@ async def test_audit_log_leaves_out_reads_chunks_and_rejected_requests():
     assert not select_logs(logs, LogCode.CHANGE_REQUESTED)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_sign_ins_and_wrong_tokens_are_logged_without_the_token():
     admin = Admin()
     with capture_logs() as logs:
@@ -215,7 +215,7 @@ async def test_sign_ins_and_wrong_tokens_are_logged_without_the_token():
 
 @pytest.mark.parametrize("token", [TOKEN, None])
 @pytest.mark.parametrize("headers", [{}, {"Cookie": f"{SESSION_COOKIE}=1.expired"}])
-@scenario
+@pytest.mark.virtual_time
 async def test_signing_out_without_a_session_only_clears_the_cookie(token, headers):
     with capture_logs() as logs:
         response = await Admin(token).send("DELETE", "/lb/session", headers)
@@ -225,7 +225,7 @@ async def test_signing_out_without_a_session_only_clears_the_cookie(token, heade
     assert not logs
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_signing_out_ends_only_the_streams_of_that_session():
     async def make_body():
         for chunk in (b"a", b"b", b"c"):
@@ -246,7 +246,7 @@ async def test_signing_out_ends_only_the_streams_of_that_session():
     ] * 2
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_stream_sends_nothing_after_its_session_has_expired():
     async def make_body():
         await advance_time(SESSION_TTL_SECONDS - 2)
@@ -260,7 +260,7 @@ async def test_stream_sends_nothing_after_its_session_has_expired():
     assert body == b"early"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_stream_that_times_out_by_itself_does_not_look_complete():
     async def make_body():
         yield b"a"
@@ -289,7 +289,7 @@ async def test_stream_that_times_out_by_itself_does_not_look_complete():
     ],
 )
 @pytest.mark.parametrize("is_authorized", [False, True])
-@scenario
+@pytest.mark.virtual_time
 async def test_large_body_is_read_only_after_authorization(path, length, is_read, is_authorized):
     headers = {"Content-Length": str(length)} if length else {"Transfer-Encoding": "chunked"}
     if is_authorized:
@@ -310,7 +310,7 @@ async def test_large_body_is_read_only_after_authorization(path, length, is_read
 @pytest.mark.parametrize(
     ("path", "limit"), [("/lb/pause", MAX_BODY_BYTES), ("/lb/services", MAX_CONFIG_BYTES)]
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_body_size_limit_depends_on_the_path(path, limit):
     admin = Admin()
     assert (await admin.send("PUT", path, BEARER, data=bytes(limit))).status_code == 200

@@ -14,7 +14,7 @@ from loadbalancer.cli.follow import status
 from loadbalancer.cli.follow.status import RateMeter, build_replica_rows
 from loadbalancer.cli.follow.status_render import describe_scaling
 from tests.support.cli.responses import make_row
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.harness import loadbalancer
 
 
@@ -95,7 +95,7 @@ def test_formats_scaling_line() -> None:
     assert describe_scaling(scaling | {"reason": "so it is"}) == f"{line}; so it is"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_piped_services_count_the_workers_of_a_database(world: ControlPlaneRig) -> None:
     database = '[service.db]\nimage = "db:1"\nweb = false\nprocess.main.command = "work"\n'
     await world.start(service_table("shop", replicas=2) + database)

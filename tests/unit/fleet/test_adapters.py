@@ -24,7 +24,6 @@ from tests.support.fleet.fakes import (
     make_options,
     make_snapshot,
     run,
-    scenario,
     upstream_names,
     wait_until,
 )
@@ -140,7 +139,7 @@ def test_old_backend_rolls_back_after_a_restart(backend_class: type[StructuralOl
     assert all(images == {"sha256:one", "sha256:two"} for images in backend.retained)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_retiring_deletes_the_state_of_an_old_backend() -> None:
     backend: Any = OldBackend()
     service = await open_fleet(backend)

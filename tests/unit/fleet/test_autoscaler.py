@@ -19,7 +19,6 @@ from tests.support.fleet.fakes import (
     now,
     running_fleet,
     running_service,
-    scenario,
     upstream_names,
     wait_until,
 )
@@ -46,7 +45,7 @@ SCALE_TO_ZERO = AutoscaleOptions(5.0, min_replicas=0, max_replicas=10, sleep_aft
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_replica_count_follows_load() -> None:
     load = FakeDemand(2)
     async with running_fleet(FakeBackend(), replicas=1, scaling=ALWAYS_ON, demand=load) as (fleet, recorder):
@@ -64,7 +63,7 @@ async def test_replica_count_follows_load() -> None:
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_scale_in_removes_down_then_newest() -> None:
     load, backend = FakeDemand(20), FakeBackend()
     async with running_fleet(backend, replicas=1, scaling=ALWAYS_ON, demand=load) as (fleet, recorder):
@@ -82,7 +81,7 @@ async def test_scale_in_removes_down_then_newest() -> None:
         assert await fleet.members() == [oldest]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_retries_failed_start_without_extra_replicas() -> None:
     load, backend = FakeDemand(1), FakeBackend()
     async with running_fleet(backend, replicas=1, scaling=ALWAYS_ON, demand=load) as (fleet, recorder):
@@ -95,7 +94,7 @@ async def test_retries_failed_start_without_extra_replicas() -> None:
         assert [after for _, after, _ in recorder.scalings][-1] == 10
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_does_not_scale_while_no_replica_starts() -> None:
     load, backend = FakeDemand(3), FakeBackend()
     backend.engine.refuse = lambda identity: "no such image"
@@ -108,7 +107,7 @@ async def test_does_not_scale_while_no_replica_starts() -> None:
     await service.close()
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_manual_removal_holds_for_window() -> None:
     async with running_fleet(
         FakeBackend(), replicas=4, capacity=10, scaling=ALWAYS_ON, demand=FakeDemand(3)
@@ -122,7 +121,7 @@ async def test_manual_removal_holds_for_window() -> None:
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_manual_changes_respect_limits() -> None:
     load = FakeDemand(3)
     async with running_fleet(FakeBackend(), replicas=1, capacity=10, scaling=ALWAYS_ON, demand=load) as (
@@ -146,7 +145,7 @@ async def test_manual_changes_respect_limits() -> None:
         await wait_until(lambda: len(upstream_names(fleet)) == 4, within=3)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_request_wakes_sleeping_service() -> None:
     load, backend = FakeDemand(), FakeBackend()
     async with running_fleet(backend, replicas=2, scaling=SCALE_TO_ZERO, demand=load) as (fleet, recorder):
@@ -165,7 +164,7 @@ async def test_request_wakes_sleeping_service() -> None:
         assert [scaling[:2] for scaling in recorder.scalings] == [(2, 0), (0, 1)]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_retries_failed_wake_up() -> None:
     load, backend = FakeDemand(), FakeBackend()
     async with running_fleet(backend, replicas=1, scaling=SCALE_TO_ZERO, demand=load) as (fleet, _):
@@ -180,7 +179,7 @@ async def test_retries_failed_wake_up() -> None:
         await wait_until(lambda: bool(upstream_names(fleet)), within=5)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_streams_and_short_requests_prevent_sleep() -> None:
     load = FakeDemand(1)
     async with running_fleet(FakeBackend(), replicas=1, scaling=SCALE_TO_ZERO, demand=load) as (
@@ -196,7 +195,7 @@ async def test_streams_and_short_requests_prevent_sleep() -> None:
         assert recorder.scalings == []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_removal_sleeps_and_deployment_wakes() -> None:
     load, backend = FakeDemand(), FakeBackend()
     async with running_service(backend, replicas=1, scaling=SCALE_TO_ZERO, demand=load) as (
@@ -212,7 +211,7 @@ async def test_removal_sleeps_and_deployment_wakes() -> None:
         assert service.fleet.version.number == 2
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_sleep_survives_restart() -> None:
     load, backend = FakeDemand(), FakeBackend()
     service, _ = make_service(backend, replicas=1, scaling=SCALE_TO_ZERO, demand=load)
@@ -233,7 +232,7 @@ async def test_sleep_survives_restart() -> None:
         assert second.fleet.version == slept
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_changed_options_wake_service() -> None:
     backend = FakeBackend()
     async with running_service(
@@ -250,7 +249,7 @@ async def test_changed_options_wake_service() -> None:
         assert list_missing_fields(service) == ["image"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_wakes_when_sleep_is_disabled() -> None:
     backend = FakeBackend()
     backend.engine.saved_state = DesiredFleet(
@@ -260,7 +259,7 @@ async def test_wakes_when_sleep_is_disabled() -> None:
         await wait_until(lambda: len(upstream_names(fleet)) == 1, within=2)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_pause_does_not_scale() -> None:
     load = FakeDemand(3)
     async with running_fleet(FakeBackend(), replicas=1, scaling=ALWAYS_ON, demand=load) as (fleet, recorder):
@@ -273,7 +272,7 @@ async def test_pause_does_not_scale() -> None:
         assert recorder.scalings == []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_describes_disabled_autoscaling() -> None:
     async with running_fleet(FakeBackend(), replicas=2) as (fleet, _):
         state = fleet.autoscaler.describe()

@@ -4,6 +4,8 @@ import asyncio
 import random
 from collections.abc import Sequence
 
+import pytest
+
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.health.probe.prober import HeartbeatOutcome
 from loadbalancer.fleet.model.backend import Backend
@@ -17,7 +19,6 @@ from tests.support.fleet.fakes import (
     FakeEventRecorder,
     make_options,
     make_snapshot,
-    scenario,
     upstream_names,
     wait_until,
 )
@@ -59,7 +60,7 @@ def make_minimal_fleet(backend: MinimalBackend, recorder: FakeEventRecorder, rep
     )
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_minimal_backend_runs_fleet() -> None:
     backend = MinimalBackend()
     service = make_minimal_fleet(backend, FakeEventRecorder(), replicas=3)
@@ -81,7 +82,7 @@ class CrashingBackend(MinimalBackend):
         asyncio.get_running_loop().call_later(1.0, instance.mark_exited, "", "no database")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_start_includes_late_output() -> None:
     backend, recorder = CrashingBackend(), FakeEventRecorder()
     service = make_minimal_fleet(backend, recorder, replicas=1)

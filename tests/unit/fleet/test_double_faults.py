@@ -43,8 +43,9 @@ async def deploy_with_failure(fault: str, hostname: str, *, engine_outage: bool)
 
 @pytest.mark.parametrize("fault", ["exit", "hang", "stuck request"])
 @pytest.mark.parametrize("hostname", ["Server-1", "Server-3"], ids=["new", "old"])
-def test_failure_during_an_engine_outage_does_not_roll_back(fault: str, hostname: str) -> None:
-    assert run(deploy_with_failure(fault, hostname, engine_outage=True)) == ("done", None)
+@pytest.mark.virtual_time
+async def test_failure_during_an_engine_outage_does_not_roll_back(fault: str, hostname: str) -> None:
+    assert (await deploy_with_failure(fault, hostname, engine_outage=True)) == ("done", None)
 
 
 @pytest.mark.parametrize("fault", ["exit", "hang", "stuck request"])

@@ -19,7 +19,6 @@ from tests.support.fleet.fakes import (
     now,
     running_fleet,
     running_service,
-    scenario,
     upstream_names,
     wait_until,
 )
@@ -38,7 +37,7 @@ class FreezingBackend(FakeBackend):
             self.engine.hung.difference_update(ids)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_heartbeats_count_only_outside_the_freeze() -> None:
     database, web = FreezingBackend(), FreezingBackend()
     async with (
@@ -60,7 +59,7 @@ async def test_heartbeats_count_only_outside_the_freeze() -> None:
         assert not events.hostnames_for("missed")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_nothing_starts_or_stops_during_a_freeze() -> None:
     backend = FreezingBackend()
     async with running_service(backend) as (service, _):
@@ -80,7 +79,7 @@ async def test_nothing_starts_or_stops_during_a_freeze() -> None:
         await wait_until(lambda: upstream_names(fleet) == ["Server-1", "Server-3"], within=5)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_freeze_includes_an_instance_that_was_starting() -> None:
     backend = FreezingBackend()
     async with running_fleet(backend) as (fleet, _):
@@ -91,7 +90,7 @@ async def test_a_freeze_includes_an_instance_that_was_starting() -> None:
             assert backend.container("Server-1").id in backend.engine.hung
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_start_that_never_ends_fails_the_freeze() -> None:
     async with running_fleet(FreezingBackend()) as (fleet, _), fleet.replica_set.freeze_gate.admit_change():
         with raises_code(BackendError, ErrorCode.FREEZE_FAILED):
@@ -99,7 +98,7 @@ async def test_a_start_that_never_ends_fails_the_freeze() -> None:
                 pytest.fail("the fleet is frozen")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_freeze_ends_in_time_and_keeps_the_pause_of_a_user() -> None:
     backend = FreezingBackend()
     async with running_fleet(backend) as (fleet, _):

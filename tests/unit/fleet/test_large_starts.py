@@ -13,7 +13,6 @@ from tests.support.fleet.fakes import (
     make_service,
     now,
     running_fleet,
-    scenario,
     upstream_names,
     wait_until,
 )
@@ -30,7 +29,7 @@ def share_one_core(backend):
     backend.engine.never_ready = is_booting
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_waiting_for_a_turn_uses_none_of_the_start_timeout():
     backend = FakeBackend()
     async with running_fleet(backend, replicas=1, start=30.0) as (fleet, _):
@@ -39,7 +38,7 @@ async def test_waiting_for_a_turn_uses_none_of_the_start_timeout():
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_a_large_first_start_needs_no_second_attempt():
     backend = FakeBackend()
     share_one_core(backend)
@@ -51,7 +50,7 @@ async def test_a_large_first_start_needs_no_second_attempt():
     await service.close()
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_hopeless_add_fails_after_one_timeout_and_delays_no_replacement():
     backend = FakeBackend()
     async with running_fleet(backend, replicas=1, start=30.0) as (fleet, _):
@@ -75,7 +74,7 @@ class QuorumBackend(FakeBackend):
         return HeartbeatNotReady("it waits for its peers") if len(self.engine.running) < 20 else None
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_replicas_that_wait_for_their_peers_let_them_boot():
     async with running_fleet(QuorumBackend(), replicas=20) as (fleet, _):
         assert len(upstream_names(fleet)) == 20

@@ -11,7 +11,7 @@ from loadbalancer.fleet.member_list_announcer import MemberListAnnouncer, Member
 from loadbalancer.fleet.model.shared_secret import FleetToken
 from loadbalancer.fleet.rules.member_list_delivery import MemberListEntry, MemberListUpdate
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
-from tests.support.fleet.fakes import advance_time, run
+from tests.support.fleet.fakes import advance_time
 
 REFUSED = Reason("refused", ReasonCode.NOT_LISTENING)
 
@@ -19,7 +19,8 @@ REFUSED = Reason("refused", ReasonCode.NOT_LISTENING)
 @pytest.mark.parametrize(
     ("state", "later_failure", "warnings"), [("starting", None, 0), ("starting", "404", 1), ("up", None, 1)]
 )
-def test_refusals_are_expected_only_during_a_start(state, later_failure, warnings):
+@pytest.mark.virtual_time
+async def test_refusals_are_expected_only_during_a_start(state, later_failure, warnings):
     refusals = iter([REFUSED] * 20)
 
     async def send(update):
@@ -33,7 +34,7 @@ def test_refusals_are_expected_only_during_a_start(state, later_failure, warning
         await announcer.close()
 
     with capture_logs() as records:
-        run(announce())
+        await announce()
     assert [record["code"] for record in records] == [LogCode.MEMBERSHIP_UPDATE_FAILED] * warnings
 
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from tests.support.fleet.fakes import FakeBackend, running_service, scenario
+from tests.support.fleet.fakes import FakeBackend, running_service
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_replica_manager_keeps_its_released_methods():
     backend = FakeBackend()
     async with running_service(backend) as (service, _):

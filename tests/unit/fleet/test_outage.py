@@ -17,14 +17,13 @@ from tests.support.fleet.fakes import (
     FakeBackend,
     advance_time,
     make_service,
-    scenario,
     upstream_names,
     wait_until,
 )
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_outage_retry_rate_is_independent_of_fleet_size() -> None:
     backend = FakeBackend()
     backend.engine.dies_at_once = lambda identity: True
@@ -48,7 +47,7 @@ async def test_outage_retry_rate_is_independent_of_fleet_size() -> None:
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_retry_rate_holds_after_scaling_down() -> None:
     backend = FakeBackend()
     backend.engine.dies_at_once = lambda identity: True
@@ -63,7 +62,7 @@ async def test_retry_rate_holds_after_scaling_down() -> None:
     await service.close()
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_good_deployment_ends_outage() -> None:
     backend = FakeBackend()
     backend.engine.never_ready = lambda container: container.version.number == 1

@@ -14,7 +14,6 @@ from tests.support.fleet.fakes import (
     make_service,
     now,
     running_service,
-    scenario,
     wait_until,
 )
 
@@ -27,7 +26,7 @@ def make_slow_backend(seconds: float) -> FakeBackend:
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_slow_starter_can_be_deployed_restarted_and_added() -> None:
     backend = make_slow_backend(45)
     service, _ = make_service(backend, replicas=1, start=30.0)
@@ -41,7 +40,7 @@ async def test_slow_starter_can_be_deployed_restarted_and_added() -> None:
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_deployment_start_timeout_persists() -> None:
     backend = FakeBackend()
     async with running_service(backend, replicas=1, start=30.0) as (service, _):
@@ -61,7 +60,7 @@ async def test_deployment_start_timeout_persists() -> None:
         await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 1, within=101)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_abandoned_successor_gets_stop_timeout() -> None:
     backend = FakeBackend()
     async with running_service(backend, replicas=1, start=3.0, stop=5.0) as (service, _):
@@ -71,7 +70,7 @@ async def test_abandoned_successor_gets_stop_timeout() -> None:
         assert [grace for _, _, grace in backend.stops] == [5.0]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_logs_why_replica_is_not_ready() -> None:
     backend = make_slow_backend(20)
     service, _ = make_service(backend, replicas=1)

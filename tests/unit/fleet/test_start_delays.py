@@ -2,12 +2,14 @@
 
 import asyncio
 
+import pytest
+
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.reason_codes import Reason
 from tests.support.assertions import raises_code
-from tests.support.fleet.fakes import FakeBackend, now, running_fleet, scenario
+from tests.support.fleet.fakes import FakeBackend, now, running_fleet
 
 PULL_SECONDS = 60
 
@@ -22,7 +24,7 @@ class PullingBackend(FakeBackend):
         await super().start(instance)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_start_timeout_begins_after_the_delay() -> None:
     backend = PullingBackend()
     async with running_fleet(backend, start=5.0) as (fleet, _):

@@ -17,7 +17,6 @@ from tests.support.fleet.fakes import (
     advance_time,
     running_fleet,
     running_service,
-    scenario,
     upstream_names,
     wait_until,
 )
@@ -46,7 +45,7 @@ def test_keeps_its_sticky_clients_but_is_no_substitute():
     assert {pick_substitute(str(client), snapshot).number for client in range(20)} == {2}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_autoscaler_neither_counts_nor_removes_it():
     demand = RequestDemand(9)
     scaling = AutoscaleOptions(5.0, min_replicas=0, max_replicas=9, window=4, panic_window=1, sleep_after=10)
@@ -63,7 +62,7 @@ async def test_autoscaler_neither_counts_nor_removes_it():
         await wait_until(lambda: fleet.size == 0, within=15)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_is_not_the_canary():
     async with running_service(FakeBackend(), weights={"Server-1": 0}) as (service, _):
         await service.deployer.deploy(DeploymentRequest())

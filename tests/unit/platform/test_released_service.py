@@ -8,12 +8,12 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.platform.service.deprecated import Service
 from loadbalancer.platform.state.reconfiguration import request_options
-from tests.support.fleet.fakes import FakeBackend, FakeEventRecorder, make_options, make_snapshot, scenario
+from tests.support.fleet.fakes import FakeBackend, FakeEventRecorder, make_options, make_snapshot
 
 CONFIG = make_options(FleetOptions(make_snapshot, ServiceSpec(image="one"), replicas=1))
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_service_calls_the_methods_of_a_subclass():
     images = []
 
@@ -32,7 +32,7 @@ async def test_service_calls_the_methods_of_a_subclass():
     assert images == ["one"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_old_names_keep_their_meaning():
     backend = FakeBackend()
     service = Service(backend, backend, FakeEventRecorder(), CONFIG)

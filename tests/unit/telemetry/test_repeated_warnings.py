@@ -2,6 +2,7 @@
 
 from contextlib import contextmanager
 
+import pytest
 import structlog
 from structlog.testing import capture_logs
 
@@ -12,7 +13,7 @@ from loadbalancer.platform.service.event_recorder import EventRecorder
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from loadbalancer.telemetry.repeated_warnings import RepeatedWarningFilter
-from tests.support.fleet.fakes import advance_time, scenario
+from tests.support.fleet.fakes import advance_time
 
 
 @contextmanager
@@ -27,7 +28,7 @@ def fail_request(log, number, reason="no replica at port {}"):
     )
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_repeats_are_counted_until_a_quiet_period():
     with filtered_log() as (log, records):
         for number in range(200):
@@ -40,7 +41,7 @@ async def test_repeats_are_counted_until_a_quiet_period():
     assert records[-2]["target"] == "/199"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_other_warnings_errors_and_refused_passwords_are_all_logged():
     with filtered_log() as (log, records):
         for number in range(10):
@@ -52,7 +53,7 @@ async def test_other_warnings_errors_and_refused_passwords_are_all_logged():
     assert len(records) == 40
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failures_of_one_replica_do_not_hide_those_of_another():
     names = ("Server-1", "Server-2", "10.0.0.1", "10.0.0.2")
     with filtered_log() as (log, records):
@@ -65,7 +66,7 @@ async def test_failures_of_one_replica_do_not_hide_those_of_another():
         assert [record.get("more") for record in records if name in record["reason"]] == [None] * 5 + [3]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_count_is_logged_once_before_a_shutdown():
     with filtered_log() as (log, records):
         for number in range(8):
@@ -84,7 +85,7 @@ async def crash(recorder, times, uptime):
         await advance_time(uptime)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_crash_loop_is_counted_and_its_end_is_logged():
     events = EventStream()
     with capture_logs() as records:
@@ -102,7 +103,7 @@ async def test_crash_loop_is_counted_and_its_end_is_logged():
     assert events.last_number == 1500
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_crash_loop_hides_no_new_reason():
     recorder = EventRecorder(EventStream(), ServiceMetrics())
     await crash(recorder, 9, uptime=1)
@@ -115,7 +116,7 @@ async def test_crash_loop_hides_no_new_reason():
     assert [record["reason"] for record in records] == ["ran out of memory"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_new_version_ends_a_crash_loop_at_once():
     recorder = EventRecorder(EventStream(), ServiceMetrics())
     await crash(recorder, 9, uptime=1)
@@ -129,7 +130,7 @@ async def test_new_version_ends_a_crash_loop_at_once():
     assert [(record["code"], record["version"]) for record in records] == [(LogCode.REPLICA_UP, 2)]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_occasional_crashes_are_logged_in_full():
     with capture_logs() as records:
         await crash(EventRecorder(EventStream(), ServiceMetrics()), 10, uptime=31)

@@ -3,12 +3,14 @@
 import asyncio
 from typing import Any, cast
 
+import pytest
+
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.client import CALL_TIMEOUT_SECONDS
 from loadbalancer.backends.docker.streams.logs import make_container_output
 from loadbalancer.errors import EngineUnavailableError
 from tests.support.assertions import raises_code
-from tests.support.fleet.fakes import now, scenario
+from tests.support.fleet.fakes import now
 
 
 class UnresponsiveContainer:
@@ -19,7 +21,7 @@ class UnresponsiveContainer:
         return []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_log_read_times_out() -> None:
     started_at = now()
     with raises_code(EngineUnavailableError, ErrorCode.ENGINE_UNAVAILABLE, f"{CALL_TIMEOUT_SECONDS:g}"):

@@ -23,7 +23,6 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.platform.status.remedies import explain_failure
-from tests.support.fleet.fakes import scenario
 from tests.support.harness import WAIT_TIMEOUT
 
 ANNE = base64.b64encode(b"anne:secret:1").decode()
@@ -241,7 +240,7 @@ async def test_repeated_offsets_are_no_progress(config, monkeypatch):
     assert len(pulls) <= 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_slow_pull_completes_while_one_layer_advances():
     async def stream():
         for offset in range(10):

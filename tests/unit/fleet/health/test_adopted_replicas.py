@@ -2,8 +2,10 @@
 
 from contextlib import asynccontextmanager
 
+import pytest
+
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
-from tests.support.fleet.fakes import FakeBackend, advance_time, make_service, scenario, wait_until
+from tests.support.fleet.fakes import FakeBackend, advance_time, make_service, wait_until
 
 
 class PausedBackend(FakeBackend):
@@ -35,7 +37,7 @@ async def adopted_replica(backend_type=FakeBackend):
         await service.close()
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_replica_leaves_the_rotation_and_returns_without_a_restart():
     async with adopted_replica() as (backend, fleet):
         backend.hang("Server-1")
@@ -47,14 +49,14 @@ async def test_replica_leaves_the_rotation_and_returns_without_a_restart():
         assert backend.started == backend.stops == []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_replica_that_never_responds_is_replaced_after_the_response_timeout():
     async with adopted_replica() as (backend, _):
         backend.hang("Server-1")
         assert await wait_until(lambda: backend.started, within=65) >= 60
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_replica_that_hangs_after_a_passed_heartbeat_is_replaced_at_once():
     async with adopted_replica() as (backend, _):
         await advance_time(2)
@@ -62,7 +64,7 @@ async def test_replica_that_hangs_after_a_passed_heartbeat_is_replaced_at_once()
         assert await wait_until(lambda: backend.started, within=65) < 5
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_paused_replica_leaves_the_rotation_before_a_heartbeat_times_out():
     async with adopted_replica(PausedBackend) as (_, fleet):
         await advance_time(0.1)

@@ -28,7 +28,6 @@ from tests.support.fleet.programs import (
     UNSENT,
     get_status,
     list_reasons,
-    strict_scenario,
 )
 
 A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
@@ -64,7 +63,8 @@ def list_hosts(fleet):
     return [upstream.host for upstream in fleet.snapshot.upstreams]
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_first_address_that_passes_gets_the_requests(network):
     network.addresses, network.heartbeats = [A, B, C], {A: STATUS_503}
     async with running_fleet(network, replicas=1, spec=SHOP) as (fleet, _):
@@ -73,7 +73,8 @@ async def test_first_address_that_passes_gets_the_requests(network):
     assert (network.started, network.stops) == ([], []), "the backend has nothing to do with it"
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_ip_address_is_never_looked_up(network):
     spec = ServiceSpec(upstream=(f"http://{C}:8080",))
     async with running_fleet(network, replicas=1, spec=spec) as (fleet, events):
@@ -86,7 +87,8 @@ async def test_ip_address_is_never_looked_up(network):
     [(NO_ROUTE, REFUSED), (REFUSED, TIMED_OUT), (STATUS_500, STATUS_503), (STATUS_503, UNSENT)],
 )
 @pytest.mark.parametrize("order", [[A, B], [B, A]])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_status_shows_the_failure_that_says_the_most(network, less, more, order):
     network.addresses, network.heartbeats = order, {A: less, B: more}
     service, _ = make_service(network, replicas=1, spec=SHOP)
@@ -98,7 +100,8 @@ async def test_status_shows_the_failure_that_says_the_most(network, less, more, 
 
 
 @pytest.mark.parametrize("addresses", [None, []])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_name_without_an_address_is_reported_and_retried(network, addresses):
     network.addresses = addresses
     service, _ = make_service(network, replicas=1, spec=SHOP)
@@ -122,7 +125,8 @@ async def test_name_without_an_address_is_reported_and_retried(network, addresse
         (STATUS_503, B, False, []),
     ],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_fail_open_survives_a_restart_of_the_load_balancer(
     network, heartbeat, was_serving, fail_open, expected
 ):
@@ -147,7 +151,8 @@ async def test_fail_open_survives_a_restart_of_the_load_balancer(
         ([[B], [B], None, None, [B]], [A, A, A, A, B]),
     ],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_address_is_given_up_when_three_lookups_in_a_row_lack_it(network, lookups, expected):
     async with running_fleet(network, replicas=1, spec=SHOP) as (fleet, events):
         await advance_time(0.5)
@@ -161,7 +166,8 @@ async def test_address_is_given_up_when_three_lookups_in_a_row_lack_it(network, 
 @pytest.mark.parametrize(
     ("own", "other", "expected"), [(STATUS_503, None, [B]), (STATUS_503, STATUS_503, []), (None, None, [A])]
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_address_that_is_not_ready_gives_way_only_to_one_that_is(network, own, other, expected):
     async with running_fleet(network, replicas=1, spec=SHOP) as (fleet, events):
         network.heartbeats = {A: own, B: other}
@@ -172,7 +178,8 @@ async def test_address_that_is_not_ready_gives_way_only_to_one_that_is(network, 
         assert len(events.hostnames_for("replaced")) == (expected == [B])
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_address_that_has_just_recovered_keeps_its_connections(network):
     async with running_fleet(network, replicas=1, spec=SHOP, interval=3.0) as (fleet, events):
         network.heartbeats = {A: STATUS_503, B: REFUSED}
@@ -185,7 +192,8 @@ async def test_address_that_has_just_recovered_keeps_its_connections(network):
         assert (list_hosts(fleet), events.hostnames_for("replaced")) == ([A], [])
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_stale_address_does_not_prolong_a_failing_deployment(network):
     async with running_service(network, replicas=1, spec=SHOP, start=5.0) as (service, _):
         network.addresses, network.heartbeats = [B], {C: REFUSED}

@@ -52,7 +52,6 @@ from tests.support.fleet.programs import (
     get_status,
     list_reasons,
     returning,
-    strict_scenario,
     with_worker,
 )
 
@@ -122,7 +121,8 @@ DIAGNOSES = {
 
 
 @pytest.mark.parametrize(("program", "code", "expected"), DIAGNOSES.values(), ids=DIAGNOSES)
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_start_timeout_gives_only_the_advice_that_fits(program, code, expected):
     reason, seconds = await fail_to_add(program, start=1.5)
 
@@ -135,14 +135,16 @@ async def test_start_timeout_gives_only_the_advice_that_fits(program, code, expe
     ("heartbeat", "timeout", "is_blamed"),
     [(TIMED_OUT, 4.5, False), (TIMED_OUT, 5.5, True), (NO_ROUTE, 5.5, True), (REFUSED, 5.5, False)],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_network_is_blamed_only_for_five_seconds_of_silence(heartbeat, timeout, is_blamed):
     reason, _ = await fail_to_add(Program(heartbeat, inspector=LOST_NODE), start=timeout)
     assert (reason.code is ReasonCode.NODE_UNREACHABLE, OVERLAY_PORTS in reason) == (is_blamed, is_blamed)
 
 
 @pytest.mark.parametrize("is_known", [False, True], ids=["found by a heartbeat", "found by the backend"])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_adopted_instance_that_the_network_does_not_reach_is_kept(is_known):
     class Backend(ProgramBackend):
         async def find_instances(self):
@@ -171,7 +173,8 @@ async def test_adopted_instance_that_the_network_does_not_reach_is_kept(is_known
     await second.close()
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_started_and_adopted_instances_are_passed_on_for_their_output():
     backend, reported = ProgramBackend(), []
     replica_set = ReplicaSet(FakeEventRecorder(), FleetOptions(make_snapshot))
@@ -188,7 +191,8 @@ async def test_started_and_adopted_instances_are_passed_on_for_their_output():
     await runner.detach_all()
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_start_waits_for_a_dependency_and_says_so(monkeypatch):
     database = [DependencyState("database", is_healthy=False)]
     monkeypatch.setattr(fakes, "ServiceContext", partial(ServiceContext, list_dependencies=lambda: database))
@@ -206,7 +210,8 @@ async def test_start_waits_for_a_dependency_and_says_so(monkeypatch):
 
 
 @pytest.mark.parametrize(("volumes", "attempts"), [((), 2), (("data:/data",), 1)])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_unreachable_instance_is_started_elsewhere_unless_it_has_a_volume(volumes, attempts):
     backend = ProgramBackend(Program(TIMED_OUT, inspector=LOST_NODE))
     service, _ = make_service(backend, replicas=1, spec=ServiceSpec(image="shop", volumes=volumes), start=6.5)
@@ -217,7 +222,8 @@ async def test_unreachable_instance_is_started_elsewhere_unless_it_has_a_volume(
 
 
 @pytest.mark.parametrize("command", ["restart", "deploy"])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_command_does_not_wait_for_the_network_of_a_volume(command):
     backend = ProgramBackend()
     spec = ServiceSpec(
@@ -244,7 +250,8 @@ async def test_command_does_not_wait_for_the_network_of_a_volume(command):
         ("192.0.2.1", "Address already in use", ReasonCode.EXITED),  # A container has all ports to itself.
     ],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_exit_during_the_start_is_reported_with_its_output(host, output, code):
     program = Program(REFUSED, host, [output], lifetime=0.5, exit_reason=describe_exit(1), output_delay=2)
     reason, seconds = await fail_to_add(program)
@@ -253,7 +260,8 @@ async def test_exit_during_the_start_is_reported_with_its_output(host, output, c
     assert seconds == pytest.approx(2.5, abs=0.02)
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_add_fails_if_a_ready_replica_exits_while_another_starts():
     backend = ProgramBackend()
     async with running_fleet(backend, replicas=1) as (fleet, _):
@@ -281,7 +289,8 @@ async def test_add_fails_if_a_ready_replica_exits_while_another_starts():
         ("192.0.2.1", REFUSED, None, "192.0.2.1:1"),
     ],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_process_that_listens_only_on_ipv6_is_found_there(host, own, on_ipv6, address):
     backend = ProgramBackend(Program(lambda target, _: on_ipv6 if target == LOOPBACK_V6 else own, host))
     service, _ = make_service(backend, replicas=1)
@@ -294,7 +303,8 @@ async def test_process_that_listens_only_on_ipv6_is_found_there(host, own, on_ip
     await service.close()
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_start_timeout_doubles_three_times():
     backend = ProgramBackend(Program(TIMED_OUT))
     service, events = make_service(backend, replicas=1, start=2.0, backoff=0.01, backoff_max=0.01)
@@ -312,7 +322,8 @@ async def test_start_timeout_doubles_three_times():
     await service.close()
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_start_may_take_twice_as_long_as_the_slowest_recent_one():
     backend = ProgramBackend()
     async with running_fleet(backend, replicas=1, start=2.0) as (fleet, _):
@@ -325,7 +336,8 @@ async def test_start_may_take_twice_as_long_as_the_slowest_recent_one():
 
 
 @pytest.mark.parametrize("cause", ["unsent heartbeats", "freeze"])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_start_timeout_does_not_count_what_is_not_the_fault_of_the_program(cause):
     backend = ProgramBackend()
     async with running_fleet(backend, replicas=1, start=1.0) as (fleet, _):
@@ -351,7 +363,8 @@ async def test_start_timeout_does_not_count_what_is_not_the_fault_of_the_program
     ("heartbeat", "has_booted"),
     [(REFUSED, False), (TIMED_OUT, False), (UNSENT, False), (STATUS_500, True), (STATUS_503, True)],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_any_response_lets_the_next_replica_boot(heartbeat, has_booted):
     backend = ProgramBackend(Program(TIMED_OUT))
     service, _ = make_service(backend, replicas=MAX_CONCURRENT_STARTS + 1)
@@ -364,7 +377,8 @@ async def test_any_response_lets_the_next_replica_boot(heartbeat, has_booted):
     await service.close()
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_worker_needs_no_turn_once_its_container_exists():
     backend = ProgramBackend()
     service, _ = make_service(backend, replicas=0, spec=with_worker(replicas=MAX_CONCURRENT_STARTS + 1))
@@ -375,7 +389,8 @@ async def test_worker_needs_no_turn_once_its_container_exists():
 
 
 @pytest.mark.parametrize("hostname", ["Server-1", "worker-1"])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_successor_gets_the_hostname_although_the_first_attempts_fail(hostname):
     class Backend(ProgramBackend):
         async def assign_hostname(self, instance):
@@ -406,7 +421,8 @@ async def test_successor_gets_the_hostname_although_the_first_attempts_fail(host
         (Program(NO_ROUTE, inspector=LOST_NODE), True, True),
     ],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_slow_start_is_reported_once_after_five_seconds(program, is_restart, is_reported):
     backend = ProgramBackend(Program() if is_restart else program)
     service, _ = make_service(backend, replicas=1, backoff=0.01)
@@ -426,7 +442,8 @@ async def test_slow_start_is_reported_once_after_five_seconds(program, is_restar
 
 
 @pytest.mark.parametrize("addresses", [[], ["0.0.0.0:1"]])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_warns_about_a_process_that_others_can_reach(addresses):
     backend = ProgramBackend(Program(inspector={"find_exposed_addresses": returning(addresses)}))
     with capture_logs() as logs:
@@ -438,7 +455,8 @@ async def test_warns_about_a_process_that_others_can_reach(addresses):
 
 
 @pytest.mark.parametrize("faults", [4, 5])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_fifth_internal_error_ends_a_start(faults):
     backend = ProgramBackend()
     remaining = [RuntimeError("a bug")] * faults
@@ -459,7 +477,8 @@ async def test_fifth_internal_error_ends_a_start(faults):
         assert result == ["Server-1", "new"]
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_status_shows_what_delays_a_start():
     class PullingBackend(ProgramBackend):
         async def start(self, instance):
@@ -479,7 +498,8 @@ async def test_status_shows_what_delays_a_start():
     await service.close()
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_worker_is_up_after_its_minimum_uptime_without_heartbeats():
     backend = ProgramBackend(Program(REFUSED))
     service, _ = make_service(backend, replicas=0, spec=with_worker(), min_uptime=5.0)
@@ -492,7 +512,8 @@ async def test_worker_is_up_after_its_minimum_uptime_without_heartbeats():
     await service.close()
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_worker_that_exits_early_is_reported_with_its_output():
     backend = ProgramBackend(Program(output=[OUTPUT], lifetime=1, exit_reason=describe_exit(3)))
     service, events = make_service(backend, replicas=0, spec=with_worker())
@@ -506,7 +527,8 @@ async def test_worker_that_exits_early_is_reported_with_its_output():
     await service.close()
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_worker_that_fails_its_health_command_is_replaced():
     results = iter(["", "broken", "broken", "broken"])
 
@@ -525,7 +547,8 @@ async def test_worker_that_fails_its_health_command_is_replaced():
 
 @pytest.mark.parametrize("order", ["start-first", "stop-first"])
 @pytest.mark.parametrize(("check", "stage"), [(PASSING_CHECK, "done"), (FAILING_CHECK, "rolled-back")])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_new_version_must_pass_the_healthcheck_that_the_old_one_passes(order, check, stage):
     backend = ProgramBackend(Program(inspector=PASSING_CHECK))
     spec = ServiceSpec(image="shop", update_order=order)
@@ -542,7 +565,8 @@ async def test_new_version_must_pass_the_healthcheck_that_the_old_one_passes(ord
         assert get_stage(service) == stage
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_serving_instance_that_fails_its_required_healthcheck_finishes_its_requests():
     backend = ProgramBackend(Program(inspector=PASSING_CHECK))
     spec = ServiceSpec(image="shop", update_order="stop-first")
@@ -561,7 +585,8 @@ async def test_serving_instance_that_fails_its_required_healthcheck_finishes_its
         assert program.signaled_at is not None
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_version_that_fails_the_checks_of_its_deployment_gets_no_requests():
     backend = ProgramBackend()
     async with running_service(backend, replicas=1, start=2.0) as (service, events):
@@ -573,7 +598,8 @@ async def test_version_that_fails_the_checks_of_its_deployment_gets_no_requests(
 
 
 @pytest.mark.parametrize("lifetime", [None, 1])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_added_compose_replica_waits_for_the_healthcheck_that_its_peer_passes(lifetime):
     backend = ProgramBackend(Program(inspector=PASSING_CHECK))
     async with running_fleet(backend, replicas=1, spec=COMPOSE, start=3.0) as (fleet, _):
@@ -590,7 +616,8 @@ async def test_added_compose_replica_waits_for_the_healthcheck_that_its_peer_pas
         await fleet.remove(fleet.size)
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_failing_healthcheck_does_not_keep_a_replica_from_starting():
     program = Program(lambda _, spec: None if spec.has_connect_heartbeat else TIMED_OUT, boot_seconds=0.5)
     backend = ProgramBackend(program)

@@ -38,7 +38,6 @@ from tests.support.fleet.programs import (
     get_status,
     list_reasons,
     returning,
-    strict_scenario,
     with_worker,
 )
 
@@ -58,7 +57,8 @@ OUT_OF_MEMORY = describe_container_exit(137, True, 0)
         ("lease", 20, 11, True),
     ],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_stop_signal_waits_for_the_drain_and_for_streams_to_close(kind, duration, signaled_at, is_cut):
     backend = ProgramBackend()
     async with running_fleet(backend, replicas=1, drain=10.0) as (fleet, _):
@@ -91,7 +91,8 @@ async def test_stop_signal_waits_for_the_drain_and_for_streams_to_close(kind, du
         ("unhealthy", True, False, False),
     ],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_requests_leave_a_failed_instance_only_if_it_cannot_respond(
     fault, is_cut, moves_reads, moves_writes
 ):
@@ -133,7 +134,8 @@ async def test_requests_leave_a_failed_instance_only_if_it_cannot_respond(
         (STOP_FIRST, "healthy", 5),
     ],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_hung_instance_is_killed_at_once_only_if_waiting_is_useless_or_harmful(
     spec, state, stop_timeout
 ):
@@ -153,7 +155,8 @@ async def test_hung_instance_is_killed_at_once_only_if_waiting_is_useless_or_har
 
 
 @pytest.mark.parametrize(("old", "new", "expected"), [(1, 3, 3), (3, 1, 3), (1, None, 2), (1, 1, 1)])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_worker_gets_the_longer_of_its_old_and_its_new_stop_timeout(old, new, expected):
     backend = ProgramBackend()
     async with running_service(
@@ -175,7 +178,8 @@ async def test_worker_gets_the_longer_of_its_old_and_its_new_stop_timeout(old, n
     ("output", "delay", "is_explained"),
     [(["KeyError"], 2.9, True), (["KeyError"], 3.1, False), ([], 1, False)],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_output_that_follows_a_crash_is_added_to_its_reason(output, delay, is_explained):
     backend = ProgramBackend(Program(output=output, output_delay=delay))
     async with running_fleet(backend, replicas=1) as (fleet, events):
@@ -188,7 +192,8 @@ async def test_output_that_follows_a_crash_is_added_to_its_reason(output, delay,
         assert program.removed_at is not None
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_late_output_does_not_replace_a_newer_reason():
     backend = ProgramBackend(Program(output=["first"], output_delay=2))
     async with running_fleet(backend, replicas=1, backoff=0.1, backoff_max=0.1) as (fleet, _):
@@ -209,7 +214,8 @@ async def test_late_output_does_not_replace_a_newer_reason():
         (STATUS_500, ["KeyError: 1"], True),
     ],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_hang_is_explained_by_its_output(heartbeat, output, keeps_summary):
     backend = ProgramBackend(Program(output=output))
     async with running_fleet(backend, replicas=1) as (fleet, events):
@@ -228,7 +234,8 @@ async def test_hang_is_explained_by_its_output(heartbeat, output, keeps_summary)
     [(OUT_OF_MEMORY, True), (describe_kill(signal.SIGABRT), True), (describe_kill(signal.SIGTERM), False)],
     ids=["out of memory", "SIGABRT", "SIGTERM"],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_crash_of_a_hung_instance_becomes_the_reason(earlier_output, exit_reason, is_cause):
     backend = ProgramBackend(Program(output=earlier_output, stop_seconds=2, exit_reason=exit_reason))
     async with running_fleet(backend, replicas=1) as (fleet, _):
@@ -245,7 +252,8 @@ async def test_crash_of_a_hung_instance_becomes_the_reason(earlier_output, exit_
 
 
 @pytest.mark.parametrize("misses_heartbeat", [False, True])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_external_stop_is_not_explained_as_a_hang(misses_heartbeat):
     backend = ProgramBackend(Program(output=["KeyError: 1"]))
     async with running_fleet(backend, replicas=1) as (_, events):
@@ -257,7 +265,8 @@ async def test_external_stop_is_not_explained_as_a_hang(misses_heartbeat):
         assert not list_reasons(events, "explained")
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_start_timeout_is_not_explained_as_a_hang():
     service, events = make_service(
         ProgramBackend(Program(TIMED_OUT, output=["KeyError: 1"])), replicas=1, start=2.0
@@ -268,7 +277,8 @@ async def test_start_timeout_is_not_explained_as_a_hang():
     await service.close()
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_kill_by_docker_stop_is_not_blamed_on_the_stop_timeout():
     backend = ProgramBackend()
     async with running_fleet(backend, replicas=1):
@@ -283,7 +293,8 @@ async def test_kill_by_docker_stop_is_not_blamed_on_the_stop_timeout():
         assert program.removed_at - exited_at == pytest.approx(3), "it may have been a `docker restart`"
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_handover_ends_the_heartbeats_and_leaves_the_instance_running():
     heartbeats = []
     backend = ProgramBackend(Program(lambda *_: heartbeats.append(now())))
@@ -297,7 +308,8 @@ async def test_handover_ends_the_heartbeats_and_leaves_the_instance_running():
     assert (heartbeats, backend.container("Server-1").running) == ([], True)
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_removal_does_not_wait_for_a_docker_restart():
     backend = ProgramBackend()
     async with running_fleet(backend, replicas=1) as (fleet, _):
@@ -308,7 +320,8 @@ async def test_removal_does_not_wait_for_a_docker_restart():
         assert now() - started_at == pytest.approx(1)
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_each_request_to_stop_gets_three_attempts():
     backend = ProgramBackend()
     service, _ = make_service(backend, replicas=1)
@@ -329,7 +342,8 @@ async def test_each_request_to_stop_gets_three_attempts():
     assert not backend.engine.containers
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_start_that_fails_leaves_nothing_to_stop():
     backend = ProgramBackend()
     async with running_fleet(backend, replicas=1) as (fleet, _):
@@ -340,7 +354,8 @@ async def test_start_that_fails_leaves_nothing_to_stop():
 
 
 @pytest.mark.parametrize(("bake", "stopped_at"), [(0, 3), (1, 3), (5, 5)])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_replaced_version_serves_its_assets_for_the_skew_window(bake, stopped_at):
     backend = ProgramBackend()
     async with running_service(backend, replicas=1, skew=3.0) as (service, _):
@@ -357,7 +372,8 @@ async def test_replaced_version_serves_its_assets_for_the_skew_window(bake, stop
 
 
 @pytest.mark.parametrize("end", ["crash", "external stop"])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_rollback_does_not_return_to_an_instance_that_has_ended_in_reserve(end):
     backend = ProgramBackend()
     async with running_service(backend, replicas=1) as (service, events):
@@ -382,7 +398,8 @@ def list_kept_versions(backend):
     return [instance.version.number for instance in backend.suspended.values()]
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_compose_container_is_kept_until_its_replica_is_removed():
     backend = ProgramBackend()
     async with running_fleet(backend, replicas=1, spec=COMPOSE) as (fleet, _):
@@ -396,7 +413,8 @@ async def test_compose_container_is_kept_until_its_replica_is_removed():
         assert not backend.suspended
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_compose_container_is_kept_until_no_rollback_needs_it():
     backend = ProgramBackend()
     spec = COMPOSE.model_copy(update={"update_order": "stop-first"})
@@ -410,7 +428,8 @@ async def test_compose_container_is_kept_until_no_rollback_needs_it():
 
 
 @pytest.mark.parametrize(("spec", "kept"), [(COMPOSE, [1, 1]), (ServiceSpec(), [])])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_shutdown_keeps_only_compose_containers(spec, kept):
     backend = ProgramBackend()
     async with running_fleet(backend, replicas=2, spec=spec):
@@ -421,7 +440,8 @@ async def test_shutdown_keeps_only_compose_containers(spec, kept):
     assert list_kept_versions(backend) == kept
 
 
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_removed_compose_replica_leaves_no_container_that_an_earlier_run_has_kept():
     backend = ProgramBackend()
     async with running_fleet(backend, replicas=1, spec=COMPOSE) as (fleet, _):

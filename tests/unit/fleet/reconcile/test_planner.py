@@ -33,7 +33,7 @@ from loadbalancer.fleet.rules.health.shared_outage import OutageRecord
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.rules.timing import FleetTiming
 from tests.support.assertions import assert_mentions, get_reason_code
-from tests.support.fleet.fakes import run, scenario
+from tests.support.fleet.fakes import run
 
 TIMING = FleetTiming(stand_in=10, response=77)
 
@@ -446,7 +446,7 @@ def test_concurrent_starts_are_limited(descriptions, options, expected):
     check_plan(descriptions, options, expected)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_quiescing_stops_every_instance_and_still_removes_replicas():
     fleet = [
         replica("reserve 1", "serving 2", "ending 2"),
@@ -456,7 +456,7 @@ async def test_quiescing_stops_every_instance_and_still_removes_replicas():
     assert summarize(plan_quiescing(make_replicas(fleet))) == "end S1a, stop-first S1b, end S2a, remove S3"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_action_is_logged_with_its_reason():
     (action,) = plan(replica("serving 1 dead"))
     assert action.reason == "killed by SIGKILL"
@@ -467,7 +467,7 @@ async def test_action_is_logged_with_its_reason():
     assert_mentions(action.reason, "3", "no heartbeat")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_only_an_instance_that_was_busy_for_too_long_is_told_the_response_timeout():
     def names_timeout(**history):
         (hung,) = make_replicas([HEALTHY])
@@ -482,7 +482,7 @@ async def test_only_an_instance_that_was_busy_for_too_long_is_told_the_response_
 
 
 @pytest.mark.wording
-@scenario
+@pytest.mark.virtual_time
 async def test_start_says_why_it_is_needed():
     def explain(*descriptions):
         (action,) = plan(*descriptions)

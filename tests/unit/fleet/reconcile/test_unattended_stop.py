@@ -11,7 +11,7 @@ from loadbalancer.fleet.freeze import freeze
 from loadbalancer.fleet.model.unattended_restart import UnattendedRestart
 from loadbalancer.fleet.rules.exit_reasons import describe_exit, describe_kill
 from tests.support.fleet.fakes import advance_time, make_service, now, running_fleet
-from tests.support.fleet.programs import ProgramBackend, list_reasons, strict_scenario, with_worker
+from tests.support.fleet.programs import ProgramBackend, list_reasons, with_worker
 
 OPERATION = "a backup"
 
@@ -37,7 +37,8 @@ def cut_after(seconds, fleet):
         (1.5, False, 1, 1.5, False),
     ],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_request_in_flight_extends_the_drain_to_the_response_timeout(
     duration, causes_downtime, cut_at, signaled_at, is_cut_logged
 ):
@@ -83,7 +84,8 @@ async def restart_busy_worker(backend, job_seconds, limit=30):
         (60, 27, 30, "30 s after its stop signal", False),
     ],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_worker_may_finish_its_job_until_an_operation_cannot_wait(
     job_seconds, cut_at, ended_at, kill_reason, is_cut_logged
 ):
@@ -109,7 +111,8 @@ async def test_worker_may_finish_its_job_until_an_operation_cannot_wait(
         (None, 10, 15, True),
     ],
 )
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_next_load_balancer_waits_for_the_job_without_a_second_signal(
     exit_reason, cut_at, ended_at, is_killed
 ):
@@ -138,7 +141,8 @@ async def test_next_load_balancer_waits_for_the_job_without_a_second_signal(
 
 
 @pytest.mark.parametrize(("limit", "frozen_at"), [(100, 10), (101, 2)])
-@strict_scenario
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
 async def test_freeze_waits_for_a_job_only_if_its_time_is_short(limit, frozen_at):
     service, _, program = await restart_busy_worker(ProgramBackend(), 10, limit)
     async with freeze([service.fleet.freezer]):

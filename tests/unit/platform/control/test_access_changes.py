@@ -9,7 +9,7 @@ import pytest
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.app.config_merger import STATE_SERVICE_NAME
 from tests.support.control.access import BOB, EVE, get_active_settings, reload
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 from tests.support.middleware_rig import ANN_ENTRY
 
@@ -30,7 +30,7 @@ def find_service(world: ControlPlaneRig, path: str) -> str | None:
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["apply", "sighup", "reboot", "takeover"])
 @pytest.mark.parametrize("option", TIGHTENED)
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_change_says_that_its_control_is_not_in_effect(
     world: ControlPlaneRig, option: str, how: str
 ) -> None:
@@ -53,7 +53,7 @@ async def test_failed_change_says_that_its_control_is_not_in_effect(
 
 @pytest.mark.smoke
 @pytest.mark.parametrize("image", ["nosuch", "bad"])
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_change_neither_adds_nor_removes_a_control(world: ControlPlaneRig, image: str) -> None:
     await world.start(
         service_table("shop", private=["/old"], allow=["192.0.2.1"], basic_auth=[ANN_ENTRY, EVE])
@@ -72,7 +72,7 @@ async def test_failed_change_neither_adds_nor_removes_a_control(world: ControlPl
 
 @pytest.mark.parametrize("image", ["nosuch", "bad"])
 @pytest.mark.parametrize("path", ["/", "/admin"])
-@scenario
+@pytest.mark.virtual_time
 async def test_protected_service_takes_no_route_without_a_replica(
     world: ControlPlaneRig, path: str, image: str
 ) -> None:
@@ -85,7 +85,7 @@ async def test_protected_service_takes_no_route_without_a_replica(
 
 
 @pytest.mark.parametrize("how", ["sighup", "stop"])
-@scenario
+@pytest.mark.virtual_time
 async def test_users_file_removes_a_user_while_a_change_keeps_failing(
     world: ControlPlaneRig, how: str
 ) -> None:
@@ -103,7 +103,7 @@ async def test_users_file_removes_a_user_while_a_change_keeps_failing(
     )
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_route_waits_for_successor_with_same_controls(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", basic_auth=[ANN_ENTRY]))
     await world.apply(service_table("next", host="shop", image="nosuch", basic_auth=[ANN_ENTRY]))
@@ -111,7 +111,7 @@ async def test_route_waits_for_successor_with_same_controls(world: ControlPlaneR
 
 
 @pytest.mark.parametrize("how", ["sighup", "stop", "takeover"])
-@scenario
+@pytest.mark.virtual_time
 async def test_users_file_removes_user_added_by_apply(world: ControlPlaneRig, how: str) -> None:
     users = world.file.with_name("users")
     users.write_text(ANN_ENTRY)
@@ -128,7 +128,7 @@ async def test_users_file_removes_user_added_by_apply(world: ControlPlaneRig, ho
 @pytest.mark.slow
 @pytest.mark.parametrize("is_config_valid", [True, False])
 @pytest.mark.parametrize("how", ["sighup", "stop"])
-@scenario
+@pytest.mark.virtual_time
 async def test_rereads_users_file_named_by_apply(
     world: ControlPlaneRig, how: str, is_config_valid: bool
 ) -> None:
@@ -141,7 +141,7 @@ async def test_rereads_users_file_named_by_apply(
     assert get_active_settings(world).basic_auth == (BOB, ANN_ENTRY)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_unusable_users_file_fails_closed(world: ControlPlaneRig) -> None:
     users = world.file.with_name("users")
     users.write_text(ANN_ENTRY)
@@ -156,7 +156,7 @@ async def test_unusable_users_file_fails_closed(world: ControlPlaneRig) -> None:
     assert (get_active_settings(world).basic_auth, await world.get_config_errors()) == ((BOB,), "")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_ignores_edit_of_replaced_users_file(world: ControlPlaneRig) -> None:
     old, new = world.file.with_name("old"), world.file.with_name("new")
     old.write_text(EVE)
@@ -168,7 +168,7 @@ async def test_ignores_edit_of_replaced_users_file(world: ControlPlaneRig) -> No
     assert get_active_settings(world).basic_auth == (ANN_ENTRY,)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_an_env_file_is_compared_with_the_active_variables(world: ControlPlaneRig) -> None:
     env = world.file.with_name("env")
     env.write_text("A=1")
@@ -183,7 +183,7 @@ async def test_an_env_file_is_compared_with_the_active_variables(world: ControlP
     ]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_state_without_file_sources_keeps_applied_config(world: ControlPlaneRig) -> None:
     users = world.file.with_name("users")
     users.write_text(ANN_ENTRY)
@@ -206,7 +206,7 @@ async def get_problems(world: ControlPlaneRig) -> list[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("option", TIGHTENED)
-@scenario
+@pytest.mark.virtual_time
 async def test_reports_ineffective_top_level_control(world: ControlPlaneRig, option: str) -> None:
     name = option.replace("_", "-")
     text = f"{name} = {json.dumps(TIGHTENED[option][1])}\n" + service_table("shop")
@@ -224,7 +224,7 @@ async def test_reports_ineffective_top_level_control(world: ControlPlaneRig, opt
     assert await get_problems(world) == []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_reports_ineffective_flag(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"), basic_auth=(ANN_ENTRY,))
     ((level, trouble),) = await get_problems(world)
@@ -236,7 +236,7 @@ async def test_reports_ineffective_flag(world: ControlPlaneRig) -> None:
     ("options", "value"),
     [({"private": ["/internal", "/lb/metrics"]}, "/lb/metrics"), ({"path": ["/", "/a/*"]}, "/a/*")],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_legacy_options_start_but_apply_rejects_them(
     world: ControlPlaneRig, options: dict[str, Any], value: str
 ) -> None:

@@ -8,7 +8,7 @@ import pytest
 from loadbalancer.config.values.htpasswd import LOCKED_ENTRY, check_htpasswd_line, verify_password
 from loadbalancer.fleet.member_list_announcer import MemberListClient
 from tests.support.control.access import BOB, EVE, get_active_settings, reload
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.middleware_rig import ANN_ENTRY
 
 AUTH: dict[str, Any] = {"forward_auth": "http://auth.example/"}
@@ -18,7 +18,7 @@ EXEMPTIONS = ["skip_auth_preflight", "forward_auth_ignores_path"]
 @pytest.mark.slow
 @pytest.mark.parametrize("image", ["nosuch", "bad"])
 @pytest.mark.parametrize("exemption", EXEMPTIONS)
-@scenario
+@pytest.mark.virtual_time
 async def test_added_exemption_waits_for_deployment(
     world: ControlPlaneRig, exemption: str, image: str
 ) -> None:
@@ -35,7 +35,7 @@ async def test_added_exemption_waits_for_deployment(
     assert getattr(get_active_settings(world), exemption)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_exemption_alone_applies_without_deployment(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", basic_auth=[ANN_ENTRY]))
     await world.apply(service_table("shop", basic_auth=[ANN_ENTRY], skip_auth_preflight=True))
@@ -56,7 +56,7 @@ async def test_exemption_alone_applies_without_deployment(world: ControlPlaneRig
     ],
     ids=["empty", "invalid", "repeated", "conflicting", "undecodable"],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_faulty_users_file_still_removes_users(
     world: ControlPlaneRig, contents: bytes, remaining: list[str], how: str, source: str
 ) -> None:
@@ -92,7 +92,7 @@ def is_private(world: ControlPlaneRig, path: bytes) -> bool:
 @pytest.mark.slow
 @pytest.mark.parametrize("image", ["nosuch", "bad"])
 @pytest.mark.parametrize("options", [{}, {"members_path": "/peers/list"}])
-@scenario
+@pytest.mark.virtual_time
 async def test_old_members_path_stays_private_until_deployed(
     world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch, options: dict[str, Any], image: str
 ) -> None:
@@ -120,7 +120,7 @@ async def test_old_members_path_stays_private_until_deployed(
     ],
     ids=["wider", "overlapping", "disjoint", "added-user", "new-password", "other-user"],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_added_clients_wait_for_deployment(
     world: ControlPlaneRig, option: str, old: list[str], new: list[str], image: str
 ) -> None:

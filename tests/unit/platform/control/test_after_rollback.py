@@ -3,7 +3,7 @@
 import pytest
 
 from loadbalancer.platform.state.desired import MAX_DEPLOYMENTS
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 from tests.support.middleware_rig import ANN_ENTRY
 
@@ -13,7 +13,7 @@ def list_middleware(world: ControlPlaneRig) -> list[str]:
     return [rule.name for rule in chain.request_middleware] if chain else []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_second_rollback_does_not_undo_first(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", replicas=3))
     for image in ("bad", "shop:2"):
@@ -26,7 +26,7 @@ async def test_second_rollback_does_not_undo_first(world: ControlPlaneRig) -> No
     assert world.running_images() == {"shop": ["shop:1"] * 3}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_change_stays_unapplied_after_manual_deployment(world: ControlPlaneRig) -> None:
     changed = service_table("shop", image="bad", env=["A=1"])
     await world.start(service_table("shop"))
@@ -41,7 +41,7 @@ async def test_failed_change_stays_unapplied_after_manual_deployment(world: Cont
     assert (await world.call("GET", "/shop/versions"))["drift"] == ["image", "env.A", "env.B"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_removed_access_control_stays_until_deployed(world: ControlPlaneRig) -> None:
     await world.start(
         service_table("shop", replicas=3, basic_auth=[ANN_ENTRY], allow=["192.0.2.0/24"], rate_limit="1/s")
@@ -78,7 +78,7 @@ async def abort_unprotected_version(world: ControlPlaneRig) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0, 10], ids=["during the rollback", "after the rollback"])
 @pytest.mark.parametrize("how", ["kill", "stop", "takeover", "apply"])
-@scenario
+@pytest.mark.virtual_time
 async def test_aborted_change_keeps_access_control(world: ControlPlaneRig, how: str, seconds: int) -> None:
     await abort_unprotected_version(world)
     await advance_time(seconds)
@@ -89,7 +89,7 @@ async def test_aborted_change_keeps_access_control(world: ControlPlaneRig, how: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("failures", [1, MAX_DEPLOYMENTS + 1])
-@scenario
+@pytest.mark.virtual_time
 async def test_aborted_change_keeps_access_control_after_failed_changes(
     world: ControlPlaneRig, failures: int
 ) -> None:
@@ -106,7 +106,7 @@ async def test_aborted_change_keeps_access_control_after_failed_changes(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["force", "deploy", "revert"])
-@scenario
+@pytest.mark.virtual_time
 async def test_access_control_of_aborted_change_can_be_removed(world: ControlPlaneRig, how: str) -> None:
     await abort_unprotected_version(world)
     await world.settle()
@@ -121,7 +121,7 @@ async def test_access_control_of_aborted_change_can_be_removed(world: ControlPla
     assert (list_middleware(world), world.running_images()) == ([], {"shop": [image] * 2})
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_access_control_can_be_removed_after_rollback_of_finished_change(
     world: ControlPlaneRig,
 ) -> None:
@@ -135,7 +135,7 @@ async def test_access_control_can_be_removed_after_rollback_of_finished_change(
     assert (list_middleware(world), world.running_images()) == ([], {"shop": ["shop:1"] * 2})
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_status_reports_failed_rollback_until_one_succeeds(world: ControlPlaneRig) -> None:
     async def roll_back() -> tuple[str, list[tuple[str, list[str]]]]:
         await world.call("DELETE", "/shop/deploy")
@@ -154,7 +154,7 @@ async def test_status_reports_failed_rollback_until_one_succeeds(world: ControlP
     assert await roll_back() == ("rolled-back", [])
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_deployment_does_not_hide_failed_rollback(world: ControlPlaneRig) -> None:
     async def deploy(image: str) -> list[str]:
         await world.call("POST", "/shop/deploy", {"image": image, "bake": 0})

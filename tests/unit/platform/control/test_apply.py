@@ -13,7 +13,7 @@ from loadbalancer.config.loader.sources import SettingsError
 from loadbalancer.errors import BackendError
 from loadbalancer.routing.ring import preset_of
 from tests.support.assertions import assert_mentions, raises_code
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time, now
 
 SHOP, BLOG = service_table("shop"), service_table("blog")
@@ -26,7 +26,7 @@ every_restart = pytest.mark.parametrize("how", ["stop", "kill", "reboot", "takeo
 
 @pytest.mark.slow
 @every_restart
-@scenario
+@pytest.mark.virtual_time
 async def test_applied_config_persists_until_file_changes(world: ControlPlaneRig, how: str) -> None:
     await world.start(SHOP + BLOG)
     applied = await world.apply(service_table("shop", image="shop:2") + service_table("cart"))
@@ -51,7 +51,7 @@ async def test_applied_config_persists_until_file_changes(world: ControlPlaneRig
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_reverted_file_takes_effect_at_next_start(
     world: ControlPlaneRig,
 ) -> None:
@@ -65,7 +65,7 @@ async def test_reverted_file_takes_effect_at_next_start(
 @pytest.mark.slow
 @every_restart
 @pytest.mark.parametrize("after", [0.03, 0.3, 0.6, 5])
-@scenario
+@pytest.mark.virtual_time
 async def test_apply_resumes_after_restart(world: ControlPlaneRig, how: str, after: float) -> None:
     await world.start(SHOP + BLOG)
     text = service_table("store", host="shop") + service_table(
@@ -81,7 +81,7 @@ async def test_apply_resumes_after_restart(world: ControlPlaneRig, how: str, aft
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_newest_config_wins_across_takeovers(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     old = await world.start_standby()
@@ -102,7 +102,7 @@ async def test_newest_config_wins_across_takeovers(world: ControlPlaneRig) -> No
         assert world.running_images() == {"shop": ["shop:2"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_check_changes_nothing_and_lists_restart_options(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     result = await world.apply(f"port = 1\ntls-cert = '/no.pem'\ntls-key = '/no.key'\n{BLOG}", "?check=true")
@@ -113,7 +113,7 @@ async def test_check_changes_nothing_and_lists_restart_options(world: ControlPla
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
-@scenario
+@pytest.mark.virtual_time
 async def test_fresh_start_discards_state(world: ControlPlaneRig, how: str) -> None:
     await world.start(SHOP + BLOG)
     await world.apply(SHOP + service_table("cart"))
@@ -126,7 +126,7 @@ async def test_fresh_start_discards_state(world: ControlPlaneRig, how: str) -> N
     assert (await world.admin_request("DELETE", "/lb/deploy"))[0] == 400
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_fresh_start_removes_nothing(world: ControlPlaneRig) -> None:
     await world.start(SHOP + BLOG)
     await world.call("POST", "/blog/deploy", {"image": "blog:2", "bake": 0})
@@ -137,7 +137,7 @@ async def test_failed_fresh_start_removes_nothing(world: ControlPlaneRig) -> Non
     assert world.running_images() == {"shop": ["shop:1"], "blog": ["blog:2"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_shares_follow_edited_ring(world: ControlPlaneRig) -> None:
     ring = world.file.with_name("my.py")
     await world.start(SHOP)
@@ -148,7 +148,7 @@ async def test_shares_follow_edited_ring(world: ControlPlaneRig) -> None:
         assert (await world.call("GET", "/shop/ring"))["peak_to_mean"] == peak
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_broken_stored_ring_does_not_block_start(world: ControlPlaneRig) -> None:
     ring, needed = world.file.with_name("my.py"), world.file.with_name("needed")
     needed.touch()
@@ -169,7 +169,7 @@ async def test_broken_stored_ring_does_not_block_start(world: ControlPlaneRig) -
 
 @pytest.mark.slow
 @every_restart
-@scenario
+@pytest.mark.virtual_time
 async def test_zero_replicas_survive_restart(world: ControlPlaneRig, how: str) -> None:
     await world.start(SHOP)
     await world.apply(service_table("shop", replicas=0))
@@ -186,7 +186,7 @@ async def test_zero_replicas_survive_restart(world: ControlPlaneRig, how: str) -
 @pytest.mark.slow
 @pytest.mark.parametrize("by", ["apply", "kill", "reboot"])
 @pytest.mark.parametrize("image", ["nosuch", "bad"])
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_renamed_service_takes_no_host(world: ControlPlaneRig, image: str, by: str) -> None:
     await world.start(SHOP)
     text = service_table("store", host="shop", image=image)
@@ -207,7 +207,7 @@ async def test_failed_renamed_service_takes_no_host(world: ControlPlaneRig, imag
     assert world.running_images() == {"store": ["store:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_routes_move_only_if_every_successor_serves(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", host=["a", "b", "c.x", "d", "e"]))
     successors = (
@@ -230,7 +230,7 @@ async def test_routes_move_only_if_every_successor_serves(world: ControlPlaneRig
 
 
 @pytest.mark.parametrize("image", ["bad", "blog:2"], ids=["by a fault", "by a user"])
-@scenario
+@pytest.mark.virtual_time
 async def test_host_does_not_move_to_rolled_back_service(world: ControlPlaneRig, image: str) -> None:
     await world.start(service_table("shop", host=["shop", "www"]) + BLOG)
     applying = asyncio.create_task(world.apply(SHOP + service_table("blog", image=image, host="www")))
@@ -244,7 +244,7 @@ async def test_host_does_not_move_to_rolled_back_service(world: ControlPlaneRig,
     assert [await world.request(host) for host in ("www", "blog")] == ["shop", "blog"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_lists_changed_routes(world: ControlPlaneRig) -> None:
     await world.start(SHOP + BLOG)
     text = service_table("shop", host="blog", path="/new", strip_path=True) + service_table(
@@ -257,7 +257,7 @@ async def test_lists_changed_routes(world: ControlPlaneRig) -> None:
     assert (await world.apply(text))["changes"] == []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_retired_service_keeps_versions_until_purged(world: ControlPlaneRig) -> None:
     await world.start(SHOP + BLOG)
     await world.call("POST", "/blog/deploy", {"image": "blog:2", "bake": 0})
@@ -280,7 +280,7 @@ async def test_retired_service_keeps_versions_until_purged(world: ControlPlaneRi
     assert world.running_images()["blog"] == ["blog:1"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_service_returns_while_draining(world: ControlPlaneRig) -> None:
     await world.start(SHOP + BLOG)
     request = asyncio.create_task(world.request("blog", seconds=3))
@@ -296,7 +296,7 @@ async def test_service_returns_while_draining(world: ControlPlaneRig) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("by", ["apply", "SIGHUP"])
 @pytest.mark.parametrize("options", [{"drain_timeout": 3}, {"env": ["A=1"]}], ids=str)
-@scenario
+@pytest.mark.virtual_time
 async def test_apply_does_not_interrupt_pre_deploy(
     world: ControlPlaneRig, by: str, options: dict[str, Any]
 ) -> None:
@@ -314,7 +314,7 @@ async def test_apply_does_not_interrupt_pre_deploy(
     assert (replica.version.image, len(replica.version.spec.env)) == ("shop:2", "env" in options)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_interrupted_pre_deploy_is_not_rolled_out(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     await world.call("POST", "/shop/deploy", {"image": "shop:2", "before": "20"})
@@ -323,7 +323,7 @@ async def test_interrupted_pre_deploy_is_not_rolled_out(world: ControlPlaneRig) 
     assert world.running_images() == {"shop": ["shop:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_event_stream_and_pause_survive_apply(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     stream: list[Any] = []
@@ -335,7 +335,7 @@ async def test_event_stream_and_pause_survive_apply(world: ControlPlaneRig) -> N
     assert (await world.call("GET", "/shop/health")).startswith("paused")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_options_reverted_during_deployment_are_dropped(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     await world.apply(service_table("shop", image="shop:2"))
@@ -352,7 +352,7 @@ async def test_options_reverted_during_deployment_are_dropped(world: ControlPlan
 @pytest.mark.parametrize(
     "text", ["[service", service_table("shop", replica=2), service_table("shop", env_file="/no"), ""]
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_invalid_file_falls_back_to_last_good_config(world: ControlPlaneRig, text: str) -> None:
     await world.start(f"port = 81\n{SHOP}{BLOG}")
     world.file.write_text(text)
@@ -374,7 +374,7 @@ async def test_invalid_file_falls_back_to_last_good_config(world: ControlPlaneRi
 
 
 @pytest.mark.parametrize("image", ["bad", "nosuch"])
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_version_does_not_break_reboot(world: ControlPlaneRig, image: str) -> None:
     await world.start(SHOP)
     await world.apply(text := service_table("shop", image=image))
@@ -387,7 +387,7 @@ async def test_failed_version_does_not_break_reboot(world: ControlPlaneRig, imag
     assert (await world.apply(SHOP))["failures"] == []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_service_is_isolated_and_retried(world: ControlPlaneRig) -> None:
     world.engines["blog"].saved_state = "{"
     await world.start(SHOP + BLOG)
@@ -400,7 +400,7 @@ async def test_failed_service_is_isolated_and_retried(world: ControlPlaneRig) ->
     assert (await world.request("blog"), await world.get_config_errors()) == ("blog", "")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_pre_deploy_waits_for_next_apply(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     applied = await world.apply(SHOP + service_table("blog", before="9", before_timeout=5))
@@ -411,7 +411,7 @@ async def test_failed_pre_deploy_waits_for_next_apply(world: ControlPlaneRig) ->
     assert (len(world.migrations), await world.request("blog")) == (2, "blog")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_apply_completes_after_engine_outage(world: ControlPlaneRig) -> None:
     await world.start(SHOP + BLOG)
     for name in ("shop", "blog", "cart", "_plan"):
@@ -430,7 +430,7 @@ async def test_apply_completes_after_engine_outage(world: ControlPlaneRig) -> No
     assert "cart:1" in world.engines["_plan"].saved_state
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_invalid_first_start_stores_nothing(world: ControlPlaneRig) -> None:
     with pytest.raises(SettingsError, match="replicas"):
         await world.start(service_table("shop", replicas=-1))
@@ -440,7 +440,7 @@ async def test_invalid_first_start_stores_nothing(world: ControlPlaneRig) -> Non
     assert not any(engine.saved_state for engine in world.engines.values())
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_sigterm_interrupts_pre_deploy_at_start(world: ControlPlaneRig) -> None:
     lb = await world.start_standby(SHOP + service_table("blog", before="500"))
     asyncio.get_running_loop().call_later(1, lb.signal, signal.SIGTERM)
@@ -449,7 +449,7 @@ async def test_sigterm_interrupts_pre_deploy_at_start(world: ControlPlaneRig) ->
     assert (now() < 7, world.running_images()) == (True, {})
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_opens_state_of_later_release_unless_invalid(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     store = world.engines["_plan"]
@@ -463,7 +463,7 @@ async def test_opens_state_of_later_release_unless_invalid(world: ControlPlaneRi
     assert await world.request("shop") == "shop"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_last_concurrent_apply_wins(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     await world.call("POST", "/shop/deploy", {"image": "shop:2", "before": "5"})
@@ -476,7 +476,7 @@ async def test_last_concurrent_apply_wins(world: ControlPlaneRig) -> None:
     assert world.lb.directory.services["shop"].service.settings.hsts == 0
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_takeover_after_sigterm_still_stops_replicas(world: ControlPlaneRig) -> None:
     await world.start(SHOP + BLOG)
     last = await world.start_standby()
@@ -486,7 +486,7 @@ async def test_takeover_after_sigterm_still_stops_replicas(world: ControlPlaneRi
     assert world.running_images() == {}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_plan_notes_the_weight_of_a_missing_replica(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
 

@@ -8,7 +8,7 @@ import pytest
 
 from loadbalancer.app.config_merger import STATE_SERVICE_NAME
 from tests.support.control.access import get_active_settings
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 from tests.support.middleware_rig import ANN_ENTRY, make_user_entry
 
@@ -47,7 +47,7 @@ async def abort_takeover_of_live_host(world: ControlPlaneRig) -> None:
 
 @pytest.mark.slow
 @every_repetition
-@scenario
+@pytest.mark.virtual_time
 async def test_aborted_change_never_gets_the_live_host(world: ControlPlaneRig, how: str) -> None:
     await abort_takeover_of_live_host(world)
     await repeat(world, how)
@@ -57,7 +57,7 @@ async def test_aborted_change_never_gets_the_live_host(world: ControlPlaneRig, h
 
 @pytest.mark.slow
 @pytest.mark.parametrize("edit", [{"hsts": 5}, {"env": ["A=1"]}], ids=str)
-@scenario
+@pytest.mark.virtual_time
 async def test_unrelated_edit_does_not_finish_an_aborted_change(world: ControlPlaneRig, edit: Any) -> None:
     await abort_takeover_of_live_host(world)
     await apply(world, service_table("next", host="www", image="final", **edit))
@@ -68,7 +68,7 @@ async def test_unrelated_edit_does_not_finish_an_aborted_change(world: ControlPl
     assert (await world.request("www"), world.running_images()) == ("next", {"next": ["final"]})
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_aborted_change_of_an_earlier_release_stays_aborted(world: ControlPlaneRig) -> None:
     await abort_takeover_of_live_host(world)
     await world.lb.kill()
@@ -82,7 +82,7 @@ async def test_aborted_change_of_an_earlier_release_stays_aborted(world: Control
 
 @pytest.mark.slow
 @every_repetition
-@scenario
+@pytest.mark.virtual_time
 async def test_retry_waits_for_a_hotfix(world: ControlPlaneRig, how: str) -> None:
     await world.start(service_table("shop"))
     await apply(world, service_table("shop", image="bad"))
@@ -92,7 +92,7 @@ async def test_retry_waits_for_a_hotfix(world: ControlPlaneRig, how: str) -> Non
     assert (world.running_images(), await get_stage(world)) == ({"shop": ["hotfix"]}, "failed")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_only_the_later_of_two_applies_succeeds(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     results = await asyncio.gather(*(world.apply(service_table("shop", image=tag)) for tag in ("b", "c")))
@@ -106,7 +106,7 @@ async def test_only_the_later_of_two_applies_succeeds(world: ControlPlaneRig) ->
 
 @pytest.mark.slow
 @every_repetition
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_holds_against_a_file_that_arrived_during_the_deploy(
     world: ControlPlaneRig, how: str
 ) -> None:
@@ -128,7 +128,7 @@ async def roll_back_to_protected_code(world: ControlPlaneRig) -> None:
 
 @pytest.mark.slow
 @every_repetition
-@scenario
+@pytest.mark.virtual_time
 async def test_old_code_returns_with_its_controls(world: ControlPlaneRig, how: str) -> None:
     await roll_back_to_protected_code(world)
     await repeat(world, how)
@@ -151,7 +151,7 @@ async def test_old_code_returns_with_its_controls(world: ControlPlaneRig, how: s
     ],
     ids=["another option", "a variable", "other code", "the running code", "with it and without"],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_what_removes_a_restored_control(world: ControlPlaneRig, edits: list[Any], stays: bool) -> None:
     await roll_back_to_protected_code(world)
     for edit in edits:
@@ -159,7 +159,7 @@ async def test_what_removes_a_restored_control(world: ControlPlaneRig, edits: li
     assert bool(get_active_settings(world).private) == stays
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_removed_service_returns_with_its_restored_controls(world: ControlPlaneRig) -> None:
     await roll_back_to_protected_code(world)
     await apply(world, service_table("blog"))
@@ -167,7 +167,7 @@ async def test_removed_service_returns_with_its_restored_controls(world: Control
     assert (world.running_images()["shop"], get_active_settings(world).private) == (["shop:1"], ("/debug",))
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_revoked_password_returns_only_on_request(world: ControlPlaneRig) -> None:
     changed = make_user_entry("ann", "another")
     await world.start(service_table("shop", basic_auth=[ANN_ENTRY]))
@@ -189,7 +189,7 @@ async def test_revoked_password_returns_only_on_request(world: ControlPlaneRig) 
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_change_is_done_only_when_a_removed_control_is_gone(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", private=["/debug"]))
     result = await world.apply(service_table("shop", image="shop:2"))
@@ -200,7 +200,7 @@ async def test_change_is_done_only_when_a_removed_control_is_gone(world: Control
     assert (await get_stage(world), get_active_settings(world).private) == ("done", ())
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_versions_of_an_earlier_release_remember_the_enforced_controls(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", private=["/debug"]))
     await world.lb.kill()
@@ -217,7 +217,7 @@ async def test_versions_of_an_earlier_release_remember_the_enforced_controls(wor
 
 @pytest.mark.slow
 @every_repetition
-@scenario
+@pytest.mark.virtual_time
 async def test_new_service_that_never_served_keeps_failing_apply(world: ControlPlaneRig, how: str) -> None:
     await world.start(service_table("shop"))
     assert (await apply(world, service_table("shop") + service_table("blog", image="bad")))["failures"]

@@ -12,12 +12,12 @@ from tests.support.control.change_keys import WORKER
 from tests.support.control.change_machine import make_table, run_machine
 from tests.support.control.change_model import WORKER_COUNT
 from tests.support.control.change_stages import Stage
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import wait_until
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_moved_host_has_no_gap_when_its_new_service_fails(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["api", "web"], is_project=True) as machine:
         machine.move_host("www", "api")
@@ -30,7 +30,7 @@ async def test_moved_host_has_no_gap_when_its_new_service_fails(world: ControlPl
 
 
 @pytest.mark.parametrize(("giver", "receiver"), [("api", "web"), ("web", "api")])
-@scenario
+@pytest.mark.virtual_time
 async def test_moved_host_has_no_gap_in_a_rollback(world: ControlPlaneRig, giver: str, receiver: str) -> None:
     async with run_machine(world, "image", ["api", "web"], is_project=True) as machine:
         for owner in (giver, receiver):
@@ -40,7 +40,7 @@ async def test_moved_host_has_no_gap_in_a_rollback(world: ControlPlaneRig, giver
         await machine.roll_back("web")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_host_returns_to_a_database_that_stays(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["db", "web"], is_project=True) as machine:
         machine.move_host("www", "db")
@@ -59,7 +59,7 @@ async def test_host_returns_to_a_database_that_stays(world: ControlPlaneRig) -> 
         assert await world.request("www") == "db"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_database_that_starts_in_its_new_version_is_not_downgraded(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["db", "web"], is_project=False) as machine:
         machine.build("db")
@@ -69,7 +69,7 @@ async def test_database_that_starts_in_its_new_version_is_not_downgraded(world: 
         assert world.running_images() == {"db": ["db:2"], "web": ["web:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_redirect_returns_with_its_host(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["web"], is_project=False) as machine:
         machine.edit("web", ["redirect_host"])
@@ -82,7 +82,7 @@ async def test_redirect_returns_with_its_host(world: ControlPlaneRig) -> None:
         assert world.lb.directory.services["web"].service.settings.redirect_host == ("old.web",)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_workers_that_scale_up_from_zero_can_fail_their_change(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["web"], is_project=True) as machine:
         machine.set_table("web", {**machine.file["web"], "process": WORKER, WORKER_COUNT: 0})
@@ -96,7 +96,7 @@ async def test_workers_that_scale_up_from_zero_can_fail_their_change(world: Cont
         assert world.running_images() == {"web": ["web:2"] * 3}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_brings_back_a_control_that_an_earlier_rollback_kept(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["web"], is_project=True) as machine:
         unprotected = machine.file["web"]
@@ -111,7 +111,7 @@ async def test_rollback_brings_back_a_control_that_an_earlier_rollback_kept(worl
         assert world.lb.directory.services["web"].service.settings.allow == ("10.0.0.1/32",)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failing_page_does_not_pass_because_a_restart_stopped_the_old_version(
     world: ControlPlaneRig,
 ) -> None:
@@ -124,7 +124,7 @@ async def test_failing_page_does_not_pass_because_a_restart_stopped_the_old_vers
         assert world.running_images() == {"web": ["web:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_right_after_a_failure_leaves_the_database(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["db", "web"], is_project=True) as machine:
         machine.build("db")
@@ -142,7 +142,7 @@ async def test_rollback_right_after_a_failure_leaves_the_database(world: Control
 
 
 @pytest.mark.parametrize("stage", [Stage.RELEASE, Stage.START, Stage.WORKER])
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_up_after_down_leaves_nothing_running(world: ControlPlaneRig, stage: Stage) -> None:
     async with run_machine(world, "image", ["api", "web"], is_project=True) as machine:
         machine.build("web", stage)
@@ -162,7 +162,7 @@ async def test_failed_up_after_down_leaves_nothing_running(world: ControlPlaneRi
 @pytest.mark.slow
 @pytest.mark.parametrize("host", ["www", "new"])
 @pytest.mark.parametrize("failing", ["", "web", "added"])
-@scenario
+@pytest.mark.virtual_time
 async def test_added_service_is_undone_with_its_change(
     world: ControlPlaneRig, failing: str, host: str
 ) -> None:
@@ -188,7 +188,7 @@ async def test_added_service_is_undone_with_its_change(
         assert world.running_images() == {"web": ["web:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_of_one_service_aborts_its_whole_change(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["api", "web"], is_project=True) as machine:
         machine.move_host("www", "api")
@@ -214,7 +214,7 @@ async def test_rollback_of_one_service_aborts_its_whole_change(world: ControlPla
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
-@scenario
+@pytest.mark.virtual_time
 async def test_listed_page_fails_a_change_that_a_start_begins(world, how):
     async with run_machine(world, "image", ["web"], is_project=False) as machine:
         machine.edit("web", ["compress"])
@@ -224,7 +224,7 @@ async def test_listed_page_fails_a_change_that_a_start_begins(world, how):
         assert world.running_images() == {"web": ["web:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_program_whose_root_always_fails_gets_new_options_at_a_start(world):
     await world.start(service_table("web"))
     await world.settle()
@@ -235,7 +235,7 @@ async def test_program_whose_root_always_fails_gets_new_options_at_a_start(world
     assert world.running_images() == {"web": ["web:2"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_retry_at_a_start_changes_together_with_the_new_edits(world):
     async with run_machine(world, "image", ["api", "web"], is_project=False) as machine:
         machine.build("web")
@@ -246,7 +246,7 @@ async def test_retry_at_a_start_changes_together_with_the_new_edits(world):
         assert world.running_images() == {"api": ["api:1"], "web": ["web:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_apply_of_another_file_blocks_no_edit_at_a_start(world):
     world.engines["web"].never_ready = lambda container: container.version.image == "web:2"
     await world.start(service_table("api") + service_table("web"))
@@ -258,7 +258,7 @@ async def test_failed_apply_of_another_file_blocks_no_edit_at_a_start(world):
     assert world.running_images() == {"api": ["api:2"], "web": ["web:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_database_whose_container_is_being_created_is_not_downgraded(world):
     async with run_machine(world, "image", ["db", "web"], is_project=True) as machine:
         world.lb.backends["db"].start_time = 2
@@ -277,7 +277,7 @@ def test_returning_service_keeps_a_route_whose_move_has_failed(configured, is_ke
 
 
 @pytest.mark.parametrize(("body", "bake"), [({}, 30), ({"bake": 10}, 10), ({"bake": 0}, 0)])
-@scenario
+@pytest.mark.virtual_time
 async def test_deploy_has_the_pace_of_its_service_unless_it_names_one(world, body, bake):
     await world.start(service_table("web", bake=30, canary=50, batch=2))
     await world.settle()
@@ -289,7 +289,7 @@ async def test_deploy_has_the_pace_of_its_service_unless_it_names_one(world, bod
 
 
 @pytest.mark.parametrize("count", [0, 2])
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_brings_a_removed_process_type_back_with_its_count(world, count):
     async with run_machine(world, "image", ["web"], is_project=True) as machine:
         without_workers = machine.file["web"]

@@ -10,7 +10,7 @@ from loadbalancer.backends.docker.streams.logs import make_line_reader
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.values.command_line import ASSIGNMENT_PROBLEM, mask_program
 from loadbalancer.fleet.rules.exit_reasons import append_log_tail
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 
 
 @pytest.mark.parametrize(
@@ -31,7 +31,7 @@ def test_only_a_name_is_shown(word: str, shown: str) -> None:
         '[service.shop.process.worker]\ncommand = "work"\nhealth-command',
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_invalid_command_is_not_quoted(world: ControlPlaneRig, key: str, command: str) -> None:
     with pytest.raises(SettingsError, match=key.rpartition("\n")[2]) as raised:
         await world.start(f'{service_table("shop")}{key} = "{command}"\n')
@@ -39,7 +39,7 @@ async def test_invalid_command_is_not_quoted(world: ControlPlaneRig, key: str, c
     assert (ASSIGNMENT_PROBLEM in str(raised.value)) == command.startswith("KEY=")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_run_refuses_an_assignment(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     response = await world.admin_request("POST", "/lb/jobs", {"command": ["KEY=hunter2", "prog"]})

@@ -12,7 +12,7 @@ from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.platform.state.deployment import RollbackCause
 from loadbalancer.routing.ring import capacity
 from tests.support.assertions import assert_mentions
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 
 
@@ -21,7 +21,7 @@ async def deploy(world: ControlPlaneRig, image: str, **request: Any) -> None:
     await world.settle()
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_deployment_overrides_pre_deploy_timeout(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     await deploy(world, "shop:2", before="9", before_timeout=5)
@@ -32,7 +32,7 @@ async def test_deployment_overrides_pre_deploy_timeout(world: ControlPlaneRig) -
     assert world.running_images() == {"shop": ["shop:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_uses_batch_of_last_deployment(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", replicas=4))
     await deploy(world, "shop:2")
@@ -52,7 +52,7 @@ async def test_rollback_uses_batch_of_last_deployment(world: ControlPlaneRig) ->
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_canary_has_requested_size(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", replicas=4))
     await world.call("POST", "/shop/deploy", {"image": "shop:2", "canary": 50, "bake": 100})
@@ -61,14 +61,14 @@ async def test_canary_has_requested_size(world: ControlPlaneRig) -> None:
     assert sorted(world.running_images()["shop"]) == ["shop:1"] * 4 + ["shop:2"] * 2, "two are in reserve"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_named_replica_counts_once_in_removal(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", replicas=3))
     left = await world.call("DELETE", "/shop/rm", {"n": 2, "hostnames": ["shop-3"]})
     assert left["replicas"] == ["shop-1"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rejects_add_beyond_ring_capacity(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", ring="classic"))
     status, message = await world.admin_request("POST", "/lb/add", {"n": capacity("classic")})
@@ -76,21 +76,21 @@ async def test_rejects_add_beyond_ring_capacity(world: ControlPlaneRig) -> None:
     assert str(capacity("classic")) in message
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_only_global_options_need_restart(world: ControlPlaneRig) -> None:
     await world.start("replicas = 1")
     applied = await world.apply('replicas = 2\nvia = "edge"')
     assert (applied["changes"], applied["after_restart"]) == (["default: replicas"], ["via"])
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_fresh_start_accepts_empty_file(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     await world.restart("kill", "", fresh=True)
     assert [*world.running_images()] == ["default"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_fresh_standby_keeps_state_on_takeover(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     await deploy(world, "shop:2")
@@ -99,7 +99,7 @@ async def test_fresh_standby_keeps_state_on_takeover(world: ControlPlaneRig) -> 
     assert world.running_images() == {"shop": ["shop:2"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_keeps_newest_good_versions(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     for number in range(2, 13):
@@ -110,7 +110,7 @@ async def test_keeps_newest_good_versions(world: ControlPlaneRig) -> None:
     ]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_apply_resets_restart_backoff(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", image="bad"))
     await advance_time(120)
@@ -125,7 +125,7 @@ async def test_apply_resets_restart_backoff(world: ControlPlaneRig) -> None:
     assert await world.request("shop") == "shop"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_autoscaling_counts_standby_requests(world: ControlPlaneRig) -> None:
     await world.start("".join(service_table(name, target_concurrency=10) for name in ("shop", "blog")))
     world.lb.standby_demand["shop"] = RequestDemand(in_flight=30)
@@ -133,14 +133,14 @@ async def test_autoscaling_counts_standby_requests(world: ControlPlaneRig) -> No
     assert world.running_images() == {"shop": ["shop:1"] * 3, "blog": ["blog:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_last_good_config_omits_environment(world: ControlPlaneRig) -> None:
     await world.start('env = ["KEY=secret"]\nvia = "edge"\n' + service_table("shop", env=["KEY=secret"]))
     (copy,) = get_state_folder().glob("config-*.json")
     assert ("edge" in copy.read_text(), "secret" in copy.read_text()) == (True, False)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_purged_service_leaves_no_state(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop") + service_table("blog", env=["KEY=secret"]))
     await world.apply(service_table("shop"))
@@ -170,7 +170,7 @@ async def test_purged_service_leaves_no_state(world: ControlPlaneRig) -> None:
         (service_table("shop"), "POST /lb/deploy", None),
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_response_names_implicitly_chosen_service(
     world: ControlPlaneRig, text: str, request_line: str, named: bytes | None
 ) -> None:

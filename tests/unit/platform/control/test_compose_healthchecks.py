@@ -11,7 +11,7 @@ from analysis.product_simulation.engine import SimulatedContainer
 from loadbalancer.fleet.model.instance import Instance, InstanceInspector
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.container_templates import make_inspect_data
-from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend
 from tests.support.fleet.fakes import advance_time, now, wait_until
 
 START_TIMEOUT = 60
@@ -84,7 +84,7 @@ def get_serving_instance(world: ControlPlaneRig) -> Instance:
 
 
 @both_orders
-@scenario
+@pytest.mark.virtual_time
 async def test_a_broken_check_holds_nothing_back(
     world: ControlPlaneRig, check: Healthcheck, order: str
 ) -> None:
@@ -98,7 +98,7 @@ async def test_a_broken_check_holds_nothing_back(
     assert now() - started_at < START_TIMEOUT
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_an_edited_check_has_nothing_to_be_compared_with(
     world: ControlPlaneRig, check: Healthcheck
 ) -> None:
@@ -110,7 +110,7 @@ async def test_an_edited_check_has_nothing_to_be_compared_with(
 
 
 @both_orders
-@scenario
+@pytest.mark.virtual_time
 async def test_a_version_that_breaks_the_check_is_rolled_back_while_the_site_serves(
     world: ControlPlaneRig, check: Healthcheck, order: str
 ) -> None:
@@ -128,7 +128,7 @@ async def test_a_version_that_breaks_the_check_is_rolled_back_while_the_site_ser
 
 
 @both_orders
-@scenario
+@pytest.mark.virtual_time
 async def test_a_check_may_call_the_service_by_name(
     world: ControlPlaneRig, check: Healthcheck, order: str
 ) -> None:
@@ -139,7 +139,7 @@ async def test_a_check_may_call_the_service_by_name(
     assert list_versions_in_rotation(world) == [2]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_an_outage_that_reaches_the_old_version_does_not_fail_the_new_one(
     world: ControlPlaneRig, check: Healthcheck
 ) -> None:
@@ -153,7 +153,7 @@ async def test_an_outage_that_reaches_the_old_version_does_not_fail_the_new_one(
     assert list_versions_in_rotation(world) == [2]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_worker_is_compared_with_its_predecessor_too(
     world: ControlPlaneRig, check: Healthcheck
 ) -> None:
@@ -168,7 +168,7 @@ async def test_a_worker_is_compared_with_its_predecessor_too(
     assert {one.version.number for one in world.engines["web"].running.values()} == {1}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_an_added_replica_warms_up_while_another_one_passes(
     world: ControlPlaneRig, check: Healthcheck
 ) -> None:
@@ -184,7 +184,7 @@ async def test_an_added_replica_warms_up_while_another_one_passes(
     await wait_until(lambda: list_versions_in_rotation(world) == [1, 1], within=START_TIMEOUT)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_restart_does_not_wait(world: ControlPlaneRig, check: Healthcheck) -> None:
     await start(world, build_options(1) | {"replicas": 2})
     await up(world, build_options(2) | {"replicas": 2})
@@ -196,7 +196,7 @@ async def test_a_restart_does_not_wait(world: ControlPlaneRig, check: Healthchec
     assert list_versions_in_rotation(world) == [2, 2]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_failing_check_is_only_reported(world: ControlPlaneRig, check: Healthcheck) -> None:
     async def read_health() -> list[int]:
         return [(await world.admin_request("GET", f"/lb/health{query}"))[0] for query in ("", "?strict")]

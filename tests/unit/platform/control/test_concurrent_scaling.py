@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 
 
 @pytest.mark.parametrize("configured", [3, 5])
-@scenario
+@pytest.mark.virtual_time
 async def test_apply_sets_the_count_after_scale_has_finished(world: ControlPlaneRig, configured: int) -> None:
     await world.start(service_table("shop", replicas=2))
     scaling = asyncio.create_task(world.call("POST", "/shop/processes/web/scale", {"replicas": 5}))
@@ -22,7 +22,7 @@ async def test_apply_sets_the_count_after_scale_has_finished(world: ControlPlane
     assert world.running_images() == {"shop": ["shop:1"] * configured}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_scale_needs_a_first_version(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     await world.apply(service_table("shop") + service_table("api", image="nosuch"))

@@ -15,7 +15,7 @@ from loadbalancer.fleet.model.compose import is_waiting_for_user
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.exit_reasons import describe_stop_signal
 from tests.support.container_templates import SECRET, image_id, make_inspect_data
-from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend
 
 
 def build_options(web: int = 1, worker: int = 2, **config: Any) -> dict[str, Any]:
@@ -51,7 +51,7 @@ def get_images(world: ControlPlaneRig) -> dict[str, str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["", "stop", "kill", "reboot"])
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_restores_each_types_template(world: ControlPlaneRig, how: str) -> None:
     await world.start("", backend="docker")
     await up(world, build_options())
@@ -68,7 +68,7 @@ async def test_rollback_restores_each_types_template(world: ControlPlaneRig, how
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_names_a_worker_that_it_stops(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
     await up(world, build_options() | {"process": {}})
@@ -78,7 +78,7 @@ async def test_rollback_names_a_worker_that_it_stops(world: ControlPlaneRig) -> 
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_scaling_in_never_leaves_only_a_replica_that_is_down(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
     await up(world, build_scaled_options(2))
@@ -110,7 +110,7 @@ async def test_scaling_in_never_leaves_only_a_replica_that_is_down(world: Contro
 @pytest.mark.parametrize(
     ("hostnames", "remaining"), [(["web-1"], ["web-2"]), (["web-2"], ["web-1"]), ([], [])]
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_last_healthy_replica_is_removed_only_on_request(
     world: ControlPlaneRig, hostnames: list[str], remaining: list[str]
 ) -> None:
@@ -127,7 +127,7 @@ async def test_last_healthy_replica_is_removed_only_on_request(
         assert [*await fleet.remove(2 - len(remaining), hostnames)] == remaining
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_same_service_in_another_order_is_no_change(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
     await up(world, build_options(Env=["A=1", "B=2"]))
@@ -137,7 +137,7 @@ async def test_same_service_in_another_order_is_no_change(world: ControlPlaneRig
     assert get_running(world)["web-1"].number == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_another_build_with_the_same_content_is_no_change(world: ControlPlaneRig) -> None:
     def build_with_content(build: int, content: str) -> dict[str, Any]:
         options = build_options(build, build + 1)
@@ -154,7 +154,7 @@ async def test_another_build_with_the_same_content_is_no_change(world: ControlPl
     assert get_images(world) == {"web-1": image_id(5), "web-celery-1": image_id(6)}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_secrets_appear_in_no_report(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
     shown = [await up(world, build_options())]
@@ -186,7 +186,7 @@ async def test_secrets_appear_in_no_report(world: ControlPlaneRig) -> None:
         ({"container-template": None, "image": "shop:1"}, ErrorCode.MISSING_OPTION),
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_rejects_bad_options(world: ControlPlaneRig, extra: dict[str, Any], code: ErrorCode) -> None:
     await world.start("", backend="docker")
     status, message = await up(world, build_options() | extra)
@@ -195,7 +195,7 @@ async def test_rejects_bad_options(world: ControlPlaneRig, extra: dict[str, Any]
     assert "web" not in world.running_images()
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_deploy_changes_variables_but_not_the_image(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
     await up(world, build_options())
@@ -207,7 +207,7 @@ async def test_deploy_changes_variables_but_not_the_image(world: ControlPlaneRig
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_a_container_is_kept_until_its_version_or_its_replica_goes(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
     await up(world, build_options())
@@ -237,7 +237,7 @@ async def test_a_container_is_kept_until_its_version_or_its_replica_goes(world: 
 @pytest.mark.slow
 @pytest.mark.parametrize("order", ["start-first", "stop-first"])
 @pytest.mark.parametrize("broken", ["web", "celery"])
-@scenario
+@pytest.mark.virtual_time
 async def test_a_failed_deployment_resumes_the_old_containers(
     world: ControlPlaneRig, order: str, broken: str
 ) -> None:
@@ -275,7 +275,7 @@ async def test_a_failed_deployment_resumes_the_old_containers(
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_a_replaced_container_outlives_a_restart_during_the_deployment(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
     await up(world, build_options() | {"update-order": "stop-first"})
@@ -304,7 +304,7 @@ async def test_a_replaced_container_outlives_a_restart_during_the_deployment(wor
         assert original not in engine.containers
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_restart_keeps_the_container_of_a_start_first_replica(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
     await up(world, build_options() | {"update-order": "start-first"})
@@ -317,7 +317,7 @@ async def test_a_restart_keeps_the_container_of_a_start_first_replica(world: Con
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["stop", "kill", "reboot"])
-@scenario
+@pytest.mark.virtual_time
 async def test_only_up_retries_a_failed_deployment(world: ControlPlaneRig, how: str) -> None:
     await world.start("", backend="docker")
     await up(world, build_options())
@@ -338,7 +338,7 @@ async def test_only_up_retries_a_failed_deployment(world: ControlPlaneRig, how: 
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_a_deployment_replaces_a_worker_that_compose_has_stopped(world: ControlPlaneRig) -> None:
     options = build_options()
     service = {"name": "celery", "config_hash": "", "image_digest": ""}

@@ -9,7 +9,7 @@ import pytest
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceVersion
-from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend, service_table
 from tests.support.fleet.fakes import advance_time
 
 SHOP = service_table("shop", **{"heartbeat-interval": 10})
@@ -20,7 +20,7 @@ def cron_table(body: str = 'schedule = "* * * * *"\ncommand = "5"', name: str = 
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_failure_is_reported_everywhere_until_a_success(world: ControlPlaneRig) -> None:
     await world.start(cron_table('schedule = "@yearly"\ncommand = "50"\ntimeout = 2'))
     events: list[Any] = []
@@ -48,7 +48,7 @@ async def test_failure_is_reported_everywhere_until_a_success(world: ControlPlan
     assert len(world.logged(LogCode.CRON_SUCCEEDED)) == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_jobs_belong_to_the_version(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     assert "cron" not in world.engines["shop"].saved_state
@@ -63,7 +63,7 @@ async def test_jobs_belong_to_the_version(world: ControlPlaneRig) -> None:
     assert ((await world.call("GET", "/shop/cron"))["jobs"], len(world.migrations)) == ([], count)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_service_may_have_only_cron_jobs(world: ControlPlaneRig) -> None:
     await world.start(
         '[service.tasks]\nimage = "tasks:1"\n[service.tasks.cron.a]\nschedule = "* * * * *"\ncommand = "1"\n'
@@ -74,7 +74,7 @@ async def test_service_may_have_only_cron_jobs(world: ControlPlaneRig) -> None:
     assert (status["level"], status["problems"]) == ("good", [])
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_invalid_table_is_rejected_by_its_key(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     valid = {"schedule": "@daily", "command": "1"}
@@ -121,7 +121,7 @@ def _images(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_images")
-@scenario
+@pytest.mark.virtual_time
 async def test_each_version_runs_its_own_procfile(world: ControlPlaneRig) -> None:
     async def list_commands() -> list[str]:
         await world.settle()

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from tests.support.control.process_types import process_table, start
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 
 SHOP = service_table("shop", replicas=3) + process_table("worker", replicas=2, env=["QUEUE=mail"])
@@ -30,7 +30,7 @@ async def observe(world: ControlPlaneRig) -> tuple[int, set[int], list[str]]:
     return current, versions, [job["schedule"] for job in jobs]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_adding_changing_and_removing_a_job_restarts_nothing(world: ControlPlaneRig) -> None:
     await start(world, SHOP)
     containers = list_containers(world)
@@ -52,7 +52,7 @@ async def test_adding_changing_and_removing_a_job_restarts_nothing(world: Contro
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["kill", "takeover"])
 @pytest.mark.parametrize("delay", [0.0, 5.0], ids=["during", "after"])
-@scenario
+@pytest.mark.virtual_time
 async def test_adoption_keeps_the_new_version(world: ControlPlaneRig, how: str, delay: float) -> None:
     await world.start(SHOP + cron_table("@monthly"))
     await world.settle()
@@ -68,7 +68,7 @@ async def test_adoption_keeps_the_new_version(world: ControlPlaneRig, how: str, 
     assert list_containers(world) == containers
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_adoption_does_not_need_the_version_that_started_the_replicas(world: ControlPlaneRig) -> None:
     shop = SHOP.replace("replicas = 3", "replicas = 3\nkeep-versions = 2")
     await start(world, shop)
@@ -83,7 +83,7 @@ async def test_adoption_does_not_need_the_version_that_started_the_replicas(worl
 
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["deploy", "option"])
-@scenario
+@pytest.mark.virtual_time
 async def test_any_other_change_still_replaces_the_replicas(world: ControlPlaneRig, change: str) -> None:
     await start(world, SHOP)
     await world.apply(SHOP + cron_table("@yearly"))

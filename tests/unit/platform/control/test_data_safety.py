@@ -8,7 +8,7 @@ import pytest
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.model.instance import Instance
 from tests.support.control.process_types import process_table, running, start, watch_overlap
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 
 
 @pytest.mark.slow
@@ -27,7 +27,7 @@ from tests.support.control.rig import ControlPlaneRig, scenario, service_table
         ({"update_order": "stop-first"}, {"update_order": "start-first"}, 2),
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_update_order_of_a_worker(
     world: ControlPlaneRig, service: dict[str, Any], process: dict[str, Any], peak: int
 ) -> None:
@@ -43,7 +43,7 @@ async def test_update_order_of_a_worker(
     assert max(peaks) == peak
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_choosing_start_first_takes_effect_without_a_deployment(world: ControlPlaneRig) -> None:
     """Earlier releases stored no `start-first`, so it must not count as a change after an upgrade."""
     await start(world, service_table("shop", volume="data:/data") + process_table("db"))
@@ -61,7 +61,7 @@ async def test_choosing_start_first_takes_effect_without_a_deployment(world: Con
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_renamed_worker_with_a_volume_does_not_overlap_its_former_self(world: ControlPlaneRig) -> None:
     service = service_table("shop", volume="data:/data")
     await start(world, service + process_table("db"))
@@ -84,7 +84,7 @@ async def test_renamed_worker_with_a_volume_does_not_overlap_its_former_self(wor
         ({"volume": "data:/data:ro"}, 0),
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_single_web_replica_with_a_volume_is_warned_about_once(
     world: ControlPlaneRig, options: dict[str, Any], warnings: int
 ) -> None:
@@ -97,7 +97,7 @@ async def test_single_web_replica_with_a_volume_is_warned_about_once(
 
 
 @pytest.mark.parametrize(("old", "new"), [(10, 300), (300, 10)])
-@scenario
+@pytest.mark.virtual_time
 async def test_replaced_worker_gets_the_longer_stop_timeout(
     world: ControlPlaneRig, old: int, new: int
 ) -> None:

@@ -14,7 +14,7 @@ from loadbalancer.config.loader.sources import SettingsError, load_configuration
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.platform.control import service_manager
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time, wait_until
 
 
@@ -47,7 +47,7 @@ def record_stops(world: ControlPlaneRig) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", ["", 'release-command = "1"\n'])
-@scenario
+@pytest.mark.virtual_time
 async def test_nothing_starts_before_its_dependency_is_healthy(world: ControlPlaneRig, release: str) -> None:
     world.unhealthy.add("db-server-1")
     await world.start(service_table("shop", depends_on=["db"]) + release + database())
@@ -63,7 +63,7 @@ async def test_nothing_starts_before_its_dependency_is_healthy(world: ControlPla
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_apply_reports_a_dependency_that_keeps_failing(
     world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -82,7 +82,7 @@ async def test_apply_reports_a_dependency_that_keeps_failing(
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_first_start_waits_for_a_dependency_that_keeps_failing(world: ControlPlaneRig) -> None:
     world.unhealthy.add("db-server-1")
     await world.start(SHOP + database())
@@ -96,7 +96,7 @@ async def test_first_start_waits_for_a_dependency_that_keeps_failing(world: Cont
     assert await world.request("shop") == "shop"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_running_replicas_are_adopted_while_their_dependency_is_down(world: ControlPlaneRig) -> None:
     await world.start(SHOP + database())
     await world.settle()
@@ -110,7 +110,7 @@ async def test_running_replicas_are_adopted_while_their_dependency_is_down(world
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_database_first", [False, True])
-@scenario
+@pytest.mark.virtual_time
 async def test_migration_waits_for_the_deployment_of_its_database(
     world: ControlPlaneRig, is_database_first: bool
 ) -> None:
@@ -130,7 +130,7 @@ async def test_migration_waits_for_the_deployment_of_its_database(
 
 @pytest.mark.smoke
 @pytest.mark.parametrize("how", ["shutdown", "apply"])
-@scenario
+@pytest.mark.virtual_time
 async def test_dependency_stops_last(world: ControlPlaneRig, how: str) -> None:
     await world.start(database() + SHOP)
     await world.settle()
@@ -146,7 +146,7 @@ async def test_dependency_stops_last(world: ControlPlaneRig, how: str) -> None:
     assert (events.count("stopped shop"), events[4:]) == (2, ["stopping db", "stopped db"])
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_adding_a_dependency_deploys_nothing(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop") + database())
     await world.settle()
@@ -156,7 +156,7 @@ async def test_adding_a_dependency_deploys_nothing(world: ControlPlaneRig) -> No
     assert [*world.engines["shop"].running] == containers
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_apply_refuses_to_remove_a_needed_service(world: ControlPlaneRig) -> None:
     await world.start(SHOP + database())
     status, message = await world.admin_request("PUT", "/lb/services", tomllib.loads(SHOP))
@@ -198,7 +198,7 @@ def test_unit_timeout_covers_the_dependency(tmp_path: Path) -> None:
         pytest.param({"update_order": "stop-first"}, {"image": "bad:2"}, ["front"], id="failed-stop-first"),
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_deployment_names_the_dependents_of_new_containers(world, keys, edit, dependents):
     others = service_table("front", depends_on=["api"]) + service_table("blog")
     await world.start(service_table("api", **keys) + others)
@@ -213,7 +213,7 @@ async def test_deployment_names_the_dependents_of_new_containers(world, keys, ed
     assert state.get("dependents") == dependents
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_names_the_dependents(world):
     front = service_table("front", depends_on=["api"])
     await world.start(service_table("api") + front)

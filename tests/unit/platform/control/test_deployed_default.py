@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from tests.support.control.rig import scenario, service_table
+from tests.support.control.rig import service_table
 
 FILE = "drain-timeout = 30\n" + service_table("shop")
 
@@ -30,7 +30,7 @@ async def load(world, how, text):
 
 
 @pytest.mark.parametrize("how", ["stop", "takeover", "sighup", "apply"])
-@scenario
+@pytest.mark.virtual_time
 async def test_application_stays_until_the_key_is_removed(world, how):
     await start_with_default(world, "blog:1")
 
@@ -43,7 +43,7 @@ async def test_application_stays_until_the_key_is_removed(world, how):
 
 
 @pytest.mark.parametrize("how", ["stop", "apply"])
-@scenario
+@pytest.mark.virtual_time
 async def test_sample_is_removed(world, how):
     await start_with_default(world, None)
 

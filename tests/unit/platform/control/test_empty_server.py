@@ -5,7 +5,7 @@ from structlog.testing import capture_logs
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 
 
 async def up(world: ControlPlaneRig) -> None:
@@ -28,7 +28,7 @@ async def remove_last_service(world: ControlPlaneRig) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["", "stop", "kill", "takeover"])
-@scenario
+@pytest.mark.virtual_time
 async def test_stays_healthy_and_accepts_up(world: ControlPlaneRig, how: str) -> None:
     await remove_last_service(world)
     if how:
@@ -39,7 +39,7 @@ async def test_stays_healthy_and_accepts_up(world: ControlPlaneRig, how: str) ->
     await up(world)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_accepts_apply(world: ControlPlaneRig) -> None:
     await remove_last_service(world)
     await world.apply(service_table("blog"))
@@ -47,7 +47,7 @@ async def test_accepts_apply(world: ControlPlaneRig) -> None:
     assert await world.request("blog") == "blog"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_routes_of_a_service_name_up(world: ControlPlaneRig) -> None:
     await remove_last_service(world)
     for path in ("/rep", "/lb/env", "/lb/services/shop/status"):
@@ -56,7 +56,7 @@ async def test_routes_of_a_service_name_up(world: ControlPlaneRig) -> None:
         assert "`loadbalancer up` adds one" in message
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_says_why_the_sample_does_not_start(world: ControlPlaneRig) -> None:
     await remove_last_service(world)
     with capture_logs() as records:

@@ -10,7 +10,7 @@ from loadbalancer.api.log_codes import LogCode
 from tests.support.control.memory import Memory
 from tests.support.control.moves import CRON, move, up
 from tests.support.control.process_types import SHOP, start
-from tests.support.control.rig import ServiceBackend, scenario, service_table
+from tests.support.control.rig import ServiceBackend, service_table
 from tests.support.fleet.fakes import advance_time
 
 WORKERS = ["shop-worker-1", "shop-worker-2"]
@@ -43,7 +43,7 @@ async def list_ended(world, query="", key="name"):
 
 
 @pytest.mark.usefixtures("ignored_signals")
-@scenario
+@pytest.mark.virtual_time
 async def test_each_change_names_only_its_own_workers(world):
     await start(world, service_table("other"))
     await up(world, SHOP)
@@ -62,7 +62,7 @@ async def test_each_change_names_only_its_own_workers(world):
 
 
 @pytest.mark.parametrize("command", ["move", "down"])
-@scenario
+@pytest.mark.virtual_time
 async def test_cancelled_jobs_are_named_unless_their_user_has_stopped_them(world, command):
     await start(world, service_table("other"))
     await up(world, SHOP + CRON.replace("* * * * *", "0 0 29 2 *"))
@@ -80,7 +80,7 @@ async def test_cancelled_jobs_are_named_unless_their_user_has_stopped_them(world
 
 
 @pytest.mark.usefixtures("ignored_signals")
-@scenario
+@pytest.mark.virtual_time
 async def test_memory_restart_counts_only_if_a_command_cuts_it_short(world, monkeypatch):
     memory = Memory(monkeypatch)
     await start(world, SHOP + 'max-memory-restart = "100M"\nstop-timeout = 100\n')
@@ -97,7 +97,7 @@ async def test_memory_restart_counts_only_if_a_command_cuts_it_short(world, monk
 
 
 @pytest.mark.parametrize("query", ["since=x", "since=nan", "service=shop"])
-@scenario
+@pytest.mark.virtual_time
 async def test_invalid_query_is_refused(world, query):
     await start(world, SHOP)
     assert (await world.admin_request("GET", f"/lb/ended-work?{query}"))[0] == 400

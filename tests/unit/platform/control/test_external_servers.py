@@ -4,7 +4,7 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from tests.support.control.external_servers import A, B, C, apply, roll_back, simulate_network, table
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time, wait_until
 
 
@@ -19,7 +19,7 @@ def watch_rotation(world: ControlPlaneRig) -> list[list[str]]:
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_changing_the_list_is_a_deployment(world: ControlPlaneRig) -> None:
     with simulate_network(world):
         await world.start(table(A))
@@ -40,7 +40,7 @@ async def test_changing_the_list_is_a_deployment(world: ControlPlaneRig) -> None
 
 @pytest.mark.slow
 @pytest.mark.parametrize("hosts", [[C], [A, C], [A, B, C], ["unknown.test"]])
-@scenario
+@pytest.mark.virtual_time
 async def test_unreachable_server_rolls_the_change_back(world: ControlPlaneRig, hosts: list[str]) -> None:
     with simulate_network(world) as network:
         await world.start(table(A, B))
@@ -53,7 +53,7 @@ async def test_unreachable_server_rolls_the_change_back(world: ControlPlaneRig, 
         assert all(rotation and C not in rotation for rotation in seen)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_server_leaves_the_rotation_and_returns(world: ControlPlaneRig) -> None:
     with simulate_network(world) as network:
         await world.start(table(A, B))
@@ -65,7 +65,7 @@ async def test_server_leaves_the_rotation_and_returns(world: ControlPlaneRig) ->
         await wait_until(lambda: in_rotation(world) == [A, B], within=2.1)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_server_that_is_down_can_be_replaced_at_once(world: ControlPlaneRig) -> None:
     with simulate_network(world) as network:
         await world.start(table(A))
@@ -76,7 +76,7 @@ async def test_server_that_is_down_can_be_replaced_at_once(world: ControlPlaneRi
         await wait_until(lambda: in_rotation(world) == [B], within=2)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_follows_the_addresses_of_a_name(world: ControlPlaneRig) -> None:
     with simulate_network(world) as network:
         network.names["shop.test"] = ["192.0.2.99", A]
@@ -96,7 +96,7 @@ async def test_follows_the_addresses_of_a_name(world: ControlPlaneRig) -> None:
         assert world.controllers["shop"].service.desired.last_version == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_address_that_is_not_ready_gives_way_to_a_healthy_one(world: ControlPlaneRig) -> None:
     with simulate_network(world) as network:
         network.names["shop.test"] = [A, B]
@@ -108,7 +108,7 @@ async def test_address_that_is_not_ready_gives_way_to_a_healthy_one(world: Contr
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_moves_between_own_replicas_and_external_servers(world: ControlPlaneRig) -> None:
     with simulate_network(world) as network:
         await world.start(service_table("shop", replicas=4))
@@ -127,7 +127,7 @@ async def test_moves_between_own_replicas_and_external_servers(world: ControlPla
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_commands_for_own_replicas_do_not_apply(world: ControlPlaneRig) -> None:
     with simulate_network(world):
         await world.start(table(A))

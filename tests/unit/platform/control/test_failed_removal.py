@@ -2,13 +2,15 @@
 
 from unittest import mock
 
+import pytest
+
 from loadbalancer.errors import BackendError
 from loadbalancer.platform.service.core import Service
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_removal_backs_off_and_is_logged_once(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop") + service_table("api"))
     with mock.patch.object(Service, "retire", side_effect=BackendError("refused")) as retire:

@@ -20,7 +20,7 @@ from loadbalancer.workers.messages import RotationUpdate
 from loadbalancer.workers.rotation_follower import RotationFollower
 from tests.support.control.external_servers import A, simulate_network
 from tests.support.control.process_types import process_table, running, start
-from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend, service_table
 from tests.support.fleet.fakes import advance_time
 
 SHOP = service_table("shop", heartbeat_interval=5)
@@ -57,7 +57,7 @@ def watch_containers(world: ControlPlaneRig) -> list[list[str]]:
 @pytest.mark.parametrize(
     ("command", "survivor", "is_killed"), [("tick", ("clock", 2), True), ("crash", ("beat", 1), False)]
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_renamed_stop_first_type_never_overlaps(
     world: ControlPlaneRig, command: str, survivor: tuple[str, int], is_killed: bool
 ) -> None:
@@ -75,7 +75,7 @@ async def test_renamed_stop_first_type_never_overlaps(
     assert max(sum(name != "shop-1" for name in names) for names in seen) == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_stop_first_replicas_are_replaced_in_turn_across_a_kill(world: ControlPlaneRig) -> None:
     await start(world, service_table("shop", replicas=3, update_order="stop-first"))
     seen = watch_containers(world)
@@ -87,7 +87,7 @@ async def test_stop_first_replicas_are_replaced_in_turn_across_a_kill(world: Con
     assert {tuple(sorted(names)) for names in seen} == {("shop-1", "shop-2", "shop-3")}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_concurrent_requests_for_one_replica_count_do_not_add_up(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     for count in 3, 2:
@@ -97,7 +97,7 @@ async def test_concurrent_requests_for_one_replica_count_do_not_add_up(world: Co
 
 
 @pytest.mark.usefixtures("_procfile_without_web")
-@scenario
+@pytest.mark.virtual_time
 async def test_procfile_types_with_similar_names_get_different_hostnames(world: ControlPlaneRig) -> None:
     await start(world, SHOP + 'procfile = "Procfile"\n')
     hostnames = Counter(container.identity.hostname for container in world.engines["shop"].running.values())
@@ -106,14 +106,14 @@ async def test_procfile_types_with_similar_names_get_different_hostnames(world: 
 
 @pytest.mark.usefixtures("_procfile_without_web")
 @pytest.mark.parametrize("rest", ['procfile = "Procfile"\n', CRON, process_table("worker", replicas=0)])
-@scenario
+@pytest.mark.virtual_time
 async def test_service_that_needs_no_web_replica_is_healthy(world: ControlPlaneRig, rest: str) -> None:
     await start(world, '[service.shop]\nimage = "shop:1"\n' + rest)
     assert (await world.admin_request("GET", "/lb/health"))[0] == 200
 
 
 @pytest.mark.usefixtures("_procfile_without_web")
-@scenario
+@pytest.mark.virtual_time
 async def test_standby_is_healthy_if_the_procfile_has_no_web(world: ControlPlaneRig) -> None:
     await start(world, SHOP + 'procfile = "Procfile"\n')
     leader = world.lb.directory.services["shop"]
@@ -129,7 +129,7 @@ async def test_standby_is_healthy_if_the_procfile_has_no_web(world: ControlPlane
 
 @pytest.mark.usefixtures("_procfile_without_web")
 @pytest.mark.parametrize("is_procfile_first", [True, False])
-@scenario
+@pytest.mark.virtual_time
 async def test_procfile_type_cannot_share_hostnames_with_a_service(
     world: ControlPlaneRig, is_procfile_first: bool
 ) -> None:
@@ -142,7 +142,7 @@ async def test_procfile_type_cannot_share_hostnames_with_a_service(
     assert world.running_images() == before
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_service_cannot_have_the_name_of_a_job_that_runs(world: ControlPlaneRig) -> None:
     await start(world, service_table("release") + SHOP)
     assert await world.get_config_errors() == ""
@@ -151,14 +151,14 @@ async def test_service_cannot_have_the_name_of_a_job_that_runs(world: ControlPla
     assert world.last_error_code is ErrorCode.DUPLICATE_SERVICE
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_service_with_only_cron_jobs_is_unhealthy_without_a_version(world: ControlPlaneRig) -> None:
     await world.start(service_table("blog"))
     await world.apply(service_table("blog") + '[service.shop]\nimage = "nosuch"\n' + CRON)
     assert (await world.admin_request("GET", "/lb/services/shop/health"))[0] == 503
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_removing_a_service_stops_its_jobs(world: ControlPlaneRig) -> None:
     other = service_table("blog")
     await world.start(other + SHOP + CRON)
@@ -169,7 +169,7 @@ async def test_removing_a_service_stops_its_jobs(world: ControlPlaneRig) -> None
     assert world.running_images() == {"blog": ["blog:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_arguments_of_a_job_stay_out_of_its_labels(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     await world.call("POST", "/shop/jobs", {"command": ["73519"]})
@@ -177,7 +177,7 @@ async def test_arguments_of_a_job_stay_out_of_its_labels(world: ControlPlaneRig)
     assert "73519" not in str(build_labels(job.identity, job.version, "lb"))
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_release_command_does_not_run_for_external_servers(world: ControlPlaneRig) -> None:
     with simulate_network(world):
         await start(world, f'[service.shop]\nhost = "shop"\nupstream = "http://{A}"\n')
@@ -191,7 +191,7 @@ async def test_release_command_does_not_run_for_external_servers(world: ControlP
     assert len(world.migrations) == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_command_routes_need_the_token_and_the_same_site(world: ControlPlaneRig) -> None:
     token = "t" * 40
     await world.start(SHOP + CRON, admin_token=token)
@@ -208,7 +208,7 @@ async def test_command_routes_need_the_token_and_the_same_site(world: ControlPla
     assert not world.migrations
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_environment_of_a_process_type_is_never_reported(world: ControlPlaneRig) -> None:
     await start(world, SHOP + process_table("worker", env=["KEY=secret-1"]))
     events: list[Any] = []
@@ -223,7 +223,7 @@ async def test_environment_of_a_process_type_is_never_reported(world: ControlPla
     assert "secret-" not in repr((reports, events, world.log))
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_last_good_configuration_has_no_environment_of_a_process_type(world: ControlPlaneRig) -> None:
     await world.start('image = "a"\n[process.worker]\ncommand = "work"\nenv = ["KEY=secret"]\n')
     (copy,) = world.file.parent.glob("loadbalancer/config-*.json")

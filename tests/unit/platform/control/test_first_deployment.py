@@ -10,11 +10,11 @@ from loadbalancer.cli.follow.deploy_progress import describe_drift
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.deploy.static_files import StaticFilePublisher
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_deploy_without_a_name_skips_the_service_that_is_leaving(world: ControlPlaneRig) -> None:
     await world.start("replicas = 1\n")
     assert (await world.call("PUT", "", tomllib.loads(service_table("shop", image="nosuch"))))["failures"]
@@ -28,7 +28,7 @@ async def test_deploy_without_a_name_skips_the_service_that_is_leaving(world: Co
     assert world.running_images() == {"shop": ["shop:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_repeated_apply_says_the_same_until_a_deploy(world: ControlPlaneRig) -> None:
     await world.start(service_table("blog"))
     text = service_table("blog") + service_table("shop", image="nosuch")
@@ -41,7 +41,7 @@ async def test_repeated_apply_says_the_same_until_a_deploy(world: ControlPlaneRi
     assert (await world.request("shop"), (await world.apply(text))["failures"]) == ("shop", [])
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_status_names_the_latest_cause_of_the_wait(world: ControlPlaneRig) -> None:
     await world.start(service_table("blog"))
     await world.apply(service_table("blog") + service_table("shop", before="45", before_timeout=1))
@@ -51,7 +51,7 @@ async def test_status_names_the_latest_cause_of_the_wait(world: ControlPlaneRig)
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_deploy_follows_a_failed_first_command(world: ControlPlaneRig) -> None:
     await world.start(service_table("blog"))
     text = service_table("blog") + service_table("shop", before="45", before_timeout=1)
@@ -65,7 +65,7 @@ async def test_deploy_follows_a_failed_first_command(world: ControlPlaneRig) -> 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["stop", "kill", "takeover"])
 @pytest.mark.parametrize("others", ["", service_table("blog")], ids=["alone", "beside another"])
-@scenario
+@pytest.mark.virtual_time
 async def test_service_still_accepts_its_first_deployment_after_a_restart(
     world: ControlPlaneRig, others: str, how: str
 ) -> None:
@@ -80,7 +80,7 @@ async def test_service_still_accepts_its_first_deployment_after_a_restart(
     assert world.running_images()["shop"] == ["shop:2"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_first_command_at_startup_is_retried_until_it_succeeds(world: ControlPlaneRig) -> None:
     await world.start(service_table("blog") + service_table("shop", before="45", before_timeout=1))
     await advance_time(200)
@@ -89,7 +89,7 @@ async def test_first_command_at_startup_is_retried_until_it_succeeds(world: Cont
     assert len(world.migrations) >= attempts + 2
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_first_image_without_its_static_files_runs_no_command(world: ControlPlaneRig) -> None:
     await world.start(service_table("blog"))
     text = service_table("blog") + service_table("shop", static=["/assets=public"], before="1")

@@ -3,12 +3,12 @@
 import pytest
 
 from loadbalancer.fleet.model.inspector import Healthcheck, InstanceInspector
-from tests.support.control.rig import ServiceBackend, scenario
+from tests.support.control.rig import ServiceBackend
 from tests.support.fleet.fakes import advance_time
 
 
 @pytest.mark.parametrize(("failure", "serving"), [("", 1), ("no database", 0)])
-@scenario
+@pytest.mark.virtual_time
 async def test_the_first_version_serves_only_after_a_fatal_check(world, monkeypatch, failure, serving):
     watch = ServiceBackend._watch
 

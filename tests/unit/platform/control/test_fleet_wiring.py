@@ -2,11 +2,13 @@
 
 import asyncio
 
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+import pytest
+
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_pause_waits_for_workers_and_appears_in_metrics(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     acknowledged = asyncio.Event()

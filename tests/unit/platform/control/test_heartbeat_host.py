@@ -12,7 +12,7 @@ from loadbalancer.fleet.health.probe.prober import HeartbeatMiss
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.platform.standby.fallback_discovery import FallbackDiscovery
 from loadbalancer.platform.state import version_plan
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 
 
 @pytest.fixture
@@ -37,7 +37,7 @@ async def record_hosts(world: ControlPlaneRig, probe: mock.Mock) -> set[str]:
         ({"host": "*.shop.test"}, ""),
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_default_is_the_first_host(
     world: ControlPlaneRig, probe: mock.Mock, options: dict[str, Any], expected: str
 ) -> None:
@@ -45,7 +45,7 @@ async def test_default_is_the_first_host(
     assert await record_hosts(world, probe) == {expected}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_only_new_replicas_get_another_default(world: ControlPlaneRig, probe: mock.Mock) -> None:
     # Release 1.2.0 stored no host in a version.
     with mock.patch.object(version_plan, "_choose_heartbeat_host", return_value=""):
@@ -74,7 +74,7 @@ def strict_application(probe: mock.Mock) -> None:
 
 @pytest.mark.smoke
 @pytest.mark.usefixtures("strict_application")
-@scenario
+@pytest.mark.virtual_time
 async def test_start_and_fallback_discovery_name_the_default_host(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     assert await world.request("shop") == "shop"

@@ -13,7 +13,7 @@ from loadbalancer.platform.deploy.preparation import plan_commands
 from loadbalancer.platform.jobs import runner as jobs
 from loadbalancer.platform.state.deployment import RollbackCause
 from loadbalancer.routing.snapshot import Snapshot
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time, make_options
 
 SHOP = service_table("shop", release_command="5")
@@ -46,7 +46,7 @@ def test_commands_are_planned_in_order(files: str, configured: str, expected: li
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_release_runs_once_for_each_new_version(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     await world.call("POST", "/shop/deploy", {"image": "shop:2", "bake": 0})
@@ -63,7 +63,7 @@ async def test_release_runs_once_for_each_new_version(world: ControlPlaneRig) ->
     assert (list_releases(world), world.running_images()) == ([1, 2, 3], {"shop": ["shop:2"]})
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_release_changes_nothing(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     replicas = {*world.engines["shop"].running}
@@ -77,7 +77,7 @@ async def test_failed_release_changes_nothing(world: ControlPlaneRig) -> None:
 
 
 @pytest.mark.parametrize("how", ["stop", "kill", "takeover"])
-@scenario
+@pytest.mark.virtual_time
 async def test_interrupted_release_is_reported_and_not_repeated(world: ControlPlaneRig, how: str) -> None:
     await world.start(SHOP)
     await world.call("POST", "/shop/deploy", {"image": "shop:2"})
@@ -88,7 +88,7 @@ async def test_interrupted_release_is_reported_and_not_repeated(world: ControlPl
     assert (list_releases(world), world.running_images()) == ([1, 2], {"shop": ["shop:1"]})
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_skipped_before_command_is_noted(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", before="0"))
     assert "release-command" in (await world.call("POST", "/shop/deploy", {"bake": 0}))["note"]
@@ -97,7 +97,7 @@ async def test_skipped_before_command_is_noted(world: ControlPlaneRig) -> None:
     assert len(world.logged(LogCode.BEFORE_COMMAND_SKIPPED)) == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_build_command_is_refused_for_containers(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     table = {"service": {"shop": {"image": "shop:1", "build-command": "make"}}}
@@ -106,7 +106,7 @@ async def test_build_command_is_refused_for_containers(world: ControlPlaneRig) -
     assert "build-command" in message
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_jobs_are_limited(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     body = {"command": ["60"]}
@@ -124,7 +124,7 @@ async def test_jobs_are_limited(world: ControlPlaneRig) -> None:
     assert world.running_images() == {"shop": ["shop:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_refused_requests_start_nothing(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     invalid: list[dict[str, Any]] = [{}, {"command": []}, {"command": [""]}, {"command": ["a\0"]}]
@@ -141,7 +141,7 @@ async def test_refused_requests_start_nothing(world: ControlPlaneRig) -> None:
     assert world.migrations == []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_silent_client_ends_its_command(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     response = world.send("POST", "/lb/run", {"command": ["9999"]}, [])

@@ -5,7 +5,7 @@ import pytest
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError
 from tests.support.control.process_types import process_table, running, start
-from tests.support.control.rig import ServiceBackend, scenario, service_table
+from tests.support.control.rig import ServiceBackend, service_table
 from tests.support.fleet.fakes import advance_time, wait_until
 
 
@@ -62,7 +62,7 @@ async def wait_for_bake(world):
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_single_writer_starts_after_all_old_replicas_have_stopped(world):
     await start(world, shop(3))
     moments = watch(world)
@@ -76,7 +76,7 @@ async def test_single_writer_starts_after_all_old_replicas_have_stopped(world):
 
 
 @pytest.mark.parametrize("options", [{}, {"canary": 100}, {"rate_limit": "100/s"}])
-@scenario
+@pytest.mark.virtual_time
 async def test_start_first_gives_the_version_to_the_lower_count(world, options):
     await start(world, shop(4))
     moments = watch(world)
@@ -87,7 +87,7 @@ async def test_start_first_gives_the_version_to_the_lower_count(world, options):
 
 
 @pytest.mark.parametrize("order", ["stop-first", "start-first"])
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_change_restores_the_replicas_that_were_running(world, order):
     await start(world, shop(3))
     await world.admin_request("POST", "/add", {"n": 1, "hostnames": ["extra"]})
@@ -102,7 +102,7 @@ async def test_failed_change_restores_the_replicas_that_were_running(world, orde
 
 
 @pytest.mark.parametrize("options", [{}, {"canary": 100}, {"rate_limit": "100/s"}])
-@scenario
+@pytest.mark.virtual_time
 async def test_version_that_cannot_start_removes_no_container(world, options):
     await start(world, shop(3))
     containers = set(world.engines["shop"].running)
@@ -114,7 +114,7 @@ async def test_version_that_cannot_start_removes_no_container(world, options):
     assert moments == [[1, 1, 1, 2]]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_surplus_of_several_stop_first_replicas_stays_too(world):
     await start(world, shop(4))
     surplus = {id for id, one in world.engines["shop"].running.items() if one.identity.number > 2}
@@ -126,7 +126,7 @@ async def test_surplus_of_several_stop_first_replicas_stays_too(world):
 
 
 @pytest.mark.parametrize("how", ["abort", "kill", "takeover"])
-@scenario
+@pytest.mark.virtual_time
 async def test_interruption_before_the_page_check_removes_no_container(world, how):
     await start(world, shop(3))
     containers = set(world.engines["shop"].running)
@@ -140,7 +140,7 @@ async def test_interruption_before_the_page_check_removes_no_container(world, ho
     assert set(world.engines["shop"].running) == containers
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failure_after_the_page_check_restores_the_count(world):
     await start(world, shop(3))
     await world.apply(shop(1, "shop:2"))
@@ -153,7 +153,7 @@ async def test_failure_after_the_page_check_restores_the_count(world):
     assert running(world) == {("web", 1): 3}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_only_remaining_replica_inherits_its_anonymous_volumes(world):
     await start(world, shop(3))
     await world.apply(shop(1, "shop:2"))
@@ -163,7 +163,7 @@ async def test_only_remaining_replica_inherits_its_anonymous_volumes(world):
 
 
 @pytest.mark.parametrize(("image", "expected"), [("shop:2", {("web", 2): 1}), ("bad", {("web", 1): 3})])
-@scenario
+@pytest.mark.virtual_time
 async def test_cold_start_tries_the_version_only_on_the_remaining_replica(
     world, monkeypatch, image, expected
 ):
@@ -182,7 +182,7 @@ async def test_cold_start_tries_the_version_only_on_the_remaining_replica(
     assert running(world) == expected
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_aborted_change_restores_the_count_after_its_writer_has_stopped(world):
     await start(world, shop(3))
     moments = watch(world)
@@ -195,7 +195,7 @@ async def test_aborted_change_restores_the_count_after_its_writer_has_stopped(wo
     assert running(world) == {("web", 1): 3}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_scaled_count_stays_through_a_deployment_and_a_rollback(world):
     await start(world, shop(3))
     await world.controllers["shop"].fleet.scale("web", 5)
@@ -212,7 +212,7 @@ async def test_scaled_count_stays_through_a_deployment_and_a_rollback(world):
     assert min(map(len, moments)) > 5
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_edit_that_falls_below_a_scaled_count_lowers_it(world):
     await start(world, shop(1))
     await world.controllers["shop"].fleet.scale("web", 5)
@@ -222,7 +222,7 @@ async def test_edit_that_falls_below_a_scaled_count_lowers_it(world):
     assert len(moments) == 2
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_deployment_right_after_scaling_waits_for_the_draining_replicas(world):
     await start(world, shop(3))
     moments = watch(world)
@@ -243,7 +243,7 @@ async def test_deployment_right_after_scaling_waits_for_the_draining_replicas(wo
     ids=["single", "crashing", "three", "two"],
 )
 @pytest.mark.parametrize("delay", [1, 8])
-@scenario
+@pytest.mark.virtual_time
 async def test_further_deployment_decides_the_count(world, delay, later, expected):
     await start(world, shop(3))
     moments = watch(world)
@@ -261,7 +261,7 @@ async def test_further_deployment_decides_the_count(world, delay, later, expecte
 @pytest.mark.parametrize("how", ["kill", "takeover", "stop", "reboot"])
 @pytest.mark.parametrize("delay", [1, 8])
 @pytest.mark.parametrize("fails", [False, True])
-@scenario
+@pytest.mark.virtual_time
 async def test_restart_in_the_middle_keeps_one_writer(world, how, delay, fails):
     await start(world, shop(3))
     moments = watch(world)
@@ -279,7 +279,7 @@ async def test_restart_in_the_middle_keeps_one_writer(world, how, delay, fails):
     assert running(world) == ({("web", 1): 3} if fails else {("web", 2): 1})
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_cold_start_gives_the_version_to_the_lower_count(world):
     await start(world, shop(3) + process_table("worker", replicas=3))
     web, workers = watch(world), watch(world, "worker")
@@ -291,7 +291,7 @@ async def test_cold_start_gives_the_version_to_the_lower_count(world):
     assert running(world) == {("web", 2): 1, ("worker", 2): 1}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_workers_are_lowered_after_the_page_check_and_restored(world):
     await start(world, shop(1) + process_table("worker", replicas=3))
     workers = watch(world, "worker")
@@ -308,7 +308,7 @@ async def test_workers_are_lowered_after_the_page_check_and_restored(world):
 
 
 @pytest.mark.parametrize("process", ["web", "worker"])
-@scenario
+@pytest.mark.virtual_time
 async def test_scaling_above_the_lower_count_is_refused_meanwhile(world, process):
     await start(world, shop(3) + process_table("worker", replicas=3))
     await world.apply(single() + process_table("worker", replicas=1))
@@ -319,7 +319,7 @@ async def test_scaling_above_the_lower_count_is_refused_meanwhile(world, process
     assert refusal.value.code is ErrorCode.DEPLOYMENT_IN_PROGRESS
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_count_that_a_user_sets_meanwhile_outlasts_a_failure(world):
     await start(world, shop(4))
     await world.apply(shop(2, "shop:2"))
@@ -330,7 +330,7 @@ async def test_count_that_a_user_sets_meanwhile_outlasts_a_failure(world):
     assert running(world) == {("web", 1): 1}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_autoscaler_of_the_old_configuration_adds_no_second_writer(world):
     await start(world, shop(3, target_concurrency=5, min_replicas=3, max_replicas=5))
     moments = watch(world)
@@ -339,7 +339,7 @@ async def test_autoscaler_of_the_old_configuration_adds_no_second_writer(world):
     assert moments == [[2]]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_count_of_zero_starts_nothing(world):
     await start(world, shop(2))
     moments = watch(world)
@@ -349,7 +349,7 @@ async def test_count_of_zero_starts_nothing(world):
     assert world.controllers["shop"].service.desired.current == 2
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollout_skips_a_surplus_replica_that_has_recovered(world):
     await start(world, shop(3))
     backend = world.lb.backends["shop"]
@@ -367,7 +367,7 @@ async def test_rollout_skips_a_surplus_replica_that_has_recovered(world):
 
 
 @pytest.mark.parametrize("how", ["crash", "reboot"])
-@scenario
+@pytest.mark.virtual_time
 async def test_failure_returns_a_stopped_surplus_from_a_superseded_version(world, how):
     await start(world, shop(3))
     await world.apply(shop(3, "shop:2", canary=100, batch=3))

@@ -14,7 +14,7 @@ from loadbalancer.fleet.model.container_data import ContainerData, WrittenFile
 from loadbalancer.fleet.rules.exit_reasons import describe_container_exit
 from tests.support.control.memory import Memory, get_id, list_problems, list_restarts, shop
 from tests.support.control.process_types import process_table, start, watch_overlap
-from tests.support.control.rig import scenario, service_table
+from tests.support.control.rig import service_table
 from tests.support.fleet.fakes import advance_time
 
 
@@ -30,7 +30,7 @@ async def assert_warned(world, code):
     ]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_nothing_is_sampled_by_default(world, memory):
     await start(world, service_table("shop"))
     await advance_time(30)
@@ -38,7 +38,7 @@ async def test_nothing_is_sampled_by_default(world, memory):
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_largest_replica_is_restarted_first_and_alone(world, memory):
     await start(world, shop(replicas=4))
     watch_overlap(world, "web", peaks := [])
@@ -57,7 +57,7 @@ async def test_largest_replica_is_restarted_first_and_alone(world, memory):
     assert world.controllers["shop"].fleet.describe_gauges().memory["shop-2"] == 50 << 20
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_fast_leak_is_restarted_again_and_again(world, memory):
     memory.by_age = lambda age: 70 + 2 * age
     await start(world, shop())
@@ -67,7 +67,7 @@ async def test_fast_leak_is_restarted_again_and_again(world, memory):
 
 
 @pytest.mark.parametrize("remedy", [{"max_memory_restart": "300m"}, {"image": "shop:2"}])
-@scenario
+@pytest.mark.virtual_time
 async def test_slow_warm_up_that_looks_like_a_leak_is_reported(world, memory, remedy):
     memory.by_age = lambda age: min(50 + 5 * age, 200)
     await start(world, shop())
@@ -80,7 +80,7 @@ async def test_slow_warm_up_that_looks_like_a_leak_is_reported(world, memory, re
     assert not await list_problems(world)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_slow_leak_causes_no_warning(world, memory):
     memory.by_age = lambda age: 50 + age / 2
     await start(world, shop())
@@ -89,7 +89,7 @@ async def test_slow_leak_causes_no_warning(world, memory):
     assert not await list_problems(world)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_limit_below_the_first_size_only_warns(world, memory):
     memory.by_age = lambda age: 120 + age
     await start(world, shop(replicas=2))
@@ -102,7 +102,7 @@ async def test_limit_below_the_first_size_only_warns(world, memory):
     assert not await list_problems(world)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_warm_up_beyond_the_limit_causes_no_loop(world, memory):
     memory.by_age = lambda age: 50 if age < 8 else 150
     await start(world, shop())
@@ -112,7 +112,7 @@ async def test_warm_up_beyond_the_limit_causes_no_loop(world, memory):
 
 
 @pytest.mark.parametrize(("first_size", "restarts"), [(50, 3), (120, 1)])
-@scenario
+@pytest.mark.virtual_time
 async def test_one_restart_shows_whether_adopted_replicas_have_leaked(world, memory, first_size, restarts):
     memory.by_age = lambda age: first_size
     await start(world, shop(replicas=3))
@@ -124,7 +124,7 @@ async def test_one_restart_shows_whether_adopted_replicas_have_leaked(world, mem
     assert len(list_restarts(world)) == restarts
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_old_instance_stays_until_a_successor_can_start(world, memory):
     world.is_bad_image_fixed = True
     await start(world, shop(image="bad:1"))
@@ -142,7 +142,7 @@ async def test_old_instance_stays_until_a_successor_can_start(world, memory):
     assert not await list_problems(world)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_restart_waits_for_a_deployment_and_a_backup(world, memory):
     await start(world, shop())
     await world.apply(shop(image="bad:2", release_command="40"))
@@ -157,7 +157,7 @@ async def test_restart_waits_for_a_deployment_and_a_backup(world, memory):
     assert list_restarts(world) == ["shop-1"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_crash_loop_of_a_worker_delays_no_web_replica(world, memory):
     await start(world, shop() + process_table("worker", health_command="check", start_timeout=5))
     world.unhealthy.add("shop-worker-1")
@@ -167,7 +167,7 @@ async def test_crash_loop_of_a_worker_delays_no_web_replica(world, memory):
     assert list_restarts(world) == ["shop-1"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_workers_inherit_or_override_the_limit(world, memory):
     tables = process_table("beat", update_order="stop-first") + process_table("free", max_memory_restart="0")
     await start(world, shop() + tables + process_table("big", max_memory_restart="200m"))
@@ -179,7 +179,7 @@ async def test_workers_inherit_or_override_the_limit(world, memory):
     assert (list_restarts(world), peaks) == (["shop-beat-1"], [1])
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_limit_of_a_worker_is_no_part_of_a_version(world, memory):
     await start(world, service_table("shop") + process_table("worker"))
     for options in ({}, {"max_memory_restart": "100m"}):
@@ -206,7 +206,7 @@ async def test_limit_of_a_worker_is_no_part_of_a_version(world, memory):
         ContainerData("shop-1", problem="the engine does not respond"),
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_container_that_may_have_data_is_kept(world, memory, found):
     await start(world, shop())
     world.lb.backends["shop"].inspect_files = AsyncMock(return_value=found)
@@ -216,7 +216,7 @@ async def test_container_that_may_have_data_is_kept(world, memory, found):
     await assert_warned(world, LogCode.MEMORY_RESTART_REFUSED)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_declaring_files_disposable_ends_the_refusal_at_once(world, memory):
     async def inspect_files(instance, rules):
         file = WrittenFile(PurePath("/app/log.txt"), FileKind.UNKNOWN, None)
@@ -234,7 +234,7 @@ async def test_declaring_files_disposable_ends_the_refusal_at_once(world, memory
     assert not await list_problems(world)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_only_copy_of_replicated_state_is_kept(world, memory, monkeypatch):
     monkeypatch.setattr(MemberListClient, "send", AsyncMock(return_value=None))
     await start(world, shop(members_path="/members"))
@@ -244,7 +244,7 @@ async def test_only_copy_of_replicated_state_is_kept(world, memory, monkeypatch)
     await assert_warned(world, LogCode.MEMORY_RESTART_REFUSED)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_replica_that_cannot_be_measured_is_reported(world, memory):
     memory.by_age = lambda age: None
     await start(world, shop())
@@ -252,7 +252,7 @@ async def test_replica_that_cannot_be_measured_is_reported(world, memory):
     await assert_warned(world, LogCode.MEMORY_NOT_MEASURED)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_to_less_memory_is_reported(world, memory):
     await start(world, service_table("shop", memory="80m"))
     await world.apply(shop(memory="200m"))
@@ -274,7 +274,7 @@ async def test_rollback_to_less_memory_is_reported(world, memory):
         '[service.shop]\nupstream = ["http://127.0.0.1:1"]\nmax-memory-restart = "100m"',
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_limit_that_cannot_work_is_refused(world, text):
     await start(world, service_table("shop"))
     status, message = await world.admin_request("PUT", "/lb/services", tomllib.loads(text))
@@ -282,7 +282,7 @@ async def test_limit_that_cannot_work_is_refused(world, text):
     assert "max-memory-restart" in message
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_kill_for_lack_of_memory_names_the_option(world):
     await start(world, service_table("shop"))
     engine = world.engines["shop"]

@@ -27,7 +27,7 @@ from loadbalancer.platform.jobs.runner import JobRunner
 from tests.support.container_templates import make_inspect_data
 from tests.support.control.memory import Memory, get_id, list_problems, list_restarts, shop
 from tests.support.control.process_types import process_table, running, start, watch_overlap
-from tests.support.control.rig import ServiceBackend, scenario
+from tests.support.control.rig import ServiceBackend
 from tests.support.fleet.fakes import advance_time, now
 
 
@@ -121,7 +121,7 @@ ORDERS = pytest.mark.parametrize("order", ["start-first", "stop-first"])
 
 
 @ORDERS
-@scenario
+@pytest.mark.virtual_time
 async def test_worker_finishes_its_job_and_is_then_replaced(world, memory, jobs, order):
     await start(world, shop() + process_table("worker", update_order=order))
     watch_overlap(world, "worker", peaks := [])
@@ -135,7 +135,7 @@ async def test_worker_finishes_its_job_and_is_then_replaced(world, memory, jobs,
 
 
 @ORDERS
-@scenario
+@pytest.mark.virtual_time
 async def test_command_does_not_wait_for_a_finishing_worker(world, memory, jobs, order):
     await start(world, shop() + process_table("worker", update_order=order))
     await begin_large_job(world, memory, jobs, 600)
@@ -146,7 +146,7 @@ async def test_command_does_not_wait_for_a_finishing_worker(world, memory, jobs,
     assert not is_starting(row, status["problems"])
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_finishing_worker_counts_as_restarted(world, memory, jobs):
     await start(world, shop() + process_table("worker", update_order="stop-first"))
     old = await begin_large_job(world, memory, jobs, 60)
@@ -159,7 +159,7 @@ async def test_finishing_worker_counts_as_restarted(world, memory, jobs):
     assert running(world)["worker", 1] == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_worker_that_ignores_its_signal_is_killed_in_the_end(world, memory, jobs):
     await start(world, shop(replicas=0) + process_table("worker"))
     old = await begin_large_job(world, memory, jobs, math.inf)
@@ -174,7 +174,7 @@ async def test_worker_that_ignores_its_signal_is_killed_in_the_end(world, memory
 @pytest.mark.parametrize(
     "text", [shop(stop_timeout=5) + process_table("worker"), shop() + process_table("worker", stop_timeout=5)]
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_stop_timeout_applies_even_if_it_is_set_to_its_default(world, memory, jobs, text):
     await start(world, text)
     old = await begin_large_job(world, memory, jobs, 60)
@@ -184,7 +184,7 @@ async def test_stop_timeout_applies_even_if_it_is_set_to_its_default(world, memo
 
 
 @pytest.mark.parametrize(("config", "is_set"), [({}, False), ({"StopTimeout": 10}, True)])
-@scenario
+@pytest.mark.virtual_time
 async def test_implicit_timeout_of_compose_is_not_set(world, memory, jobs, config, is_set):
     worker = {"container-template": make_inspect_data("shop-celery", 2, **config), "stop-timeout": 10}
     options = {"container-template": make_inspect_data(), "replicas": 1, "max-memory-restart": "100m"}
@@ -202,7 +202,7 @@ async def test_implicit_timeout_of_compose_is_not_set(world, memory, jobs, confi
 
 
 @pytest.mark.parametrize(("options", "restarts"), [({}, []), ({"stop_timeout": 60}, ["shop-worker-1"])])
-@scenario
+@pytest.mark.virtual_time
 async def test_worker_on_a_swarm_needs_a_stop_timeout(world, memory, options, restarts):
     await start(world, shop() + process_table("worker", **options))
     await advance_time(8)
@@ -214,7 +214,7 @@ async def test_worker_on_a_swarm_needs_a_stop_timeout(world, memory, options, re
 
 
 @ORDERS
-@scenario
+@pytest.mark.virtual_time
 async def test_finishing_worker_delays_only_its_own_next_restart(world, memory, jobs, order):
     await start(world, shop() + process_table("worker", replicas=2, update_order=order))
     await begin_large_job(world, memory, jobs, 200)
@@ -230,7 +230,7 @@ async def test_finishing_worker_delays_only_its_own_next_restart(world, memory, 
 
 
 @ORDERS
-@scenario
+@pytest.mark.virtual_time
 async def test_deployment_cuts_the_wait_and_says_so(world, memory, jobs, order):
     worker = process_table("worker", update_order=order)
     await start(world, shop() + worker)
@@ -247,7 +247,7 @@ async def test_deployment_cuts_the_wait_and_says_so(world, memory, jobs, order):
 
 @ORDERS
 @pytest.mark.parametrize("replicas", [2, 1])
-@scenario
+@pytest.mark.virtual_time
 async def test_version_that_cannot_start_neither_kills_nor_awaits_a_job(world, memory, jobs, order, replicas):
     await start(world, shop() + process_table("worker", replicas=2, update_order=order))
     old = await begin_large_job(world, memory, jobs, 120)
@@ -261,7 +261,7 @@ async def test_version_that_cannot_start_neither_kills_nor_awaits_a_job(world, m
     assert running(world) == {("web", 1): 1, ("worker", 1): 2}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_that_cannot_start_kills_no_job(world, memory, jobs):
     world.is_bad_image_fixed = True
     await start(world, shop(image="bad") + process_table("worker"))
@@ -276,7 +276,7 @@ async def test_rollback_that_cannot_start_kills_no_job(world, memory, jobs):
 
 
 @ORDERS
-@scenario
+@pytest.mark.virtual_time
 async def test_deployment_that_raises_the_stop_timeout_spares_the_job(world, memory, jobs, order):
     await start(world, shop() + process_table("worker", update_order=order))
     old = await begin_large_job(world, memory, jobs, 120)
@@ -288,7 +288,7 @@ async def test_deployment_that_raises_the_stop_timeout_spares_the_job(world, mem
 
 
 @ORDERS
-@scenario
+@pytest.mark.virtual_time
 async def test_change_that_restarts_nothing_cuts_no_wait(world, memory, jobs, order):
     worker = process_table("worker", update_order=order)
     await start(world, shop() + worker)
@@ -300,7 +300,7 @@ async def test_change_that_restarts_nothing_cuts_no_wait(world, memory, jobs, or
     assert world.controllers["shop"].fleet.version.number == 2
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_shutdown_cuts_the_wait_and_says_so(world, memory, jobs):
     await start(world, shop() + process_table("worker"))
     old = await begin_large_job(world, memory, jobs, 600)
@@ -309,7 +309,7 @@ async def test_shutdown_cuts_the_wait_and_says_so(world, memory, jobs):
     assert world.logged(LogCode.MEMORY_RESTART_CUT_SHORT)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_shutdown_logs_no_rejected_change(world, memory, jobs):
     await start(world, shop() + process_table("worker", update_order="stop-first"))
     await begin_large_job(world, memory, jobs, 600)
@@ -317,7 +317,7 @@ async def test_shutdown_logs_no_rejected_change(world, memory, jobs):
     assert not world.logged(LogCode.CHANGE_REJECTED)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_freeze_does_not_use_up_a_short_stop_timeout(world, memory, jobs):
     await start(world, shop() + process_table("worker", stop_timeout=20))
     await begin_large_job(world, memory, jobs, 15)
@@ -328,7 +328,7 @@ async def test_freeze_does_not_use_up_a_short_stop_timeout(world, memory, jobs):
     assert gate.is_idle
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_finishing_worker_delays_no_freeze_and_no_copy_for_long(world, memory, jobs):
     await start(world, shop() + process_table("worker"))
     old = await begin_large_job(world, memory, jobs, 600)
@@ -342,7 +342,7 @@ async def test_finishing_worker_delays_no_freeze_and_no_copy_for_long(world, mem
 
 @ORDERS
 @pytest.mark.parametrize("how", ["takeover", "kill"])
-@scenario
+@pytest.mark.virtual_time
 async def test_next_load_balancer_goes_on_waiting_without_a_second_signal(world, memory, jobs, order, how):
     await start(world, shop() + process_table("worker", update_order=order))
     watch_overlap(world, "worker", peaks := [])
@@ -358,7 +358,7 @@ async def test_next_load_balancer_goes_on_waiting_without_a_second_signal(world,
     assert not await list_problems(world)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_next_load_balancer_can_cut_the_wait(world, memory, jobs):
     await start(world, shop() + process_table("worker"))
     old = await begin_large_job(world, memory, jobs, 600)
@@ -375,7 +375,7 @@ async def test_next_load_balancer_can_cut_the_wait(world, memory, jobs):
 
 
 @pytest.mark.parametrize("options", [{}, {"update_order": "stop-first"}, {"volume": "data:/data"}])
-@scenario
+@pytest.mark.virtual_time
 async def test_long_request_finishes_and_no_visitor_is_refused(world, memory, options):
     await start(world, shop(**options))
     await advance_time(8)
@@ -395,7 +395,7 @@ async def test_long_request_finishes_and_no_visitor_is_refused(world, memory, op
     assert peaks == [1 if options else 2]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_request_that_begins_with_the_sample_is_waited_for(world, memory):
     await start(world, shop(update_order="stop-first"))
     await advance_time(8)
@@ -411,7 +411,7 @@ async def test_request_that_begins_with_the_sample_is_waited_for(world, memory):
     assert await requests[0] == "shop"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_only_replica_cuts_no_long_request_that_follows_another(world, memory):
     await start(world, shop(volume="data:/data"))
     await advance_time(8)
@@ -426,7 +426,7 @@ async def test_only_replica_cuts_no_long_request_that_follows_another(world, mem
     assert list_restarts(world) == ["shop-1"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_long_requests_do_not_delay_a_stop_while_another_replica_serves(world, memory):
     await start(world, shop(replicas=2, update_order="stop-first"))
     await advance_time(8)
@@ -441,7 +441,7 @@ async def test_long_requests_do_not_delay_a_stop_while_another_replica_serves(wo
     assert set(await asyncio.gather(*requests)) == {"shop"}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_shutdown_does_not_wait_for_a_long_request(world, memory):
     await start(world, shop())
     await advance_time(8)
@@ -459,7 +459,7 @@ async def test_shutdown_does_not_wait_for_a_long_request(world, memory):
 @pytest.mark.parametrize(
     "options", [{"volume": "data:/data", "update_order": "start-first"}, {"volume": "data:/data:ro"}]
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_single_replica_starts_first_if_it_may_have_two_writers(world, memory, options):
     await start(world, shop(**options))
     watch_overlap(world, "web", peaks := [])
@@ -471,7 +471,7 @@ async def test_single_replica_starts_first_if_it_may_have_two_writers(world, mem
 
 @pytest.mark.parametrize("process", ["web", "worker"])
 @pytest.mark.parametrize(("is_writable", "peak"), [(True, 1), (False, 2)])
-@scenario
+@pytest.mark.virtual_time
 async def test_inherited_volume_keeps_one_writer(world, memory, process, is_writable, peak):
     await start(world, shop() + process_table("worker"))
     details = {
@@ -491,7 +491,7 @@ async def test_inherited_volume_keeps_one_writer(world, memory, process, is_writ
     assert peaks == [peak]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_hot_restart_waits_while_visitors_wait_for_the_successor(world, memory):
     await start(world, shop(volume="data:/data"))
     await advance_time(8)
@@ -502,7 +502,7 @@ async def test_hot_restart_waits_while_visitors_wait_for_the_successor(world, me
     assert find_activity(world.controllers["shop"].service)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_hot_restart_does_not_wait_for_a_service_that_has_moved(world):
     await start(world, shop())
     service = world.controllers["shop"].service
@@ -512,7 +512,7 @@ async def test_hot_restart_does_not_wait_for_a_service_that_has_moved(world):
     assert not find_activity(service)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_command_of_exec_postpones_the_restart_of_its_replica(world, memory, monkeypatch):
     await start(world, shop(replicas=2))
     await advance_time(8)
@@ -542,7 +542,7 @@ async def test_command_of_exec_postpones_the_restart_of_its_replica(world, memor
         ({"volume": "data:/data:ro"}, False),
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_up_and_rollback_warn_about_two_writers(world, options, warns):
     def count(notes):
         return sum(note["code"] == "shares_data" and "/data" in note["message"] for note in notes)
@@ -572,7 +572,7 @@ async def test_persistent_paths_count_as_a_volume_does(persist, warns):
     assert any(check_planned_writers("shop", settings, None)) == warns
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_replica_keeps_serving_while_the_other_one_is_not_ready(world, memory):
     await start(world, shop(replicas=2, update_order="stop-first"))
     await advance_time(8)
@@ -588,7 +588,7 @@ async def test_replica_keeps_serving_while_the_other_one_is_not_ready(world, mem
     assert await long_request == "shop"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_second_replica_ends_the_wait_for_steady_long_requests(world, memory):
     requests = []
 

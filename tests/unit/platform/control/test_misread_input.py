@@ -13,7 +13,7 @@ from loadbalancer.cli.commands.deploy import deploy
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from tests.support.assertions import assert_mentions
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 
 
 def use_procfile(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
@@ -23,7 +23,7 @@ def use_procfile(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
     monkeypatch.setattr(procfile_reader, "_read_from_image", read)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_start_warns_about_a_shell_operator_and_apply_rejects_it(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", command="serve > log"))
     assert world.logged(LogCode.CONFIG_WARNING)
@@ -42,7 +42,7 @@ def test_deploy_runs_a_command_with_an_operator_in_a_shell(field: str) -> None:
     assert getattr(request, field) == "/bin/sh -c 'a && exec b'"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_start_warns_about_an_env_file_and_apply_rejects_it(world: ControlPlaneRig) -> None:
     (file := world.file.with_name("env")).write_text('A="{"k":"v"}"\n')
     text = service_table("shop", env_file=str(file))
@@ -59,7 +59,7 @@ def test_deploy_rejects_an_env_file_before_it_connects(tmp_path: Path) -> None:
         deploy.main(["--env-file", str(file), "--url", f"unix:{tmp_path}/none"], standalone_mode=False)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_deploy_warns_about_postdeploy(world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch) -> None:
     use_procfile(monkeypatch, "web: serve")
     await world.start(service_table("shop", procfile="Procfile"))
@@ -70,7 +70,7 @@ async def test_deploy_warns_about_postdeploy(world: ControlPlaneRig, monkeypatch
     assert world.logged(LogCode.CONFIG_WARNING)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_long_process_type_runs_if_its_hostnames_fit(
     world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:

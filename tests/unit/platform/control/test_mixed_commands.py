@@ -15,7 +15,7 @@ import pytest
 from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.platform.deploy import deployer
-from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend
 
 STEPS = 9
 """With the first version, this stays within the ten versions that are retained."""
@@ -223,7 +223,7 @@ class Operator:
     "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 100))]
 )
 @pytest.mark.parametrize("kind", ["folder", "image"])
-@scenario
+@pytest.mark.virtual_time
 async def test_commands_agree_with_the_model_and_their_dry_runs(
     world: ControlPlaneRig, kind: str, seed: int
 ) -> None:

@@ -8,14 +8,14 @@ import pytest
 from loadbalancer.artifacts.folders.file_kinds import FileKind
 from loadbalancer.fleet.model.container_data import ContainerData, WrittenFile
 from tests.support.control.process_types import start
-from tests.support.control.rig import ServiceBackend, scenario, service_table
+from tests.support.control.rig import ServiceBackend, service_table
 
 DATABASE = WrittenFile(PurePath("/data/db.sqlite3"), FileKind.DATABASE, PurePath("/data"))
 
 
 @pytest.mark.parametrize("problem", ["", "its node is unreachable"])
 @pytest.mark.parametrize("files", [[], [DATABASE]])
-@scenario
+@pytest.mark.virtual_time
 async def test_only_files_that_were_found_prevent_a_move(world, monkeypatch, files, problem):
     monkeypatch.setattr(ServiceBackend, "set_data_loss_check", set_data_loss_check := Mock())
     await start(world, service_table("shop"))

@@ -5,12 +5,12 @@ import asyncio
 import pytest
 
 from tests.support.control.process_types import start
-from tests.support.control.rig import scenario, service_table
+from tests.support.control.rig import service_table
 from tests.support.fleet.fakes import advance_time, wait_until
 
 
 @pytest.mark.parametrize(("status", "image"), [(101, "shop:2"), (500, "shop:1")])
-@scenario
+@pytest.mark.virtual_time
 async def test_reconnections_decide_the_change_of_a_single_replica(world, status, image):
     file = service_table("shop", replicas=1, bake=5, skew_window=10)
     await start(world, file)
@@ -72,7 +72,7 @@ async def reconnect_websockets(world, change, *, accepted, refused, refused_befo
         pytest.param({"accepted": 0, "refused": 30}, {"bake": 0}, "shop:2", id="no-bake"),
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_refused_handshakes_count_if_the_clients_do_not_return(world, handshakes, keys, image):
     file = service_table("shop", replicas=1, **keys)
     await start(world, file)
@@ -82,7 +82,7 @@ async def test_refused_handshakes_count_if_the_clients_do_not_return(world, hand
     assert world.running_images() == {"shop": [image]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_may_return_to_a_version_without_websockets(world):
     await start(world, service_table("shop", replicas=1))
     await world.apply(service_table("shop", image="shop:2", replicas=1))
@@ -103,7 +103,7 @@ async def test_rollback_may_return_to_a_version_without_websockets(world):
     ],
     ids=["visitors-wait", "another-serves", "start-first"],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_drain_closes_websockets_at_once_only_while_visitors_wait(world, keys, is_closed_early):
     file = service_table("shop", **keys)
     await start(world, file)
@@ -118,7 +118,7 @@ async def test_drain_closes_websockets_at_once_only_while_visitors_wait(world, k
     await change
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_restore_closes_websockets_at_once_and_lets_requests_finish(world):
     await start(world, service_table("shop", replicas=2))
     upstreams = world.lb.directory.services["shop"].switch.snapshot.upstreams

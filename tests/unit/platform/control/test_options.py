@@ -17,7 +17,7 @@ from loadbalancer.config.upstream_options import UpstreamOptions
 from loadbalancer.fleet.member_list_announcer import MemberListClient
 from loadbalancer.platform.plan.desired_state import SERVICE_FIELDS
 from tests.support.control.options import OPTIONS
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 
 TESTED_SEPARATELY = {
@@ -94,7 +94,7 @@ def test_table_covers_every_option() -> None:
 
 @pytest.mark.slow
 @every_config_path
-@scenario
+@pytest.mark.virtual_time
 async def test_each_option_is_applied_and_reverted(world: ControlPlaneRig, by: str) -> None:
     await apply_options(world, by, **{name: value for name, (value, _) in OPTIONS.items()})
     expected = {place: value for _, places in OPTIONS.values() for place, value in places.items()}
@@ -110,7 +110,7 @@ async def test_each_option_is_applied_and_reverted(world: ControlPlaneRig, by: s
 
 @pytest.mark.slow
 @every_config_path
-@scenario
+@pytest.mark.virtual_time
 async def test_policy_interval_and_peer_list_change_live(world: ControlPlaneRig, by: str) -> None:
     with mock.patch.object(MemberListClient, "send", autospec=True, return_value=None) as send_mock:
         options = {"policy": "weighted-round-robin", "weights": "shop-1=3", "members_path": "/members"}
@@ -135,14 +135,14 @@ async def test_policy_interval_and_peer_list_change_live(world: ControlPlaneRig,
 
 @pytest.mark.slow
 @every_config_path
-@scenario
+@pytest.mark.virtual_time
 async def test_env_file_reaches_replicas(world: ControlPlaneRig, by: str) -> None:
     (file := world.file.with_name("env")).write_text("A=1\n")
     await apply_options(world, by, env_file=str(file))
     assert (await get_components(world)).container.env == (("A", "1"),)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rejected_options_change_nothing(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     before = await get_components(world)

@@ -8,11 +8,11 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.platform.state.deployment import RollbackCause
 from tests.support.control.process_types import JOBS, SHOP, process_table, running, start, watch_overlap
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_workers_run_with_overrides_and_stay_out_of_the_contract(world: ControlPlaneRig) -> None:
     table = process_table("worker", replicas=2, env=["B=3"], memory="64m")
     await world.start(service_table("shop", env=["A=1", "B=2"]) + table)
@@ -31,7 +31,7 @@ async def test_workers_run_with_overrides_and_stay_out_of_the_contract(world: Co
     assert running(world) == {("worker", 1): 2}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_one_deployment_adds_changes_and_removes_types(world: ControlPlaneRig) -> None:
     await start(world, SHOP + process_table("old"))
     changed = (
@@ -47,7 +47,7 @@ async def test_one_deployment_adds_changes_and_removes_types(world: ControlPlane
 
 @pytest.mark.smoke
 @pytest.mark.parametrize("name", ["worker", "added"])
-@scenario
+@pytest.mark.virtual_time
 async def test_failing_worker_rolls_the_whole_version_back(world: ControlPlaneRig, name: str) -> None:
     await start(world, SHOP)
     tables = {
@@ -63,7 +63,7 @@ async def test_failing_worker_rolls_the_whole_version_back(world: ControlPlaneRi
     assert running(world) == {("web", 1): 1, ("worker", 1): 2}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_crashing_worker_backs_off_and_shows_in_the_status(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop") + process_table("worker", command="crash"))
     await advance_time(120)
@@ -75,7 +75,7 @@ async def test_crashing_worker_backs_off_and_shows_in_the_status(world: ControlP
     assert await world.request("shop") == "shop"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_health_command_gates_the_start_and_replaces_a_sick_worker(world: ControlPlaneRig) -> None:
     world.unhealthy.add("shop-worker-1")
     await world.start(service_table("shop") + process_table("worker", health_command="check"))
@@ -98,7 +98,7 @@ async def test_health_command_gates_the_start_and_replaces_a_sick_worker(world: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["stop", "kill", "reboot", "takeover"])
-@scenario
+@pytest.mark.virtual_time
 async def test_scale_and_deployment_survive_a_restart(world: ControlPlaneRig, how: str) -> None:
     await start(world, service_table("shop") + process_table("worker", env=["SECRET=1"]))
     await world.call("POST", "/shop/processes/worker/scale", {"replicas": 3})
@@ -115,7 +115,7 @@ async def test_scale_and_deployment_survive_a_restart(world: ControlPlaneRig, ho
     assert world.lb.backends["shop"].container("shop-worker-3").version.spec.env == (("SECRET", "1"),)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_configured_count_scales_without_a_new_version(world: ControlPlaneRig) -> None:
     await start(world, SHOP)
     await world.apply(service_table("shop") + process_table("worker", replicas=4))
@@ -134,7 +134,7 @@ async def test_configured_count_scales_without_a_new_version(world: ControlPlane
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_web_process_comes_and_goes_with_a_version(world: ControlPlaneRig) -> None:
     await start(world, JOBS)
     assert running(world) == {("worker", 1): 1}
@@ -155,7 +155,7 @@ async def test_web_process_comes_and_goes_with_a_version(world: ControlPlaneRig)
     assert running(world) == {("web", 2): 2, ("worker", 2): 1}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_apply_reports_a_new_service_whose_worker_fails(world: ControlPlaneRig) -> None:
     await start(world, service_table("other"))
     result = await world.apply(
@@ -165,7 +165,7 @@ async def test_apply_reports_a_new_service_whose_worker_fails(world: ControlPlan
 
 
 @pytest.mark.parametrize(("image", "version"), [("shop:2", 2), ("bad", 1)])
-@scenario
+@pytest.mark.virtual_time
 async def test_stop_first_never_overlaps_and_queues_requests(
     world: ControlPlaneRig, image: str, version: int
 ) -> None:
@@ -185,7 +185,7 @@ async def test_stop_first_never_overlaps_and_queues_requests(
     assert {*peaks} == {1}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_stop_first_replica_waits_for_one_that_is_leaving(world: ControlPlaneRig) -> None:
     await start(world, service_table("shop", update_order="stop-first"))
     peaks: list[int] = []
@@ -198,7 +198,7 @@ async def test_stop_first_replica_waits_for_one_that_is_leaving(world: ControlPl
     assert peaks == [1]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_stop_first_worker_never_overlaps(world: ControlPlaneRig) -> None:
     await start(world, service_table("shop") + process_table("beat", update_order="stop-first"))
     peaks: list[int] = []

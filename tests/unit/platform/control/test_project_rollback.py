@@ -10,7 +10,7 @@ import pytest
 from loadbalancer.api.error_codes import ErrorCode
 from tests.support.control.change_machine import RESTARTS, make_table, run_machine
 from tests.support.control.change_stages import Stage
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 
 OLD = {"api": ["api:1"], "web": ["bad:1"]}
@@ -63,7 +63,7 @@ async def roll_back(world: ControlPlaneRig, name: str, *hosts: str) -> Any:
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_no_service_goes_back_if_one_cannot(world: ControlPlaneRig) -> None:
     await change_both(world)
 
@@ -85,7 +85,7 @@ async def test_no_service_goes_back_if_one_cannot(world: ControlPlaneRig) -> Non
 @pytest.mark.parametrize(
     "how", ["kill", *(pytest.param(how, marks=pytest.mark.long) for how in RESTARTS[1:])]
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_next_load_balancer_finishes_the_rollback(
     world: ControlPlaneRig, how: str, moment: str, works: bool
 ) -> None:
@@ -104,7 +104,7 @@ async def test_next_load_balancer_finishes_the_rollback(
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_second_request_joins_the_rollback(world: ControlPlaneRig) -> None:
     await change_both(world)
 
@@ -118,7 +118,7 @@ async def test_second_request_joins_the_rollback(world: ControlPlaneRig) -> None
     assert world.running_images() == OLD
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_later_change_does_not_leave_a_service_waiting(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["api", "web"], is_project=True) as machine:
         machine.build("api")
@@ -135,7 +135,7 @@ async def test_later_change_does_not_leave_a_service_waiting(world: ControlPlane
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_removed_service_returns_with_its_host(world: ControlPlaneRig) -> None:
     await change(world, SHOP_AND_BLOG, MERGED_SHOP)
 
@@ -152,7 +152,7 @@ async def test_removed_service_returns_with_its_host(world: ControlPlaneRig) -> 
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_nothing_goes_back_if_the_removed_service_cannot_start(world: ControlPlaneRig) -> None:
     await change(world, SHOP_AND_BLOG, MERGED_SHOP)
 
@@ -169,7 +169,7 @@ async def test_nothing_goes_back_if_the_removed_service_cannot_start(world: Cont
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["apply", "sighup", "stop"])
-@scenario
+@pytest.mark.virtual_time
 async def test_removal_alone_is_the_last_change(world: ControlPlaneRig, command: str) -> None:
     shop = service_table("shop", image="shop:2")
     world.is_bad_image_fixed = True
@@ -194,7 +194,7 @@ async def test_removal_alone_is_the_last_change(world: ControlPlaneRig, command:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("works", [True, False], ids=["success", "failure"])
-@scenario
+@pytest.mark.virtual_time
 async def test_renamed_service_gets_its_old_name_back(world: ControlPlaneRig, works: bool) -> None:
     await change(world, service_table("shop", image="bad:1"), service_table("store", host="shop"))
     assert world.running_images() == {"store": ["store:1"]}
@@ -209,7 +209,7 @@ async def test_renamed_service_gets_its_old_name_back(world: ControlPlaneRig, wo
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_undoes_down(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["api", "web"], is_project=True) as machine:
         machine.build("web")
@@ -222,7 +222,7 @@ async def test_rollback_undoes_down(world: ControlPlaneRig) -> None:
 
 
 @pytest.mark.parametrize("is_edited", [True, False])
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_after_down_and_up_stops_no_service(world: ControlPlaneRig, is_edited: bool) -> None:
     async with run_machine(world, "image", ["db", "web"], is_project=True) as machine:
         await world.admin_request("DELETE", "/lb/projects/shop?services=db,web")
@@ -240,7 +240,7 @@ async def test_rollback_after_down_and_up_stops_no_service(world: ControlPlaneRi
 
 @pytest.mark.parametrize("scope", ["project", "service"])
 @pytest.mark.parametrize(("source", "has_failed"), [("code", False), ("code", True), ("image", True)])
-@scenario
+@pytest.mark.virtual_time
 async def test_return_after_down_is_no_failed_change(
     world: ControlPlaneRig, source: str, has_failed: bool, scope: str
 ) -> None:
@@ -264,7 +264,7 @@ async def test_return_after_down_is_no_failed_change(
 
 
 @pytest.mark.parametrize("source", ["image", "code"])
-@scenario
+@pytest.mark.virtual_time
 async def test_addition_alone_is_the_last_change(world: ControlPlaneRig, source: str) -> None:
     async with run_machine(world, source, ["web"], is_project=True) as machine:
         machine.build("web")
@@ -280,7 +280,7 @@ async def test_addition_alone_is_the_last_change(world: ControlPlaneRig, source:
 
 
 @pytest.mark.parametrize("is_interrupted", [False, True])
-@scenario
+@pytest.mark.virtual_time
 async def test_second_addition_is_undone_like_the_first(world: ControlPlaneRig, is_interrupted: bool) -> None:
     """The version that the first rollback has withdrawn must not serve again."""
     async with run_machine(world, "image", ["web"], is_project=True) as machine:
@@ -307,7 +307,7 @@ async def test_second_addition_is_undone_like_the_first(world: ControlPlaneRig, 
     assert world.running_images() == {"web": ["web:1"]} | ({"api": ["api:2"]} if is_interrupted else {})
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_forgetting_a_removed_service_leaves_nothing_to_undo(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["api", "old", "web"], is_project=True) as machine:
         machine.build("api")
@@ -325,7 +325,7 @@ async def test_forgetting_a_removed_service_leaves_nothing_to_undo(world: Contro
     assert world.running_images() == before
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_first_change_is_not_undone(world: ControlPlaneRig) -> None:
     async with run_machine(world, "image", ["api", "web"], is_project=True):
         status, _ = await world.admin_request("POST", "/lb/services/web/rollback", {"scope": "project"})
@@ -336,7 +336,7 @@ async def test_first_change_is_not_undone(world: ControlPlaneRig) -> None:
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_site_keeps_its_new_host_if_another_project_has_the_old_one(world: ControlPlaneRig) -> None:
     def format_file(host: str, version: int) -> str:
         web = service_table("web", host=host, image=f"web:{version}")
@@ -357,7 +357,7 @@ async def test_site_keeps_its_new_host_if_another_project_has_the_old_one(world:
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_forgotten_service_stays_away(world: ControlPlaneRig) -> None:
     await change(world, SHOP_AND_BLOG, MERGED_SHOP)
     await world.admin_request("DELETE", "/lb/retired/blog")
@@ -366,7 +366,7 @@ async def test_forgotten_service_stays_away(world: ControlPlaneRig) -> None:
     assert (result["restored"], result["services"][0]["dropped_routes"]) == ([], ["blog"])
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_apply_returns_only_when_the_replaced_service_is_gone(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     manager = world.lb.active._manager

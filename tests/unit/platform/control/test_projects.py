@@ -7,7 +7,7 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import MISSING_IMAGE, advance_time
 
 BACKGROUND: dict[str, Any] = {
@@ -36,7 +36,7 @@ async def down(world: ControlPlaneRig, project: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["", "kill"])
-@scenario
+@pytest.mark.virtual_time
 async def test_last_version_stays_down_while_new_code_is_uploaded(world: ControlPlaneRig, how: str) -> None:
     await world.start("")
     await up(world, "shop", **BACKGROUND)
@@ -61,7 +61,7 @@ async def test_last_version_stays_down_while_new_code_is_uploaded(world: Control
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_removed_service_belongs_to_its_project_until_forgotten(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, "shop", env=["KEY=secret"])
@@ -77,7 +77,7 @@ async def test_removed_service_belongs_to_its_project_until_forgotten(world: Con
     assert world.running_images() == {"web": ["blog:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_change_on_shared_server_must_name_its_service(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, "shop", "shop")
@@ -92,7 +92,7 @@ async def test_change_on_shared_server_must_name_its_service(world: ControlPlane
     assert world.running_images() == {"shop": ["shop:1"], "blog": ["blog:2"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_sample_service_does_not_return_with_a_changed_option(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, "shop")
@@ -114,7 +114,7 @@ async def start_up(world: ControlPlaneRig, query: str = "", **options: Any) -> A
 
 
 @pytest.mark.wording
-@scenario
+@pytest.mark.virtual_time
 async def test_plan_says_what_a_rollback_will_not_undo(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, "shop")
@@ -124,7 +124,7 @@ async def test_plan_says_what_a_rollback_will_not_undo(world: ControlPlaneRig) -
     assert "`rollback` will not undo it" in note
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_plan_says_that_a_switch_doubles_the_replicas(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, "shop")
@@ -138,7 +138,7 @@ async def test_plan_says_that_a_switch_doubles_the_replicas(world: ControlPlaneR
 @pytest.mark.wording
 @pytest.mark.parametrize("is_done", [True, False])
 @pytest.mark.parametrize("edit", [{"image": "shop:2"}, {"env": ["A=1"]}])
-@scenario
+@pytest.mark.virtual_time
 async def test_plan_names_a_rolled_back_version(
     world: ControlPlaneRig, edit: dict[str, Any], is_done: bool
 ) -> None:
@@ -157,7 +157,7 @@ async def test_plan_names_a_rolled_back_version(
     assert not (await start_up(world, "?check=true"))["notes"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_code_does_not_count_as_rolled_back_with_a_setting(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, "shop")
@@ -168,7 +168,7 @@ async def test_code_does_not_count_as_rolled_back_with_a_setting(world: ControlP
 
 
 @pytest.mark.parametrize(("has_served", "target"), [(True, "shop:2"), (False, "shop:1")])
-@scenario
+@pytest.mark.virtual_time
 async def test_replaced_up_is_the_rollback_target_only_if_it_has_served(
     world: ControlPlaneRig, has_served: bool, target: str
 ) -> None:
@@ -185,7 +185,7 @@ async def test_replaced_up_is_the_rollback_target_only_if_it_has_served(
 
 @pytest.mark.wording
 @pytest.mark.parametrize("image", [MISSING_IMAGE, "bad:1"])
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_first_up_says_how_to_free_its_host(world: ControlPlaneRig, image: str) -> None:
     await world.start("")
     for _ in range(2):
@@ -197,14 +197,14 @@ async def test_failed_first_up_says_how_to_free_its_host(world: ControlPlaneRig,
 
 
 @pytest.mark.wording
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_first_up_without_a_host_says_so_in_words(world: ControlPlaneRig) -> None:
     await world.start("")
     failure = (await up(world, "shop", image="bad:1", host=[]))["failures"][-1]
     assert "requests for any host get" in failure
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_each_service_gets_the_affinity_warning_once(world: ControlPlaneRig) -> None:
     await world.start(service_table("blog", hash_on="cookie:reader"))
     for _ in range(2):
@@ -215,7 +215,7 @@ async def test_each_service_gets_the_affinity_warning_once(world: ControlPlaneRi
 
 
 @pytest.mark.parametrize("how", ["stop", "reboot"])
-@scenario
+@pytest.mark.virtual_time
 async def test_only_up_retries_a_failed_up(world: ControlPlaneRig, how: str) -> None:
     await world.start("")
     await up(world, "shop")
@@ -230,7 +230,7 @@ async def test_only_up_retries_a_failed_up(world: ControlPlaneRig, how: str) -> 
     assert world.running_images() == {"web": ["bad:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_plan_says_that_a_minimum_prevents_sleep(world: ControlPlaneRig) -> None:
     await world.start("")
     for minimum in (1, 0):
@@ -239,7 +239,7 @@ async def test_plan_says_that_a_minimum_prevents_sleep(world: ControlPlaneRig) -
 
 
 @pytest.mark.parametrize("key", ["min_replicas", "sleep_after"])
-@scenario
+@pytest.mark.virtual_time
 async def test_autoscaling_key_without_autoscaling_only_causes_a_note(
     world: ControlPlaneRig, key: str
 ) -> None:
@@ -258,7 +258,7 @@ async def test_autoscaling_key_without_autoscaling_only_causes_a_note(
 @pytest.mark.slow
 @pytest.mark.sampled
 @pytest.mark.parametrize("how", ["stop", "kill", "reboot"])
-@scenario
+@pytest.mark.virtual_time
 async def test_restart_does_not_repeat_the_release_command_of_a_failed_first_up(
     world: ControlPlaneRig, how: str
 ) -> None:
@@ -283,7 +283,7 @@ async def add_cache_with_new_code(world: ControlPlaneRig, **options: Any) -> Non
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_removes_an_added_service_after_the_code_that_may_use_it(
     world: ControlPlaneRig,
 ) -> None:
@@ -301,7 +301,7 @@ async def test_rollback_removes_an_added_service_after_the_code_that_may_use_it(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [{"depends_on": ["cache"]}, {"forward_auth": "service://cache/check"}])
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_keeps_an_added_service_that_the_configuration_names(
     world: ControlPlaneRig, options: dict[str, Any]
 ) -> None:
@@ -315,7 +315,7 @@ async def test_rollback_keeps_an_added_service_that_the_configuration_names(
 
 
 @pytest.mark.parametrize(("workers", "state"), [(1, "rolled-back"), (0, "idle")])
-@scenario
+@pytest.mark.virtual_time
 async def test_first_version_is_baked_only_for_its_workers(
     world: ControlPlaneRig, workers: int, state: str
 ) -> None:
@@ -334,7 +334,7 @@ async def test_first_version_is_baked_only_for_its_workers(
     assert (await world.call("GET", "/web/deploy"))["state"] == state
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_slow_first_upload_logs_no_outage(world: ControlPlaneRig) -> None:
     await world.start("")
     service = {"options": {"host": "shop"}, "source": "build", "code": {"digest": "a" * 64}}

@@ -11,10 +11,10 @@ from loadbalancer.errors import BackendError, ConflictError
 from loadbalancer.fleet.model.container_data import ContainerData, WrittenFile
 from loadbalancer.platform.backup.data_export import DataExporter
 from loadbalancer.platform.backup.quiescing import quiesce
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_no_container_with_data_is_removed(world: ControlPlaneRig) -> None:
     await world.start(service_table("web"))
     engine = world.engines["web"]
@@ -39,7 +39,7 @@ async def test_no_container_with_data_is_removed(world: ControlPlaneRig) -> None
         await world.lb.spawn(stop())
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_move_warns_if_maintenance_mode_cannot_be_stored(world: ControlPlaneRig) -> None:
     await world.start(service_table("web"))
     exporter = DataExporter(world.controllers, mock.Mock())

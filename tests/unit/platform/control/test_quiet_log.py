@@ -9,7 +9,7 @@ from loadbalancer.fleet.model.instance import InstanceInspector
 from loadbalancer.fleet.rules.exit_reasons import describe_kill
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.control.process_types import start
-from tests.support.control.rig import scenario, service_table
+from tests.support.control.rig import service_table
 from tests.support.fleet.fakes import advance_time
 
 STATUS_CODES = (
@@ -44,7 +44,7 @@ def list_notices(world):
     return [record for code in (LogCode.REPLICA_NOT_READY, *STATUS_CODES) for record in world.logged(code)]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_slow_restart_gets_no_further_line(world):
     engine, replica = await start_shop(world, 3)
     finish_start = kill_and_refuse(engine, replica)
@@ -58,7 +58,7 @@ async def test_slow_restart_gets_no_further_line(world):
 
 
 @pytest.mark.parametrize(("replicas", "early"), [(3, []), (1, [LogCode.SERVICE_DOWN])])
-@scenario
+@pytest.mark.virtual_time
 async def test_advice_comes_once_the_restart_has_failed(world, replicas, early):
     kill_and_refuse(*await start_shop(world, replicas))
     await advance_time(20)
@@ -71,7 +71,7 @@ async def test_advice_comes_once_the_restart_has_failed(world, replicas, early):
     assert "--start-timeout" in str(list_notices(world)[-1])
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_start_of_another_version_is_no_plain_restart(world):
     engine, replica = await start_shop(world, 3)
     kill_and_refuse(engine, replica)
@@ -82,7 +82,7 @@ async def test_start_of_another_version_is_no_plain_restart(world):
     assert not replica.is_restarting
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_shutdown_ends_the_status_checks(world):
     kill_and_refuse(*await start_shop(world, 1))
     world.controllers["shop"].prepare_stop()
@@ -91,7 +91,7 @@ async def test_shutdown_ends_the_status_checks(world):
 
 
 @pytest.mark.parametrize("log_tail", ["FATAL ERROR: JavaScript heap out of memory", ""])
-@scenario
+@pytest.mark.virtual_time
 async def test_log_tail_replaces_the_missed_heartbeats(world, log_tail):
     engine, replica = await start_shop(world, 3)
     output = OutputBuffer()
@@ -109,7 +109,7 @@ async def test_log_tail_replaces_the_missed_heartbeats(world, log_tail):
 
 
 @pytest.mark.parametrize(("signal", "is_explained"), [(6, True), (15, False)])
-@scenario
+@pytest.mark.virtual_time
 async def test_abort_during_the_stop_timeout_replaces_the_missed_heartbeats(world, signal, is_explained):
     engine, replica = await start_shop(world, 3)
     hung = replica.instance
@@ -122,7 +122,7 @@ async def test_abort_during_the_stop_timeout_replaces_the_missed_heartbeats(worl
     assert bool(replica.reason.output) is is_explained
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_restart_that_waits_for_the_network_is_logged(world):
     engine, replica = await start_shop(world, 3)
     kill_and_refuse(engine, replica)
@@ -133,7 +133,7 @@ async def test_restart_that_waits_for_the_network_is_logged(world):
     assert world.logged(LogCode.SERVICE_IMPAIRED)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_process_that_has_just_opened_its_port_is_not_told_to_use_another(world):
     engine, replica = await start_shop(world, 3)
     kill_and_refuse(engine, replica)

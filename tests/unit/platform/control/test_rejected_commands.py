@@ -7,10 +7,10 @@ import pytest
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.loader.sources import SettingsError
 from loadbalancer.errors import BackendError
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rejects_deployment_when_state_write_fails(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     with mock.patch.object(
@@ -26,7 +26,7 @@ async def test_rejects_deployment_when_state_write_fails(world: ControlPlaneRig)
     assert world.running_images() == {"shop": ["shop:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_fresh_start_with_invalid_file_erases_nothing(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     with pytest.raises(SettingsError, match=r"lb\.toml"):

@@ -8,7 +8,7 @@ from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.settings import Settings
 from loadbalancer.platform.standby.fallback_discovery import FallbackDiscovery
 from tests.support.control.external_servers import A, apply, roll_back, simulate_network, table
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 
 
 def test_label_and_repr_omit_the_headers() -> None:
@@ -19,7 +19,7 @@ def test_label_and_repr_omit_the_headers() -> None:
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_discovered_replicas_do_not_get_the_headers_of_an_upstream(world: ControlPlaneRig) -> None:
     with simulate_network(world):
         await world.start(service_table("shop") + 'request-header = "X-Key: own"\n')

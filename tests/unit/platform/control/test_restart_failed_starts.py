@@ -10,7 +10,7 @@ from loadbalancer.fleet.model.replica_health import get_display_reason
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.reconfiguration import has_failed_while_serving
 from tests.support.control.process_types import JOBS, process_table, running, start
-from tests.support.control.rig import scenario, service_table
+from tests.support.control.rig import service_table
 from tests.support.fleet.fakes import advance_time, wait_until
 
 LAYOUTS = {
@@ -98,7 +98,7 @@ async def expect_version(world, number):
 
 @layouts
 @pytest.mark.parametrize(("delay", "versions"), [(8, {2}), (75, {2}), (1, {1, 2}), (0, {1}), (8, {1})])
-@scenario
+@pytest.mark.virtual_time
 async def test_newest_version_that_the_database_accepts_serves(world, file, delay, versions):
     accepted = await restart_without_database(world, file)
     await advance_time(delay)
@@ -108,7 +108,7 @@ async def test_newest_version_that_the_database_accepts_serves(world, file, dela
 
 
 @pytest.mark.parametrize("versions", [{1}, {2}, {1, 2}])
-@scenario
+@pytest.mark.virtual_time
 async def test_edit_may_change_request_settings(world, versions):
     file = LAYOUTS["three"]
     accepted = await restart_without_database(world, file, edit(file) + "compress = true\n")
@@ -120,7 +120,7 @@ async def test_edit_may_change_request_settings(world, versions):
 
 @layouts
 @pytest.mark.parametrize("how", ["stop", "kill"])
-@scenario
+@pytest.mark.virtual_time
 async def test_edit_outlasts_a_second_restart(world, file, how):
     accepted = await restart_without_database(world, file)
     await advance_time(8)
@@ -131,7 +131,7 @@ async def test_edit_outlasts_a_second_restart(world, file, how):
     await expect_version(world, 2)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_user_can_abort_while_no_version_starts(world):
     accepted = await restart_without_database(world, LAYOUTS["one"])
     await advance_time(8)
@@ -142,7 +142,7 @@ async def test_user_can_abort_while_no_version_starts(world):
     assert "apply --force FILE" in str(await world.admin_request("GET", "/lb/status"))
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_replica_shows_the_error_of_the_edit(world):
     await restart_without_database(world, LAYOUTS["one"])
     (replica,) = world.controllers["shop"].fleet.replica_set.members()
@@ -152,7 +152,7 @@ async def test_replica_shows_the_error_of_the_edit(world):
     assert "code 2; version 1 did not start either" in get_display_reason(replica)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_another_edit_replaces_one_that_cannot_start(world):
     accepted = await restart_without_database(world, LAYOUTS["one"])
     await advance_time(8)
@@ -164,7 +164,7 @@ async def test_another_edit_replaces_one_that_cannot_start(world):
 
 @layouts
 @pytest.mark.parametrize("second_restart", [None, "kill"])
-@scenario
+@pytest.mark.virtual_time
 async def test_old_version_does_no_work_in_a_comparison(world, file, second_restart):
     await start(world, file + CRON)
     accepted = require_database(world)
@@ -182,7 +182,7 @@ async def test_old_version_does_no_work_in_a_comparison(world, file, second_rest
     assert working == {2}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_old_version_does_no_work_during_a_migration(world):
     await start(world, LAYOUTS["worker"] + CRON)
     working = watch_work(world)
@@ -196,7 +196,7 @@ async def test_old_version_does_no_work_during_a_migration(world):
 
 
 @pytest.mark.parametrize("number", [2, 3], ids=["same", "corrected"])
-@scenario
+@pytest.mark.virtual_time
 async def test_old_version_does_no_work_in_a_second_attempt(world, number):
     accepted = await restart_without_database(world, LAYOUTS["worker"])
     accepted.add(1)
@@ -211,7 +211,7 @@ async def test_old_version_does_no_work_in_a_second_attempt(world, number):
 
 @pytest.mark.parametrize("file", [LAYOUTS["worker"], JOBS], ids=["web", "only-worker"])
 @pytest.mark.parametrize("versions", [set(), {1}])
-@scenario
+@pytest.mark.virtual_time
 async def test_edit_stays_although_its_worker_cannot_start(world, file, versions):
     await start(world, file + CRON)
     accepted = require_database(world, "worker")
@@ -235,7 +235,7 @@ async def test_edit_stays_although_its_worker_cannot_start(world, file, versions
 
 
 @pytest.mark.parametrize(("process", "version"), [("web", 1), ("worker", 2)])
-@scenario
+@pytest.mark.virtual_time
 async def test_worker_that_never_stopped_follows_the_result(world, process, version):
     file = service_table("shop") + process_table("worker", replicas=2)
     await start(world, file)
@@ -251,7 +251,7 @@ async def test_worker_that_never_stopped_follows_the_result(world, process, vers
     assert running(world)["worker", 1] == (2 if version == 1 else 0)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_reboot_does_not_pass_an_edit_whose_worker_has_failed_before(world):
     await start(world, LAYOUTS["worker"])
     require_database(world, "worker").add(1)
@@ -262,7 +262,7 @@ async def test_reboot_does_not_pass_an_edit_whose_worker_has_failed_before(world
     await expect_version(world, 1)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_old_version_does_no_work_when_a_restart_repeats_the_failed_migration_of_a_restart(world):
     await start(world, LAYOUTS["one"])
     accepted = require_database(world)
@@ -301,7 +301,7 @@ async def expect_warning(world, warning):
 
 @pytest.mark.parametrize("options", [{"release_command": "30"}, {}], ids=["release", "start"])
 @pytest.mark.parametrize("how", ["stop", "reboot"])
-@scenario
+@pytest.mark.virtual_time
 async def test_old_version_does_no_work_when_a_start_repeats_a_failed_apply(world, how, options):
     await start(world, LAYOUTS["one"])
     accepted = require_database(world)
@@ -326,7 +326,7 @@ async def test_old_version_does_no_work_when_a_start_repeats_a_failed_apply(worl
 @layouts
 @pytest.mark.parametrize("version", [3, 1], ids=["repaired", "broken"])
 @pytest.mark.parametrize("how", ["stop", "reboot"])
-@scenario
+@pytest.mark.virtual_time
 async def test_start_continues_an_interrupted_second_attempt_as_a_cold_start(world, how, version, file):
     await start(world, file)
     accepted = require_database(world)
@@ -346,7 +346,7 @@ async def test_start_continues_an_interrupted_second_attempt_as_a_cold_start(wor
 
 
 @pytest.mark.parametrize("how", ["kill", "takeover"])
-@scenario
+@pytest.mark.virtual_time
 async def test_start_repeats_no_failed_apply_beside_replicas_that_have_survived(world, how):
     await start(world, LAYOUTS["one"])
     require_database(world).update({1, 3})
@@ -362,7 +362,7 @@ async def test_start_repeats_no_failed_apply_beside_replicas_that_have_survived(
 
 @pytest.mark.parametrize("further_edit", ["", "keep-versions = 7\n"], ids=["same", "edited"])
 @pytest.mark.parametrize("how", ["stop", "reboot"])
-@scenario
+@pytest.mark.virtual_time
 async def test_start_gives_a_rejected_version_no_visitor(world, how, further_edit):
     await start(world, LAYOUTS["three"])
     edited = edit(LAYOUTS["three"])
@@ -379,7 +379,7 @@ async def test_start_gives_a_rejected_version_no_visitor(world, how, further_edi
     await expect_version(world, 3)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rejection_outlasts_an_attempt_that_fails_sooner(world):
     await start(world, LAYOUTS["three"])
     edited = edit(LAYOUTS["three"])
@@ -394,7 +394,7 @@ async def test_rejection_outlasts_an_attempt_that_fails_sooner(world):
 
 
 @pytest.mark.parametrize("number", [1, 3], ids=["undone", "corrected"])
-@scenario
+@pytest.mark.virtual_time
 async def test_start_applies_the_edit_that_follows_a_rejected_one(world, number):
     await start(world, LAYOUTS["three"])
     await fail_in_canary(world, edit(LAYOUTS["three"]))
@@ -406,7 +406,7 @@ async def test_start_applies_the_edit_that_follows_a_rejected_one(world, number)
     assert (await world.call("GET", "/shop/change"))["stage"] == "done"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_start_repeats_no_part_of_a_change_that_has_served_in_one_service(world):
     await start(world, LAYOUTS["three"] + service_table("api"))
     edited = edit(LAYOUTS["three"]) + service_table("api", image="api:2", release_command="20")
@@ -423,7 +423,7 @@ async def test_start_repeats_no_part_of_a_change_that_has_served_in_one_service(
     ("cause", "has_served"),
     [("preparation_failed", False), ("other_service_failed", False), ("error_rate", True)],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_cause_decides_for_a_record_of_an_earlier_release(world, cause, has_served):
     await start(world, LAYOUTS["three"])
     await fail_in_canary(world, edit(LAYOUTS["three"]))
@@ -438,7 +438,7 @@ async def test_cause_decides_for_a_record_of_an_earlier_release(world, cause, ha
 
 
 @pytest.mark.parametrize(("migration", "version"), [("1", 2), ("30", 1)], ids=["served", "not-served"])
-@scenario
+@pytest.mark.virtual_time
 async def test_failure_of_another_service_undoes_no_edit_that_has_served(world, migration, version):
     await start(world, service_table("shop") + service_table("api"))
 
@@ -450,7 +450,7 @@ async def test_failure_of_another_service_undoes_no_edit_that_has_served(world, 
     assert (await world.call("GET", "/api/change"))["next_start"] == explain_retry_at_start(None)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_status_names_the_service_that_has_kept_an_edit_until_the_other_has_it(world):
     async def list_troubled():
         _, report = await world.admin_request("GET", "/lb/status")
@@ -468,7 +468,7 @@ async def test_status_names_the_service_that_has_kept_an_edit_until_the_other_ha
 
 
 @pytest.mark.parametrize("number", [2, 3], ids=["same", "broken"])
-@scenario
+@pytest.mark.virtual_time
 async def test_second_restart_undoes_no_edit_that_has_served(world, number):
     shop = service_table("shop")
     await start(world, shop + service_table("api"))

@@ -8,7 +8,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.page_check import PageResponse
 from loadbalancer.platform.deploy import page_checker
-from tests.support.control.rig import scenario, service_table
+from tests.support.control.rig import service_table
 from tests.support.fleet.fakes import advance_time, now, wait_until
 
 LISTED = {"check_paths": ["/orders"]}
@@ -46,7 +46,7 @@ def list_routed_versions(world):
 
 @layouts
 @pytest.mark.parametrize(("status", "delay"), [(500, 8), (503, 8), (503, 75)])
-@scenario
+@pytest.mark.virtual_time
 async def test_new_password_stays_while_the_database_is_late(world, statuses, keys, status, delay):
     await start(world, **LISTED, **keys)
 
@@ -64,7 +64,7 @@ async def test_new_password_stays_while_the_database_is_late(world, statuses, ke
 @layouts
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize(("paths", "status"), [(LISTED, 500), (LISTED, 404), ({}, 500)])
-@scenario
+@pytest.mark.virtual_time
 async def test_edit_that_breaks_a_page_is_undone(world, statuses, keys, how, paths, status):
     await start(world, **paths, **keys)
 
@@ -77,7 +77,7 @@ async def test_edit_that_breaks_a_page_is_undone(world, statuses, keys, how, pat
 
 
 @layouts
-@scenario
+@pytest.mark.virtual_time
 async def test_old_version_gets_no_request_while_its_pages_are_compared(world, statuses, keys):
     await start(world, **keys)
 
@@ -92,7 +92,7 @@ async def test_old_version_gets_no_request_while_its_pages_are_compared(world, s
     assert {call.args[0].version.number for call in spy.call_args_list} == {2}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_old_version_that_is_loading_excuses_nothing(world, statuses):
     await start(world, **LISTED)
 
@@ -106,7 +106,7 @@ async def test_old_version_that_is_loading_excuses_nothing(world, statuses):
 
 
 @layouts
-@scenario
+@pytest.mark.virtual_time
 async def test_edit_is_deployed_after_one_failed_start_of_the_old_version(world, statuses, keys):
     await start(world, start_timeout=20, **LISTED, **keys)
 
@@ -120,7 +120,7 @@ async def test_edit_is_deployed_after_one_failed_start_of_the_old_version(world,
 
 
 @layouts
-@scenario
+@pytest.mark.virtual_time
 async def test_edit_stays_while_no_version_passes_a_heartbeat(world, keys):
     await start(world, start_timeout=5, **keys)
 
@@ -137,7 +137,7 @@ async def test_edit_stays_while_no_version_passes_a_heartbeat(world, keys):
 
 
 @pytest.mark.parametrize("status", [200, 404])
-@scenario
+@pytest.mark.virtual_time
 async def test_old_version_does_not_start_unless_it_could_decide(world, statuses, status):
     await start(world)
 
@@ -149,7 +149,7 @@ async def test_old_version_does_not_start_unless_it_could_decide(world, statuses
     assert not world.logged(LogCode.PAGE_CHECK_COMPARING)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_user_can_abort_while_the_old_version_starts(world, statuses):
     await start(world)
 

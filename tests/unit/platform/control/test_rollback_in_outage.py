@@ -12,7 +12,7 @@ from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.page_check import PageResponse
 from loadbalancer.platform.deploy import page_checker
 from loadbalancer.platform.state.deployment import DeploymentStage
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import FakeBackend, advance_time
 
 DATABASE: dict[str, Any] = {"volume": ["data:/data"], "process": {"server": {"command": "serve"}}}
@@ -43,7 +43,7 @@ async def roll_back(world: ControlPlaneRig, **options: Any) -> Any:
 @pytest.mark.smoke
 @pytest.mark.parametrize("order", ["start-first", "stop-first"])
 @pytest.mark.parametrize("fault", ["crash", "server error"])
-@scenario
+@pytest.mark.virtual_time
 async def test_working_version_stays_if_the_earlier_one_cannot_serve(
     world: ControlPlaneRig, order: str, fault: str
 ) -> None:
@@ -67,7 +67,7 @@ async def test_working_version_stays_if_the_earlier_one_cannot_serve(
 
 
 @pytest.mark.parametrize(("works", "end"), [(True, "rolled-back"), (False, "failed")])
-@scenario
+@pytest.mark.virtual_time
 async def test_earlier_client_sees_its_rollback_end(world: ControlPlaneRig, works: bool, end: str) -> None:
     world.is_bad_image_fixed = True
     await world.start(service_table("web", image="bad:1"))
@@ -84,7 +84,7 @@ async def test_earlier_client_sees_its_rollback_end(world: ControlPlaneRig, work
     assert world.running_images() == {"web": ["bad:1" if works else "web:2"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_last_successful_change_is_undone_after_failed_hotfixes(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, web="web:1", api="api:1")
@@ -100,7 +100,7 @@ async def test_last_successful_change_is_undone_after_failed_hotfixes(world: Con
     assert world.running_images() == {"web": ["web:1"], "api": ["api:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_rollback_is_not_the_last_change(world: ControlPlaneRig) -> None:
     world.is_bad_image_fixed = True
     await world.start("")
@@ -117,7 +117,7 @@ async def test_failed_rollback_is_not_the_last_change(world: ControlPlaneRig) ->
     assert world.running_images() == {"web": ["web:2"], "api": ["api:2"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_apply_is_neither_retried_nor_completed(world: ControlPlaneRig) -> None:
     blog = service_table("blog")
     await world.start(service_table("web") + service_table("api") + blog)
@@ -132,7 +132,7 @@ async def test_failed_apply_is_neither_retried_nor_completed(world: ControlPlane
     assert world.controllers["web"].service.desired.last_version == 3
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_database_returns_to_another_release_only_after_a_question(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, web="web:1", db="db:16")
@@ -153,7 +153,7 @@ async def test_database_returns_to_another_release_only_after_a_question(world: 
     assert world.running_images() == {"web": ["web:2"], "db": ["db:17"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_file_that_catches_up_with_a_rollback_changes_nothing(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, web="web:1")
@@ -163,7 +163,7 @@ async def test_file_that_catches_up_with_a_rollback_changes_nothing(world: Contr
     assert (await up(world, web="web:1"))["plan"]["changes"] == []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_service_that_never_started_goes_with_its_table(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, web="web:1", blog="blog:1")
@@ -175,7 +175,7 @@ async def test_service_that_never_started_goes_with_its_table(world: ControlPlan
     assert list(world.controllers) == ["web", "blog"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_up_asks_the_registry_about_a_tag_that_is_always_pulled(world: ControlPlaneRig) -> None:
     images = {"registry": "sha256:1"}
 
@@ -200,7 +200,7 @@ async def test_up_asks_the_registry_about_a_tag_that_is_always_pulled(world: Con
         assert await deploy() == 2
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_reversal_that_an_earlier_release_has_begun_is_finished(world: ControlPlaneRig) -> None:
     await world.start(service_table("web"))
     await world.call("POST", "/web/deploy", {"image": "web:2", "bake": 0})

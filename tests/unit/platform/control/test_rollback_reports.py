@@ -6,7 +6,7 @@ import pytest
 
 from loadbalancer.cli.follow.status import show_once
 from tests.support.control.process_types import process_table, start
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 
 
 async def deploy(world: ControlPlaneRig, service: str = "shop", **fields: Any) -> None:
@@ -18,7 +18,7 @@ async def list_problems(world: ControlPlaneRig, service: str = "shop") -> list[A
     return [*(await world.call("GET", f"/{service}/status"))["problems"]]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_status_warns_after_a_failed_rollback_to_a_number(world: ControlPlaneRig) -> None:
     world.is_bad_image_fixed = True
     await start(world, service_table("shop", image="bad"))
@@ -42,7 +42,7 @@ async def test_status_warns_after_a_failed_rollback_to_a_number(world: ControlPl
 
 @pytest.mark.slow
 @pytest.mark.wording
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_names_the_variables_that_it_changes(world: ControlPlaneRig) -> None:
     shop = service_table("shop", env=["KEY=secret-1", "SAME=1", "GONE=secret"])
     await start(world, shop + process_table("worker", env=["QUEUE=secret-1"]))
@@ -63,7 +63,7 @@ async def test_rollback_names_the_variables_that_it_changes(world: ControlPlaneR
     assert note == "these variables get their values of version 1 back: KEY"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_service_status_omits_the_configuration_errors_of_others(world: ControlPlaneRig) -> None:
     await start(world, service_table("api") + service_table("shop"))
     await world.apply(service_table("api") + service_table("shop", image="bad"))
@@ -74,7 +74,7 @@ async def test_service_status_omits_the_configuration_errors_of_others(world: Co
     assert (await world.admin_request("GET", "/lb/status"))[1]["problems"] == [problem]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_service_status_omits_the_configuration_warnings_of_others(world: ControlPlaneRig) -> None:
     await start(world, service_table("api") + service_table("shop", path="/shop/*"))
     assert await list_problems(world, "api") == []
@@ -82,7 +82,7 @@ async def test_service_status_omits_the_configuration_warnings_of_others(world: 
 
 
 @pytest.mark.parametrize(("service", "has_drift"), [("api", False), ("shop", True)])
-@scenario
+@pytest.mark.virtual_time
 async def test_piped_status_omits_the_drift_of_others(
     world: ControlPlaneRig, service: str, has_drift: bool, capsys: pytest.CaptureFixture[str]
 ) -> None:

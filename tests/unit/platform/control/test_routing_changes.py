@@ -1,11 +1,13 @@
 """Policy files and weight 0 across edits, deployments, rollbacks and restarts."""
 
+import pytest
+
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.routing.policy_file import get_pick_function
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_stored_policy_needs_no_file_and_cannot_block_a_start(world: ControlPlaneRig) -> None:
     policy, needed = world.file.with_name("my.py"), world.file.with_name("needed")
     needed.touch()

@@ -11,7 +11,7 @@ from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.fleet.rules.page_check import PageResponse
 from loadbalancer.platform.deploy import page_checker
 from loadbalancer.samples.compose import BUILT_IMAGE_VARIABLE, VOLUME_ID_FILE
-from tests.support.control.rig import ServiceBackend, scenario, service_table
+from tests.support.control.rig import ServiceBackend, service_table
 from tests.support.fleet.fakes import MISSING_IMAGE, FakeBackend, advance_time, make_service, wait_until
 
 SAMPLE = "loadbalancer-server:latest"
@@ -52,184 +52,186 @@ def delete_volume():
 
 @pytest.mark.smoke
 @pytest.mark.parametrize("how", ["stop", "kill"])
-@scenario
-async def test_a_rebuild_is_deployed_once(rig, builds, how):
-    await start_with_two_replicas(rig)
+@pytest.mark.virtual_time
+async def test_a_rebuild_is_deployed_once(world, builds, how):
+    await start_with_two_replicas(world)
     builds[SAMPLE] = "second"
-    await restart(rig, how)
-    assert list_builds(rig) == ["second"] * 2
+    await restart(world, how)
+    assert list_builds(world) == ["second"] * 2
 
-    await restart(rig, how)
-    assert rig.controllers["default"].service.desired.last_version == 2
+    await restart(world, how)
+    assert world.controllers["default"].service.desired.last_version == 2
 
 
-@scenario
-async def test_a_rollback_stays_until_the_next_rebuild(rig, builds):
-    await rig.start("replicas = 1")
+@pytest.mark.virtual_time
+async def test_a_rollback_stays_until_the_next_rebuild(world, builds):
+    await world.start("replicas = 1")
     builds[SAMPLE] = "second"
-    await restart(rig)
-    await rig.call("POST", "/default/rollback", {})
-    await rig.settle()
+    await restart(world)
+    await world.call("POST", "/default/rollback", {})
+    await world.settle()
 
-    await restart(rig, text='replicas = 1\nenv = ["A=1"]')
-    await restart(rig)
-    assert list_builds(rig) == ["first"]
+    await restart(world, text='replicas = 1\nenv = ["A=1"]')
+    await restart(world)
+    assert list_builds(world) == ["first"]
 
     for build in ("third", "second"):
         builds[SAMPLE] = build
-        await restart(rig)
-        assert list_builds(rig) == [build]
+        await restart(world)
+        assert list_builds(world) == [build]
 
 
-@scenario
-async def test_a_rollback_of_an_earlier_release_stays(rig, builds):
-    await rig.start("replicas = 1")
+@pytest.mark.virtual_time
+async def test_a_rollback_of_an_earlier_release_stays(world, builds):
+    await world.start("replicas = 1")
     builds[SAMPLE] = "second"
-    await restart(rig)
-    await rig.call("POST", "/default/rollback", {})
-    await rig.settle()
+    await restart(world)
+    await world.call("POST", "/default/rollback", {})
+    await world.settle()
 
-    store = rig.controllers["default"].fleet.store
+    store = world.controllers["default"].fleet.store
     await store.update(lambda desired: desired.model_copy(update={"applied_image": ""}))
-    await restart(rig)
-    assert list_builds(rig) == ["first"]
+    await restart(world)
+    assert list_builds(world) == ["first"]
 
 
 @pytest.mark.parametrize("repair", ["first", "third"])
-@scenario
-async def test_a_build_that_cannot_start_fails_the_start_and_leaves_the_last_good_one(rig, builds, repair):
-    await rig.start("replicas = 1")
-    rig.engines["default"].never_ready = lambda container: container.version.image_content_digest == "broken"
+@pytest.mark.virtual_time
+async def test_a_build_that_cannot_start_fails_the_start_and_leaves_the_last_good_one(world, builds, repair):
+    await world.start("replicas = 1")
+    world.engines["default"].never_ready = lambda container: (
+        container.version.image_content_digest == "broken"
+    )
     builds[SAMPLE] = "broken"
-    await rig.restart("stop")
-    assert judge_start(rig.lb.active.services.values()) is None
+    await world.restart("stop")
+    assert judge_start(world.lb.active.services.values()) is None
 
-    await rig.settle()
-    assert list_builds(rig) == ["first"]
-    assert judge_start(rig.lb.active.services.values())
+    await world.settle()
+    assert list_builds(world) == ["first"]
+    assert judge_start(world.lb.active.services.values())
 
     builds[SAMPLE] = repair
-    await restart(rig)
-    assert list_builds(rig) == [repair]
-    assert judge_start(rig.lb.active.services.values()) == ""
+    await restart(world)
+    assert list_builds(world) == [repair]
+    assert judge_start(world.lb.active.services.values()) == ""
 
 
-@scenario
-async def test_a_service_without_its_image_fails_the_start_until_it_is_deployed(rig):
-    await rig.start(service_table("shop") + service_table("blog", image=MISSING_IMAGE))
-    assert judge_start(rig.lb.active.services.values())
+@pytest.mark.virtual_time
+async def test_a_service_without_its_image_fails_the_start_until_it_is_deployed(world):
+    await world.start(service_table("shop") + service_table("blog", image=MISSING_IMAGE))
+    assert judge_start(world.lb.active.services.values())
 
-    await rig.settle()
-    assert judge_start(rig.lb.active.services.values())
+    await world.settle()
+    assert judge_start(world.lb.active.services.values())
 
-    await rig.call("POST", "/blog/deploy", {"image": "blog:1"})
-    await rig.settle()
-    assert judge_start(rig.lb.active.services.values()) == ""
+    await world.call("POST", "/blog/deploy", {"image": "blog:1"})
+    await world.settle()
+    assert judge_start(world.lb.active.services.values()) == ""
 
 
-@scenario
-async def test_a_service_that_has_not_tried_to_open_leaves_the_start_open(rig):
+@pytest.mark.virtual_time
+async def test_a_service_that_has_not_tried_to_open_leaves_the_start_open(world):
     service, _ = make_service(FakeBackend())
     assert judge_start([service]) is None
 
 
-@scenario
-async def test_an_own_image_stays_pinned_and_is_never_reset(rig, builds):
-    await start_with_two_replicas(rig, 'replicas = 1\nimage = "shop:latest"')
+@pytest.mark.virtual_time
+async def test_an_own_image_stays_pinned_and_is_never_reset(world, builds):
+    await start_with_two_replicas(world, 'replicas = 1\nimage = "shop:latest"')
     builds.update({"shop:latest": "second", SAMPLE: "second"})
     delete_volume()
-    await restart(rig)
-    assert list_builds(rig) == ["first"] * 2
+    await restart(world)
+    assert list_builds(world) == ["first"] * 2
 
 
-@scenario
-async def test_a_deployed_application_is_not_replaced_by_the_sample(rig, builds):
-    await start_with_two_replicas(rig)
-    await rig.call("POST", "/default/deploy", {"image": "shop:latest"})
-    await rig.settle()
+@pytest.mark.virtual_time
+async def test_a_deployed_application_is_not_replaced_by_the_sample(world, builds):
+    await start_with_two_replicas(world)
+    await world.call("POST", "/default/deploy", {"image": "shop:latest"})
+    await world.settle()
 
     builds[SAMPLE] = "second"
     delete_volume()
-    await restart(rig)
-    assert rig.running_images() == {"default": ["shop:latest"] * 2}
+    await restart(world)
+    assert world.running_images() == {"default": ["shop:latest"] * 2}
 
 
-@scenario
-async def test_an_applied_service_is_never_reset(rig):
-    await rig.start("replicas = 1")
-    await rig.apply(service_table("shop"))
-    await rig.settle()
+@pytest.mark.virtual_time
+async def test_an_applied_service_is_never_reset(world):
+    await world.start("replicas = 1")
+    await world.apply(service_table("shop"))
+    await world.settle()
 
     delete_volume()
-    await restart(rig)
-    assert rig.running_images() == {"shop": ["shop:1"]}
+    await restart(world)
+    assert world.running_images() == {"shop": ["shop:1"]}
 
 
-@scenario
-async def test_a_deleted_volume_resets_the_sample_once(rig):
-    await start_with_two_replicas(rig)
+@pytest.mark.virtual_time
+async def test_a_deleted_volume_resets_the_sample_once(world):
+    await start_with_two_replicas(world)
     delete_volume()
-    await restart(rig)
-    assert len(list_builds(rig)) == 1
+    await restart(world)
+    assert len(list_builds(world)) == 1
 
-    await rig.call("POST", "/default/replicas", {"n": 2})
-    await restart(rig)
-    assert len(list_builds(rig)) == 3
-    assert len(rig.logged(LogCode.DESIRED_STATE_RESET)) == 1
+    await world.call("POST", "/default/replicas", {"n": 2})
+    await restart(world)
+    assert len(list_builds(world)) == 3
+    assert len(world.logged(LogCode.DESIRED_STATE_RESET)) == 1
 
 
-@scenario
-async def test_a_standby_discards_nothing(rig, builds):
-    await start_with_two_replicas(rig)
+@pytest.mark.virtual_time
+async def test_a_standby_discards_nothing(world, builds):
+    await start_with_two_replicas(world)
     builds[SAMPLE] = "second"
     delete_volume()
-    await restart(rig, "takeover")
-    assert list_builds(rig) == ["first"] * 2
+    await restart(world, "takeover")
+    assert list_builds(world) == ["first"] * 2
 
-    await restart(rig, standby=True)
-    assert len(list_builds(rig)) == 2
+    await restart(world, standby=True)
+    assert len(list_builds(world)) == 2
 
 
-@scenario
-async def test_a_state_without_a_volume_id_is_kept(rig, monkeypatch):
+@pytest.mark.virtual_time
+async def test_a_state_without_a_volume_id_is_kept(world, monkeypatch):
     with monkeypatch.context() as earlier_release:
         earlier_release.delenv(BUILT_IMAGE_VARIABLE)
-        await start_with_two_replicas(rig)
+        await start_with_two_replicas(world)
 
-    await restart(rig)
-    assert len(list_builds(rig)) == 2
+    await restart(world)
+    assert len(list_builds(world)) == 2
 
 
-@scenario
-async def test_an_unreadable_volume_resets_nothing(rig):
-    await start_with_two_replicas(rig)
+@pytest.mark.virtual_time
+async def test_an_unreadable_volume_resets_nothing(world):
+    await start_with_two_replicas(world)
     delete_volume()
     (get_state_folder() / VOLUME_ID_FILE).mkdir()
-    await restart(rig)
-    assert len(list_builds(rig)) == 2
+    await restart(world)
+    assert len(list_builds(world)) == 2
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize(("status", "serving"), [(500, "first"), (404, "second")])
-@scenario
-async def test_a_build_may_remove_the_home_page_but_not_break_it(rig, builds, how, status, serving):
+@pytest.mark.virtual_time
+async def test_a_build_may_remove_the_home_page_but_not_break_it(world, builds, how, status, serving):
     async def respond(instance, request, *_):
         is_edited = instance.version.number == 2 and request.path == "/home"
         return PageResponse(status if is_edited else 200)
 
-    await rig.start("replicas = 1")
-    await rig.settle()
+    await world.start("replicas = 1")
+    await world.settle()
     builds[SAMPLE] = "second"
     with mock.patch.object(page_checker, "request_page", respond):
-        await restart(rig, how)
-    assert list_builds(rig) == [serving]
+        await restart(world, how)
+    assert list_builds(world) == [serving]
 
 
-@scenario
-async def test_a_fix_does_not_wait_for_a_version_that_has_never_served(rig):
-    rig.engines["default"].never_ready = lambda container: container.version.spec.port != 80
-    await rig.start('image = "shop:1"')
+@pytest.mark.virtual_time
+async def test_a_fix_does_not_wait_for_a_version_that_has_never_served(world):
+    world.engines["default"].never_ready = lambda container: container.version.spec.port != 80
+    await world.start('image = "shop:1"')
     await advance_time(40)
 
-    await rig.restart("kill", 'image = "shop:1"\nreplica-port = 80')
-    await wait_until(lambda: judge_start(rig.lb.active.services.values()) == "", within=20)
+    await world.restart("kill", 'image = "shop:1"\nreplica-port = 80')
+    await wait_until(lambda: judge_start(world.lb.active.services.values()) == "", within=20)

@@ -2,12 +2,14 @@
 
 from pathlib import Path
 
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+import pytest
+
+from tests.support.control.rig import ControlPlaneRig, service_table
 
 DEFAULT_HEALTH = "/lb/services/default/health"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_default_health_fails_while_other_service_is_up(world: ControlPlaneRig) -> None:
     await world.start('image = "bad"\nreplicas = 1\n' + service_table("api"))
     assert [(await world.admin_request("GET", path))[0] for path in ("/lb/health", DEFAULT_HEALTH)] == [

@@ -11,7 +11,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.values.traits import Derived, collect_traits
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.state.config_merge import OPTION_BY_FIELD, merge_spec
-from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend, service_table
 from tests.support.fleet.fakes import advance_time
 
 OVERRIDES = {"image": "shop:2", "command": "other", "env": {"A": "2"}, "start_timeout": 8}
@@ -40,7 +40,7 @@ def test_every_setting_of_deploy_is_tested() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["up", "apply"])
-@scenario
+@pytest.mark.virtual_time
 async def test_the_file_overrides_each_setting_of_deploy(world: ControlPlaneRig, command: str) -> None:
     await world.start(FILE)
     configured = get_running_spec(world)
@@ -58,7 +58,7 @@ async def test_the_file_overrides_each_setting_of_deploy(world: ControlPlaneRig,
         assert get_running_spec(world) == configured
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_an_edited_start_timeout_restarts_no_replica(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     containers = {*world.engines["shop"].running}
@@ -73,7 +73,7 @@ async def test_an_edited_start_timeout_restarts_no_replica(world: ControlPlaneRi
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_a_longer_start_timeout_rescues_a_slow_start(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", start_timeout=5))
     engine = world.engines["shop"]
@@ -94,7 +94,7 @@ def test_a_stored_start_timeout_differs_from_a_missing_one(stored: dict[str, Any
     assert loaded.start_timeout == expected
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_start_with_new_code_and_more_replicas_runs_no_old_code(world: ControlPlaneRig) -> None:
     worker = '[service.shop.process.worker]\ncommand = "work"\nreplicas = {}\n'
     await world.start(service_table("shop") + worker.format(1))

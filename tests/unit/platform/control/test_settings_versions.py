@@ -1,13 +1,15 @@
 """A version that changes only request settings restarts nothing, and pushes no code out of the history."""
 
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+import pytest
+
+from tests.support.control.rig import ControlPlaneRig, service_table
 
 
 async def list_images(world: ControlPlaneRig) -> set[str]:
     return {version["image"] for version in (await world.call("GET", "/shop/versions"))["versions"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_settings_alone_restart_nothing_and_keep_earlier_code(world: ControlPlaneRig) -> None:
     keys = {"keep_versions": 2, "release_command": "1"}
     await world.start(service_table("shop", image="shop:1", **keys))

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.platform.plan import change_groups
-from tests.support.control.rig import ControlPlaneRig, scenario
+from tests.support.control.rig import ControlPlaneRig
 from tests.support.fleet.fakes import advance_time
 
 pytestmark = pytest.mark.slow
@@ -57,7 +57,7 @@ async def get_last_change(world: ControlPlaneRig) -> Any:
 
 
 @pytest.mark.parametrize("edit", EDITS)
-@scenario
+@pytest.mark.virtual_time
 async def test_a_failure_elsewhere_leaves_everything_as_it_was(world: ControlPlaneRig, edit: Any) -> None:
     await start(world)
     before = observe(world)
@@ -73,7 +73,7 @@ async def test_a_failure_elsewhere_leaves_everything_as_it_was(world: ControlPla
     assert (await get_last_change(world)).items() >= {"id": "abc", "has_failed": True}.items()
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_change_waits_for_its_decision_across_a_restart(world: ControlPlaneRig) -> None:
     await start(world)
     await up(world, {"image": "web:2"})
@@ -87,7 +87,7 @@ async def test_a_change_waits_for_its_decision_across_a_restart(world: ControlPl
     assert (await get_last_change(world)).items() >= {"id": "abc", "is_reversible": True}.items()
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_failed_part_is_never_ready(world: ControlPlaneRig) -> None:
     await start(world)
     await up(world, {"image": "bad:2"})
@@ -97,7 +97,7 @@ async def test_a_failed_part_is_never_ready(world: ControlPlaneRig) -> None:
     assert world.running_images() == {"web": ["web:1"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_an_unchanged_service_takes_no_part(world: ControlPlaneRig) -> None:
     await start(world)
     await up(world, {})
@@ -108,7 +108,7 @@ async def test_an_unchanged_service_takes_no_part(world: ControlPlaneRig) -> Non
     assert (await get_last_change(world))["id"] is None
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_version_that_has_run_on_its_own_data_stays(world: ControlPlaneRig) -> None:
     await start(world, volume="data:/data")
     await up(world, {"image": "web:2", "volume": "data:/data"})
@@ -119,7 +119,7 @@ async def test_a_version_that_has_run_on_its_own_data_stays(world: ControlPlaneR
     assert (await get_last_change(world))["has_failed"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_change_whose_client_has_died_is_undone(
     world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -134,7 +134,7 @@ async def test_a_change_whose_client_has_died_is_undone(
 
 
 @pytest.mark.parametrize(("failure", "image"), [("", "web:1"), ("the rollback of admin has failed", "web:2")])
-@scenario
+@pytest.mark.virtual_time
 async def test_a_rollback_waits_for_its_decision_too(
     world: ControlPlaneRig, failure: str, image: str
 ) -> None:
@@ -152,7 +152,7 @@ async def test_a_rollback_waits_for_its_decision_too(
 
 
 @pytest.mark.parametrize("request_body", [{}, {"scope": "service"}, {"shared_change": "def"}])
-@scenario
+@pytest.mark.virtual_time
 async def test_the_next_rollback_finishes_one_whose_client_has_died(
     world: ControlPlaneRig, request_body: dict[str, str]
 ) -> None:
@@ -174,7 +174,7 @@ async def test_the_next_rollback_finishes_one_whose_client_has_died(
 
 
 @pytest.mark.parametrize("shared_change", ["", "def"])
-@scenario
+@pytest.mark.virtual_time
 async def test_the_next_up_finishes_such_a_change(world: ControlPlaneRig, shared_change: str) -> None:
     await start(world)
     await up(world, {"image": "web:2"})

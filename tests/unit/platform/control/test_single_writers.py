@@ -4,7 +4,7 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from tests.support.control.process_types import process_table, running, start, watch_overlap
-from tests.support.control.rig import scenario, service_table
+from tests.support.control.rig import service_table
 from tests.support.fleet.fakes import advance_time
 
 PROCESSES = pytest.mark.parametrize("process", ["web", "worker"])
@@ -50,7 +50,7 @@ async def assert_refused(world, process="web", method="POST", path="rollback", *
 
 
 @PROCESSES
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_is_refused_until_one_replica_runs(world, process):
     await start(world, single(1, process))
     await deploy(world, shop(2, 3, process))
@@ -67,14 +67,14 @@ async def test_rollback_is_refused_until_one_replica_runs(world, process):
     assert running(world)[process, 1] == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_refusal_keeps_the_other_services_of_the_change(world):
     await start(world, service_table("blog", image="blog:1") + single())
     await deploy(world, service_table("blog", image="blog:2") + shop(2, 3))
     await assert_refused(world, scope="change")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_mark_covers_the_same_code_and_outlasts_later_deployments(world):
     await start(world, single())
     await deploy(world, single(response_timeout=90), shop(2, 3), shop(3, 3))
@@ -84,7 +84,7 @@ async def test_mark_covers_the_same_code_and_outlasts_later_deployments(world):
 
 
 @PROCESSES
-@scenario
+@pytest.mark.virtual_time
 async def test_service_that_returns_with_more_replicas_is_marked(world, process):
     other = service_table("blog", image="blog:1")
     await start(world, other + single(1, process))
@@ -94,7 +94,7 @@ async def test_service_that_returns_with_more_replicas_is_marked(world, process)
 
 @PROCESSES
 @pytest.mark.parametrize("replicas", [1, 5])
-@scenario
+@pytest.mark.virtual_time
 async def test_scaled_count_stays_with_a_warning(world, process, replicas):
     await start(world, single(1, process))
     assert len((await scale(world, process, 4))["notes"]) == 1
@@ -106,7 +106,7 @@ async def test_scaled_count_stays_with_a_warning(world, process, replicas):
 
 
 @PROCESSES
-@scenario
+@pytest.mark.virtual_time
 async def test_version_without_stop_first_returns_silently(world, process):
     await start(world, shop(1, 1, process))
     assert "notes" not in await scale(world, process, 2)
@@ -118,7 +118,7 @@ async def test_version_without_stop_first_returns_silently(world, process):
 
 
 @pytest.mark.parametrize("is_scaled_first", [False, True])
-@scenario
+@pytest.mark.virtual_time
 async def test_mark_ends_only_when_the_user_scales_that_version(world, is_scaled_first):
     await start(world, single())
     await deploy(world, shop(2, 3))
@@ -134,7 +134,7 @@ async def test_mark_ends_only_when_the_user_scales_that_version(world, is_scaled
         await assert_refused(world)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_autoscaling_only_warns(world):
     await start(world, single())
     await deploy(world, shop(2, 3, target_concurrency=5, min_replicas=1, max_replicas=5))
@@ -142,14 +142,14 @@ async def test_autoscaling_only_warns(world):
     assert world.controllers["shop"].service.desired.current == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_removed_process_type_only_warns_because_it_cannot_be_scaled(world):
     await start(world, single(1, "worker"))
     await deploy(world, shop(2, 3, "worker"), shop(3, 1))
     assert await roll_back(world, version=1) == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_that_keeps_the_replicas_multiplies_nothing(world):
     await start(world, single())
     await deploy(world, shop(1, 3, update_order="stop-first", response_timeout=90))
@@ -157,7 +157,7 @@ async def test_rollback_that_keeps_the_replicas_multiplies_nothing(world):
     assert await roll_back(world) == 0
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_or_aborted_deployment_returns_and_marks_nothing(world):
     await start(world, single())
     await deploy(world, service_table("shop", image="bad", replicas=3))
@@ -172,7 +172,7 @@ async def test_failed_or_aborted_deployment_returns_and_marks_nothing(world):
 
 
 @PROCESSES
-@scenario
+@pytest.mark.virtual_time
 async def test_unedited_count_marks_nothing(world, process):
     await start(world, shop(1, 3, process, update_order="stop-first"))
     await scale(world, process, 1)

@@ -4,12 +4,14 @@ import asyncio
 from typing import Any
 from unittest import mock
 
+import pytest
+
 from loadbalancer.api.log_codes import LogCode
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_change_is_not_reported_as_failed_before_it_is_saved(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     backend = world.lb.backends["shop"]

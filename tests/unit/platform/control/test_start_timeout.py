@@ -10,7 +10,7 @@ import pytest
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.platform.state.desired import DesiredFleet
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 
 
@@ -32,7 +32,7 @@ def get_timeouts(world: ControlPlaneRig) -> dict[str, float]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_version_between", [False, True])
-@scenario
+@pytest.mark.virtual_time
 async def test_a_raised_timeout_lets_a_slow_version_return(
     world: ControlPlaneRig, has_version_between: bool
 ) -> None:
@@ -53,7 +53,7 @@ async def test_a_raised_timeout_lets_a_slow_version_return(
     assert get_timeouts(world) == {"web": 120}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_rollback_keeps_the_timeouts_of_process_types(world: ControlPlaneRig) -> None:
     worker = '[service.shop.process.{}]\ncommand = "work"\nstart-timeout = {}\n'
     await world.start(service_table("shop") + worker.format("mail", 5) + worker.format("old", 6))
@@ -64,7 +64,7 @@ async def test_a_rollback_keeps_the_timeouts_of_process_types(world: ControlPlan
     assert get_timeouts(world) == {"web": 60, "mail": 90, "old": 6}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_restart_does_not_read_the_old_timeout_from_a_replica(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     await deploy_file(world, service_table("shop", start_timeout=120))
@@ -76,7 +76,7 @@ async def test_a_restart_does_not_read_the_old_timeout_from_a_replica(world: Con
 
 
 @pytest.mark.parametrize("ending", ["failure", "rollback"])
-@scenario
+@pytest.mark.virtual_time
 async def test_an_unfinished_deployment_leaves_the_timeout(world: ControlPlaneRig, ending: str) -> None:
     await world.start(service_table("shop", start_timeout=60))
 
@@ -90,7 +90,7 @@ async def test_an_unfinished_deployment_leaves_the_timeout(world: ControlPlaneRi
     assert (world.running_images(), get_timeouts(world)) == ({"shop": ["shop:1"]}, {"web": 60})
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_a_rollback_does_not_rewrite_the_changes_of_versions(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop"))
     await deploy_file(world, service_table("shop", image="shop:2"))
@@ -118,7 +118,7 @@ def save_without(key: str) -> Iterator[None]:
 
 
 @pytest.mark.parametrize(("key", "value"), [("start_timeout", 120), ("heartbeat_path", "/up")])
-@scenario
+@pytest.mark.virtual_time
 async def test_a_service_that_was_down_during_an_upgrade_keeps_its_settings(
     world: ControlPlaneRig, key: str, value: object
 ) -> None:

@@ -18,7 +18,7 @@ from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.status.monitor import NO_OUTPUT
 from tests.support.control.external_servers import A, B, simulate_network, table
 from tests.support.control.process_types import JOBS, SHOP, start
-from tests.support.control.rig import ControlPlaneRig, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 
 CRON = '[service.shop.cron.nightly]\nschedule = "0 3 * * *"\ncommand = "1"\n'
@@ -41,7 +41,7 @@ async def get_usage(world: ControlPlaneRig) -> Any:
     return (await world.call("GET", "/shop/usage"))["replicas"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_usage_is_measured_only_on_request(world: ControlPlaneRig) -> None:
     await start(world, SHOP)
     times = stub_resources(world)
@@ -58,7 +58,7 @@ async def test_usage_is_measured_only_on_request(world: ControlPlaneRig) -> None
     assert len(times) == 3
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_slow_measurement_serves_the_next_request(world: ControlPlaneRig) -> None:
     await start(world, service_table("shop"))
     times = stub_resources(world, delay=2 * resource_usage.MAX_WAIT_SECONDS + 1)
@@ -68,7 +68,7 @@ async def test_slow_measurement_serves_the_next_request(world: ControlPlaneRig) 
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_status_shows_workers_cron_commit_and_usage(world: ControlPlaneRig) -> None:
     await start(world, JOBS + CRON)
     await world.call("POST", "/shop/deploy", {"commit": "0123456789abcdef-dirty", "bake": 0})
@@ -89,7 +89,7 @@ async def test_status_shows_workers_cron_commit_and_usage(world: ControlPlaneRig
     assert "01234567-dirty" in rows["Commit:"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_outage_shows_only_output_since_it_began(world: ControlPlaneRig) -> None:
     await start(world, service_table("shop"))
     (replica,) = world.controllers["shop"].fleet.replica_set.replicas
@@ -113,7 +113,7 @@ async def test_outage_shows_only_output_since_it_began(world: ControlPlaneRig) -
     assert [line async for lines in instance.exit_output(10, False) for line in lines] == []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_version_is_compared_with_the_one_it_was_built_on(world: ControlPlaneRig) -> None:
     await start(world, service_table("shop"))
     for method, body in (("POST", {"env": {"BAD": "1"}}), ("DELETE", None), ("POST", {"env": {"GOOD": "1"}})):
@@ -139,7 +139,7 @@ async def show_status(world: ControlPlaneRig) -> str:
 
 
 @pytest.mark.parametrize("command", ["apply", "deploy"])
-@scenario
+@pytest.mark.virtual_time
 async def test_status_tells_a_failed_deployment_once(world: ControlPlaneRig, command: str) -> None:
     await start(world, service_table("shop"))
     if command == "apply":
@@ -155,7 +155,7 @@ async def test_status_tells_a_failed_deployment_once(world: ControlPlaneRig, com
     assert (await world.call("GET", "/shop/status"))["level"] != "bad", "the earlier version serves"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_ends_the_notice_of_a_failed_deployment(world: ControlPlaneRig) -> None:
     async def list_failures() -> list[int | None]:
         await world.settle()
@@ -188,7 +188,7 @@ async def read_screen(world):
     return status, [line.split()[:2] for line in screen.get().splitlines()]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_dead_external_server_is_shown_as_down(world):
     with simulate_network(world) as network:
         await world.start(table(A, B))
@@ -201,7 +201,7 @@ async def test_dead_external_server_is_shown_as_down(world):
         assert ["shop-2", "down"] in lines
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_servers_that_fail_open_keeps_are_a_problem(world):
     miss = HeartbeatMiss(Reason("the heartbeat returned 500", ReasonCode.HEALTH_CHECK_BAD_STATUS))
     with simulate_network(world) as network:
@@ -220,7 +220,7 @@ async def test_servers_that_fail_open_keeps_are_a_problem(world):
         assert status["services"][0]["state"] == "serving"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_retries_and_hedges_are_shown(world):
     await start(world, service_table("shop"))
     sampler = world.controllers["shop"].sampler

@@ -11,7 +11,7 @@ from loadbalancer.platform.backup.data_export import DataExporter
 from loadbalancer.platform.status.ready_announcement import is_serving, is_starting
 from tests.support.control.moves import CRON, move, up
 from tests.support.control.process_types import JOBS, SHOP, running, start
-from tests.support.control.rig import ServiceBackend, scenario, service_table
+from tests.support.control.rig import ServiceBackend, service_table
 from tests.support.fleet.fakes import advance_time
 
 
@@ -21,7 +21,7 @@ def fill_disk():
 
 
 @pytest.mark.parametrize("how", ["stop", "kill", "reboot", "takeover"])
-@scenario
+@pytest.mark.virtual_time
 async def test_nothing_runs_after_a_restart_until_resume(world, how):
     await start(world, SHOP + CRON + service_table("db"))
     assert (await move(world))["still_working"] == {}
@@ -42,7 +42,7 @@ async def test_nothing_runs_after_a_restart_until_resume(world, how):
     assert world.migrations
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_unconfirmed_move_ends_with_the_load_balancer(world):
     await start(world, SHOP)
     await move(world, confirm=False)
@@ -50,7 +50,7 @@ async def test_unconfirmed_move_ends_with_the_load_balancer(world):
     assert await world.request("shop") == "shop"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_backup_and_resume_keep_only_the_maintenance_of_the_user(world):
     await start(world, SHOP + service_table("db"))
     await world.call("POST", "/db/pause", {"maintenance": True})
@@ -77,7 +77,7 @@ async def test_backup_and_resume_keep_only_the_maintenance_of_the_user(world):
     assert world.controllers["db"].fleet.snapshot.maintenance
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_cancelled_cron_run_is_recorded(world):
     await start(world, SHOP + CRON)
     await world.call("POST", "/shop/cron/bill/run")
@@ -85,7 +85,7 @@ async def test_cancelled_cron_run_is_recorded(world):
     assert world.controllers["shop"].service.desired.cron["bill"].last_run.status == "cancelled"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_restart_with_other_options_runs_no_release_command(world):
     await start(world, service_table("shop"))
     await move(world)
@@ -103,7 +103,7 @@ async def test_restart_with_other_options_runs_no_release_command(world):
 
 
 @pytest.mark.parametrize("edited", [SHOP + service_table("new"), SHOP.replace("shop:1", "shop:2")])
-@scenario
+@pytest.mark.virtual_time
 async def test_up_is_refused_until_down(world, edited):
     await start(world, service_table("other"))
     await up(world, SHOP)
@@ -119,7 +119,7 @@ async def test_up_is_refused_until_down(world, edited):
     assert await world.request("shop") == "shop"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_up_of_only_a_new_service_is_refused(world):
     await start(world, service_table("other"))
     await up(world, SHOP)
@@ -130,7 +130,7 @@ async def test_up_of_only_a_new_service_is_refused(world):
     assert world.running_images().keys() == {"other"}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_restart_names_the_move(world):
     await start(world, SHOP)
     await move(world)
@@ -138,7 +138,7 @@ async def test_restart_names_the_move(world):
     assert world.last_error_code is ErrorCode.MAINTENANCE
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_full_disk_delays_storing_the_move_and_does_not_hinder_resume(world):
     await start(world, SHOP + service_table("db"))
     with fill_disk():
@@ -154,14 +154,14 @@ async def test_full_disk_delays_storing_the_move_and_does_not_hinder_resume(worl
 
 
 @pytest.mark.parametrize("text", [SHOP, service_table("shop") + CRON])
-@scenario
+@pytest.mark.virtual_time
 async def test_move_names_the_services_that_keep_working(world, text):
     await start(world, service_table("other"))
     await up(world, text)
     assert (await move(world, "third"))["still_working"] == {"shop": ["shop"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_load_balancer_with_only_moved_workers_is_healthy(world):
     await start(world, JOBS)
     await move(world)

@@ -3,12 +3,12 @@
 import pytest
 
 from tests.support.control.process_types import start
-from tests.support.control.rig import scenario, service_table
+from tests.support.control.rig import service_table
 from tests.support.fleet.fakes import advance_time
 
 
 @pytest.mark.parametrize(("order", "routed"), [("start-first", [1]), ("stop-first", [])])
-@scenario
+@pytest.mark.virtual_time
 async def test_switch_waits_for_the_next_start(world, order, routed):
     def list_routed_versions():
         return [upstream.version for upstream in world.controllers["shop"].fleet.snapshot.upstreams]

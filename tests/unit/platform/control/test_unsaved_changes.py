@@ -3,10 +3,12 @@
 from typing import Any
 from unittest import mock
 
+import pytest
+
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.errors import BackendError
-from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend, service_table
 from tests.support.fleet.fakes import advance_time
 
 FULL_DISK = BackendError("no space left on device", code=ErrorCode.STORAGE_ERROR)
@@ -26,7 +28,7 @@ async def get_state(world: ControlPlaneRig) -> str:
     return state
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_scaling_takes_effect_and_is_saved_later(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", replicas=1))
     with mock.patch.object(ServiceBackend, "write_state", side_effect=FULL_DISK):
@@ -37,7 +39,7 @@ async def test_scaling_takes_effect_and_is_saved_later(world: ControlPlaneRig) -
     await world.call("POST", "/shop/processes/web/scale", {"replicas": 2})
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_maintenance_mode_takes_effect(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", replicas=1))
     with mock.patch.object(ServiceBackend, "write_state", side_effect=FULL_DISK):

@@ -5,7 +5,6 @@ import pytest
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.external import assign_ring_numbers
 from tests.support.control.external_servers import A, B, C, apply, roll_back, simulate_network, table
-from tests.support.control.rig import scenario
 from tests.support.fleet.fakes import advance_time, wait_until
 
 D = "192.0.2.4"
@@ -51,7 +50,7 @@ def test_version_of_an_earlier_release_is_numbered_by_position():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("hosts", LISTS, ids=" ".join)
-@scenario
+@pytest.mark.virtual_time
 async def test_servers_keep_their_places_in_every_snapshot(world, hosts):
     with simulate_network(world) as network:
         network.up.add(D)
@@ -75,7 +74,7 @@ async def test_servers_keep_their_places_in_every_snapshot(world, hosts):
         assert_kept(returning, {*hosts} - {D})
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_weights_name_positions(world):
     with simulate_network(world):
         await world.start(table(A, B, C))
@@ -90,7 +89,7 @@ async def test_weights_name_positions(world):
 @pytest.mark.slow
 @pytest.mark.parametrize("is_unready", [False, True])
 @pytest.mark.parametrize("hosts", [hosts for hosts in LISTS if B in hosts], ids=" ".join)
-@scenario
+@pytest.mark.virtual_time
 async def test_list_changes_while_a_server_is_down(world, hosts, is_unready):
     with simulate_network(world) as network:
         await world.start(table(A, B, C))
@@ -120,7 +119,7 @@ async def test_list_changes_while_a_server_is_down(world, hosts, is_unready):
     [table(B), table(B, C, D), table(A, B, C, D), table(B, C) + 'heartbeat-path = "/other"'],
     ids=["none works", "new one is down", "appended one is down", "other heartbeat"],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_server_that_is_down_excuses_no_bad_change(world, text):
     with simulate_network(world) as network:
         await world.start(table(A, B, C))
@@ -139,7 +138,7 @@ async def test_server_that_is_down_excuses_no_bad_change(world, text):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("down", [set(), {B}])
-@scenario
+@pytest.mark.virtual_time
 async def test_new_server_that_fails_in_the_bake_restores_the_list(world, down):
     with simulate_network(world) as network:
         await world.start(table(A, B, C))
@@ -157,7 +156,7 @@ async def test_new_server_that_fails_in_the_bake_restores_the_list(world, down):
         assert_kept(seen, {A, B, C} - down)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failure_is_shown_for_the_server_that_has_it(world):
     with simulate_network(world) as network:
         await world.start(table(A, B, C))
@@ -174,7 +173,7 @@ async def test_failure_is_shown_for_the_server_that_has_it(world):
 
 
 @pytest.mark.parametrize(("down", "is_advised"), [(B, False), (D, True)])
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_is_advised_only_if_it_drops_the_server_that_is_down(world, down, is_advised):
     with simulate_network(world) as network:
         network.up.add(D)
@@ -188,7 +187,7 @@ async def test_rollback_is_advised_only_if_it_drops_the_server_that_is_down(worl
         assert ("rollback" in problem["remedy"]) is is_advised
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_weight_that_passes_to_another_server_is_reported(world):
     async def change(hosts, weights):
         await apply(world, table(*hosts) + f'weights = "{weights}"')

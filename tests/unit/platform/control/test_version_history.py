@@ -14,7 +14,7 @@ from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.platform.state.deployment import MAX_RECORDED_CHANGES, RollbackCause
-from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend, service_table
 from tests.support.control.versions import SHOP, deploy, get_history, get_outcome, roll_back
 from tests.support.fleet.fakes import advance_time, now
 
@@ -22,7 +22,7 @@ FULL_DISK = BackendError("no space left on device", code=ErrorCode.STORAGE_ERROR
 
 
 @pytest.mark.parametrize("has_failed_before", [False, True])
-@scenario
+@pytest.mark.virtual_time
 async def test_bad_options_do_not_survive_cold_start(world: ControlPlaneRig, has_failed_before: bool) -> None:
     bad = service_table("shop", image="bad", replicas=2)
     await world.start(service_table("shop", replicas=2))
@@ -37,7 +37,7 @@ async def test_bad_options_do_not_survive_cold_start(world: ControlPlaneRig, has
         assert "image" in await world.get_config_errors()
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_unrelated_change_keeps_image_id(world: ControlPlaneRig) -> None:
     tags = {"shop:1": "sha256:" + "1" * 64}
 
@@ -57,7 +57,7 @@ async def test_unrelated_change_keeps_image_id(world: ControlPlaneRig) -> None:
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_skips_rejected_and_failed_versions(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     await deploy(world, image="shop:2")
@@ -80,7 +80,7 @@ async def test_rollback_skips_rejected_and_failed_versions(world: ControlPlaneRi
     assert world.running_images() == {"shop": ["shop:3"]}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_deployments_outlive_their_versions(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     await deploy(world, image="bad", commit="0123abc", commit_subject="Add a cart")
@@ -103,7 +103,7 @@ async def test_deployments_outlive_their_versions(world: ControlPlaneRig) -> Non
     assert "secret" not in str(history)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_drift_names_fields_until_forced(world: ControlPlaneRig) -> None:
     rotated = service_table("shop", env=["SECRET=new-value"])
     await world.start(service_table("shop", env=["SECRET=old-value"]))
@@ -123,7 +123,7 @@ async def test_drift_names_fields_until_forced(world: ControlPlaneRig) -> None:
     assert (await get_history(world))["drift"] == []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_killed_preparation_is_not_mistaken_for_next_deployment(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     started = await world.call("POST", "/shop/deploy", {"image": "shop:2", "before": "20"})
@@ -137,7 +137,7 @@ async def test_killed_preparation_is_not_mistaken_for_next_deployment(world: Con
 @pytest.mark.parametrize(
     ("options", "outcome"), [({"env": ["K=2"]}, "succeeded"), ({"image": "shop:3"}, "failed")]
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_command_follows_into_deployment_that_includes_it(
     world: ControlPlaneRig, options: dict[str, Any], outcome: str
 ) -> None:
@@ -150,7 +150,7 @@ async def test_command_follows_into_deployment_that_includes_it(
 
 
 @pytest.mark.parametrize("method", ["POST", "DELETE"])
-@scenario
+@pytest.mark.virtual_time
 async def test_idempotency_key_survives_restart(world: ControlPlaneRig, method: str) -> None:
     await world.start(SHOP)
     await deploy(world, image="shop:2")
@@ -166,7 +166,7 @@ async def test_idempotency_key_survives_restart(world: ControlPlaneRig, method: 
     assert world.last_error_code is ErrorCode.UNKNOWN_DEPLOYMENT
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_works_on_full_disk(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     await deploy(world, image="shop:2")
@@ -184,7 +184,7 @@ async def test_rollback_works_on_full_disk(world: ControlPlaneRig) -> None:
         assert (world.running_images(), (await get_history(world))["current"]) == ({"shop": ["shop:1"]}, 1)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_says_that_it_is_unsaved_until_a_write_succeeds(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     await deploy(world, image="shop:2")
@@ -197,7 +197,7 @@ async def test_rollback_says_that_it_is_unsaved_until_a_write_succeeds(world: Co
     assert not (await world.call("GET", "/shop/deploy")).keys() & {"saving", "save_error"}
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_says_that_a_slow_write_has_not_ended(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     await deploy(world, image="shop:2")
@@ -217,7 +217,7 @@ async def test_rollback_says_that_a_slow_write_has_not_ended(world: ControlPlane
     assert "saving" not in await world.call("GET", "/shop/deploy")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollout_says_that_it_waits_for_disk(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", replicas=3))
     await world.call("POST", "/shop/deploy", {"image": "shop:2", "bake": 5})
@@ -229,7 +229,7 @@ async def test_rollout_says_that_it_waits_for_disk(world: ControlPlaneRig) -> No
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-@scenario
+@pytest.mark.virtual_time
 async def test_service_waits_for_first_version(world: ControlPlaneRig, restarts: bool) -> None:
     text = service_table("blog") + service_table("shop", image="nosuch", replicas=2, before="1")
     await world.start(service_table("blog"))
@@ -245,7 +245,7 @@ async def test_service_waits_for_first_version(world: ControlPlaneRig, restarts:
     assert (await world.request("shop"), await world.get_config_errors()) == ("shop", "")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_slow_first_migration_does_not_delay_other_services(world: ControlPlaneRig) -> None:
     await world.start(SHOP + service_table("blog", before="45"))
     assert (await world.request("shop"), now() < 10) == ("shop", True)

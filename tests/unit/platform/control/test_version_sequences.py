@@ -14,7 +14,7 @@ from loadbalancer.config.values.htpasswd import LOCKED_ENTRY
 from loadbalancer.errors import BackendError
 from loadbalancer.platform.state.desired import MAX_DEPLOYMENTS
 from tests.support.control.access import EVE, get_active_settings
-from tests.support.control.rig import ControlPlaneRig, ServiceBackend, scenario, service_table
+from tests.support.control.rig import ControlPlaneRig, ServiceBackend, service_table
 from tests.support.control.versions import SHOP, deploy, get_history, get_outcome, roll_back
 
 
@@ -37,7 +37,7 @@ def tags() -> Iterator[dict[str, str]]:
 @pytest.mark.parametrize(
     ("options", "outcome"), [({"env": ["K=2"]}, "succeeded"), ({"image": "shop:2"}, "failed")]
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_new_build_of_same_tag_succeeds_only_if_it_serves(
     world: ControlPlaneRig, tags: dict[str, str], options: dict[str, Any], outcome: str
 ) -> None:
@@ -51,7 +51,7 @@ async def test_new_build_of_same_tag_succeeds_only_if_it_serves(
     assert (container.version.image_id == image_id(3)) == (outcome == "succeeded")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_commit_follows_the_build(world: ControlPlaneRig, tags: dict[str, str]) -> None:
     await world.start(SHOP)
     await deploy(world, image="shop:2", commit="0123abc", commit_subject="Add a cart")
@@ -69,7 +69,7 @@ async def test_commit_follows_the_build(world: ControlPlaneRig, tags: dict[str, 
 @pytest.mark.parametrize(
     ("method", "body"), [("POST", {"image": "shop:3"}), ("DELETE", None)], ids=["other-body", "other-method"]
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_reused_key_is_rejected_after_restart(world: ControlPlaneRig, method: str, body: Any) -> None:
     headers = {"Idempotency-Key": "once"}
     await world.start(SHOP)
@@ -85,7 +85,7 @@ async def test_reused_key_is_rejected_after_restart(world: ControlPlaneRig, meth
 
 
 @pytest.mark.slow
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_change_keeps_its_reason_through_many_deployments(world: ControlPlaneRig) -> None:
     await world.start(SHOP)
     await world.apply(service_table("shop", image="bad"))
@@ -98,7 +98,7 @@ async def test_failed_change_keeps_its_reason_through_many_deployments(world: Co
     assert len(world.controllers["shop"].service.desired.deployments) == MAX_DEPLOYMENTS
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_order_of_variables_is_not_drift(world: ControlPlaneRig) -> None:
     reordered = service_table("shop", env=["B=2", "A=1"])
     await world.start(service_table("shop", env=["A=1", "B=2"]))
@@ -112,7 +112,7 @@ async def test_order_of_variables_is_not_drift(world: ControlPlaneRig) -> None:
     [("allow", NO_CLIENT_ADDRESS), ("basic_auth", LOCKED_ENTRY)],
     ids=["ip", "user"],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_status_hides_placeholder_for_nobody(
     world: ControlPlaneRig, option: str, placeholder: str
 ) -> None:
@@ -136,7 +136,7 @@ async def fail_to_apply(world: ControlPlaneRig, text: str, how: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["missing", "crashes"])
-@scenario
+@pytest.mark.virtual_time
 async def test_deploy_completes_failed_configuration_change(world: ControlPlaneRig, how: str) -> None:
     await world.start(SHOP)
     await fail_to_apply(world, service_table("shop", image="bad", replicas=2), how)
@@ -149,7 +149,7 @@ async def test_deploy_completes_failed_configuration_change(world: ControlPlaneR
 
 
 @pytest.mark.parametrize("how", ["missing", "crashes"])
-@scenario
+@pytest.mark.virtual_time
 async def test_aborted_deploy_leaves_failed_change_unapplied(world: ControlPlaneRig, how: str) -> None:
     await world.start(service_table("shop", basic_auth=[EVE]))
     await fail_to_apply(world, service_table("shop", image="bad"), how)

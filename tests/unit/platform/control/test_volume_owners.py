@@ -13,7 +13,7 @@ from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry
 from loadbalancer.platform.plan.volume_notes import check_shared_volumes
 from tests.support.assertions import expect_error
-from tests.support.control.rig import ControlPlaneRig, scenario
+from tests.support.control.rig import ControlPlaneRig
 
 
 async def up(world: ControlPlaneRig, project: str, name: str, **options: Any) -> Any:
@@ -31,7 +31,7 @@ def list_marks(result: Any) -> list[tuple[str, bool]]:
 
 @pytest.mark.smoke
 @pytest.mark.parametrize("source", ["data", "/srv/data"])
-@scenario
+@pytest.mark.virtual_time
 async def test_second_project_must_declare_the_sharing(world: ControlPlaneRig, source: str) -> None:
     await world.start("")
     await up(world, "shop", "one", volume=f"{source}:/db")
@@ -41,7 +41,7 @@ async def test_second_project_must_declare_the_sharing(world: ControlPlaneRig, s
     assert list_marks(await up(world, "blog", "two", volume=f"{source}:/other", shared_volume=source)) == []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_volume_keeps_its_owner_until_the_project_is_forgotten(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, "shop", "one", volume="data:/db")
@@ -54,7 +54,7 @@ async def test_volume_keeps_its_owner_until_the_project_is_forgotten(world: Cont
 
 
 @pytest.mark.parametrize("name", ["one", "two"])
-@scenario
+@pytest.mark.virtual_time
 async def test_renamed_project_takes_its_volume_along(world: ControlPlaneRig, name: str) -> None:
     await world.start("")
     await up(world, "shop", "one", volume="data:/db")
@@ -70,7 +70,7 @@ async def test_renamed_project_takes_its_volume_along(world: ControlPlaneRig, na
 
 @pytest.mark.slow
 @pytest.mark.parametrize("order", [*permutations(("shop", "shop.staging", "blog"))], ids="-".join)
-@scenario
+@pytest.mark.virtual_time
 async def test_clashing_volume_stays_with_the_first_project(
     world: ControlPlaneRig, order: tuple[str, ...]
 ) -> None:
@@ -88,7 +88,7 @@ async def test_clashing_volume_stays_with_the_first_project(
     assert list_marks(await up(world, owner, "first", volume="data:/db")) == []
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_removing_a_renamed_service_ends_the_sharing(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, "shop", "one", volume="data:/db")
@@ -118,7 +118,7 @@ def test_making_a_read_only_volume_writable_counts_as_new_sharing() -> None:
         list(check_shared_volumes(writer, reader, {}, owners, ()))
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_only_side_effects_need_a_confirmation(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, "shop", "one", volume="old:/db")
@@ -138,7 +138,7 @@ async def test_only_side_effects_need_a_confirmation(world: ControlPlaneRig) -> 
         ("one:2", "new:/db", False),
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_failed_deployment_names_the_volume_that_leaves_the_site(
     world: ControlPlaneRig, image: str, volume: str, is_named: bool
 ) -> None:

@@ -22,7 +22,6 @@ from tests.support.fleet.fakes import (
     make_service,
     now,
     running_service,
-    scenario,
     wait_until,
 )
 
@@ -68,7 +67,7 @@ def get_pre_deploy_state(service: Service) -> tuple[str, list[str]]:
 
 
 @pytest.mark.smoke
-@scenario
+@pytest.mark.virtual_time
 async def test_runs_once_before_replacing_replicas() -> None:
     backend = PreDeployBackend()
     async with running_service(backend, replicas=3, spec=ServiceSpec(command="serve")) as (service, _):
@@ -97,44 +96,40 @@ async def test_runs_once_before_replacing_replicas() -> None:
     [(0.0, describe_exit(37), "37"), (10.0, describe_exit(37), "37"), (99.0, SUCCESS, "50 s")],
     ids=["fails at once", "fails later", "times out"],
 )
-def test_failure_replaces_nothing(seconds: float, how: str, value: str) -> None:
-    async def main() -> None:
-        backend = PreDeployBackend(seconds, how)
-        async with running_service(backend, replicas=2) as (service, _):
-            replicas = {*backend.engine.running}
-            await service.deployer.deploy(MIGRATE.model_copy(update={"before_timeout": 50.0}))
-            await wait_for_stage(service, "rolled-back")
-            deployment = service.deployer.describe()
-            assert deployment.cause == RollbackCause.PREPARATION_FAILED
-            reason = Reason.from_source(deployment.reason or "")
-            assert "--before" in reason.summary
-            assert value in reason.summary
-            assert ("--before-timeout" in reason.summary) == (how is SUCCESS)
-            assert reason.output == "applying 0002 | table is locked"
-            assert get_pre_deploy_state(service) == ("failed", ["applying 0002", "table is locked"])
-            assert {*backend.engine.running} == replicas
-            assert len(backend.started) == 2
-
-    scenario(main)()
+@pytest.mark.virtual_time
+async def test_failure_replaces_nothing(seconds: float, how: str, value: str) -> None:
+    backend = PreDeployBackend(seconds, how)
+    async with running_service(backend, replicas=2) as (service, _):
+        replicas = {*backend.engine.running}
+        await service.deployer.deploy(MIGRATE.model_copy(update={"before_timeout": 50.0}))
+        await wait_for_stage(service, "rolled-back")
+        deployment = service.deployer.describe()
+        assert deployment.cause == RollbackCause.PREPARATION_FAILED
+        reason = Reason.from_source(deployment.reason or "")
+        assert "--before" in reason.summary
+        assert value in reason.summary
+        assert ("--before-timeout" in reason.summary) == (how is SUCCESS)
+        assert reason.output == "applying 0002 | table is locked"
+        assert get_pre_deploy_state(service) == ("failed", ["applying 0002", "table is locked"])
+        assert {*backend.engine.running} == replicas
+        assert len(backend.started) == 2
 
 
 @pytest.mark.parametrize("end", ["rollback", "shutdown"])
-def test_stops_on_rollback_or_shutdown(end: str) -> None:
-    async def main() -> None:
-        backend = PreDeployBackend()
-        async with running_service(backend, replicas=1) as (service, _):
-            await service.deployer.deploy(MIGRATE)
-            await advance_time(1)
-            if end == "rollback":
-                await start_rollback(service)
-                await wait_for_stage(service, "rolled-back", within=1)
-        assert backend.interrupted == 1
-        assert len(backend.started) == 1
-
-    scenario(main)()
+@pytest.mark.virtual_time
+async def test_stops_on_rollback_or_shutdown(end: str) -> None:
+    backend = PreDeployBackend()
+    async with running_service(backend, replicas=1) as (service, _):
+        await service.deployer.deploy(MIGRATE)
+        await advance_time(1)
+        if end == "rollback":
+            await start_rollback(service)
+            await wait_for_stage(service, "rolled-back", within=1)
+    assert backend.interrupted == 1
+    assert len(backend.started) == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_crash_during_command_keeps_replicas() -> None:
     backend = PreDeployBackend()
     service, _ = make_service(backend, replicas=2)
@@ -154,7 +149,7 @@ async def test_crash_during_command_keeps_replicas() -> None:
     await later.close()
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_runs_once_before_first_replicas() -> None:
     backend = PreDeployBackend(seconds=5.0)
     service, _ = make_service(backend, replicas=3, before="manage.py migrate")
@@ -166,7 +161,7 @@ async def test_runs_once_before_first_replicas() -> None:
     await service.close()
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failure_prevents_first_replicas() -> None:
     backend = PreDeployBackend(how=describe_exit(37))
     service, _ = make_service(backend, replicas=3, before="manage.py migrate")

@@ -3,14 +3,16 @@
 `tests/unit/simulation/test_product.py` has load balancers that are killed.
 """
 
+import pytest
+
 from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.fleet.model.container_data import SeparateCopy
 from loadbalancer.platform.deploy.late_copies import LateCopies
 from loadbalancer.platform.deploy.request import DeploymentRequest
-from tests.support.fleet.fakes import FakeBackend, advance_time, make_service, scenario, wait_until
+from tests.support.fleet.fakes import FakeBackend, advance_time, make_service, wait_until
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_deployment_resumes_after_shutdown() -> None:
     backend = FakeBackend()
     service, _ = make_service(backend, replicas=2)
@@ -28,7 +30,7 @@ async def test_deployment_resumes_after_shutdown() -> None:
     assert not backend.engine.containers
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_successor_reports_a_late_copy_once_the_deployment_has_ended() -> None:
     backend = FakeBackend()
     service, _ = make_service(backend, replicas=2)

@@ -10,7 +10,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec
 from tests.support.assertions import assert_mentions
 from tests.support.fleet.deployments import start_rollback
-from tests.support.fleet.fakes import advance_time, run, scenario, wait_until
+from tests.support.fleet.fakes import advance_time, run, wait_until
 from tests.support.grid.wires import GrpcConnection
 from tests.support.verdict_grid.cells import BAD, GOOD, Cell
 from tests.support.verdict_grid.shop import measure, running_shop
@@ -65,7 +65,7 @@ def test_clean_version_is_not_delayed():
     assert result.seconds < 12
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_first_failures_of_new_instances_cause_only_a_warning():
     async with running_shop(Cell("cold-start", fleet="six")) as shop:
         await advance_time(50)
@@ -205,7 +205,7 @@ def test_bake_of_zero_is_never_extended():
     assert result.seconds < 2
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_rollback_hides_identifiers_in_the_path():
     async with running_shop(Cell("clean", 5, 0, "one")) as shop:
         shop.fails = lambda upstream, path: path.startswith("/v2")
@@ -218,7 +218,7 @@ async def test_rollback_hides_identifiers_in_the_path():
         assert "GET /v2/*/reset/* " in (await deployment).reason
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failures_of_a_rejected_version_do_not_excuse_the_next():
     async with running_shop(Cell("the-form-fails+noise", 10, 0, "one")) as shop:
         await advance_time(50)
@@ -226,7 +226,7 @@ async def test_failures_of_a_rejected_version_do_not_excuse_the_next():
         assert not (await shop.deploy()).is_kept
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_user_can_roll_back_during_the_extension():
     async with running_shop(Cell("cold-start")) as shop:
         deployment = asyncio.create_task(shop.deploy())

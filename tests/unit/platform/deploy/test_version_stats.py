@@ -1,12 +1,13 @@
 """The requests of two versions, which a deployment compares."""
 
+import pytest
+
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.platform.deploy.version_stats import VersionStats
 from loadbalancer.routing.upstream import Upstream
-from tests.support.fleet.fakes import scenario
 
 
 def make_serving_replica(version: int) -> tuple[Replica, Upstream]:
@@ -17,7 +18,7 @@ def make_serving_replica(version: int) -> tuple[Replica, Upstream]:
     return replica, one.upstream
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_counts_requests_once_both_versions_serve() -> None:
     (old, to_old), (new, to_new) = make_serving_replica(4), make_serving_replica(5)
     to_old.successes, to_old.failures = 500, 500
@@ -34,7 +35,7 @@ async def test_counts_requests_once_both_versions_serve() -> None:
     )
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_uses_earlier_requests_when_old_version_has_few() -> None:
     old, to_old = make_serving_replica(4)
     to_old.successes, to_old.failures = 50, 50

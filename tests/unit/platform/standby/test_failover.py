@@ -20,7 +20,7 @@ from loadbalancer.platform.standby.failover import (
 from loadbalancer.platform.standby.leader_server import LeaderServer
 from loadbalancer.platform.standby.messages import LeaderUpdate, StandbyStatus
 from loadbalancer.proxy.services.registry import ServiceRegistry
-from tests.support.fleet.fakes import now, scenario
+from tests.support.fleet.fakes import now
 
 OURS = LockHolder("process", "here", "1", "now")
 OTHER = LockHolder("process", "here", "2", "now")
@@ -34,7 +34,7 @@ class HangingLock:
         return None
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_concurrent_lock_checks_share_timeout() -> None:
     claim, unused = HangingLock(), cast(Any, None)
     player = FailoverManager("shop", cast(Any, claim), LeaderElection(OURS), unused, unused, unused, unused)
@@ -86,7 +86,7 @@ class Member:
         await self.server._serve_standby(cast(Any, {"client": None}), messages.get, send)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_new_leader_leaves_replicas_to_standby_that_has_not_reconnected() -> None:
     member = Member()
     await member.failover.open(allow_standby=True)
@@ -95,7 +95,7 @@ async def test_new_leader_leaves_replicas_to_standby_that_has_not_reconnected() 
     member.term.close.assert_awaited_once_with(lost_leadership=True)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_stop_during_takeover_leaves_replicas_to_next_standby() -> None:
     member = Member(OTHER)
     await member.failover.open(allow_standby=True)
@@ -106,7 +106,7 @@ async def test_stop_during_takeover_leaves_replicas_to_next_standby() -> None:
     member.term.close.assert_awaited_once_with(lost_leadership=True)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_last_leader_waits_only_if_it_expects_standbys() -> None:
     for allow_standby, delay in (False, 0), (True, STANDBY_RECONNECT_SECONDS):
         member = Member()
@@ -117,7 +117,7 @@ async def test_last_leader_waits_only_if_it_expects_standbys() -> None:
         member.term.close.assert_awaited_once_with(lost_leadership=False)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_takeover_while_replicas_stop_is_no_failure() -> None:
     member = Member()
 
@@ -135,7 +135,7 @@ async def test_takeover_while_replicas_stop_is_no_failure() -> None:
     assert member.failover.remote_leader == OTHER
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_replica_that_nobody_takes_over_fails_the_shutdown() -> None:
     member = Member()
     member.term.close.side_effect = BackendError("left behind", code=ErrorCode.REPLICA_STOP_FAILED)

@@ -2,12 +2,14 @@
 
 import asyncio
 
+import pytest
+
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher, SnapshotSwitch
-from tests.support.fleet.fakes import advance_time, make_snapshot, scenario
+from tests.support.fleet.fakes import advance_time, make_snapshot
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_keeps_old_snapshot_until_new_one_has_upstreams() -> None:
     """Until then, requests go to the replicas that are known."""
     former, following = (SnapshotPublisher(make_snapshot([]), lambda: True) for _ in range(2))

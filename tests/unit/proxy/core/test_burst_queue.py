@@ -8,7 +8,6 @@ from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
 from loadbalancer.proxy.transport import burst_queue
 from loadbalancer.proxy.transport.burst_queue import BURST_REQUESTS, MIN_STARTS_PER_ITERATION
 from loadbalancer.telemetry.counters import HELD_IN_BURST, Counters
-from tests.support.fleet.fakes import scenario
 from tests.support.proxy.rig import proxy_rig
 from tests.support.proxy.services import LOCKED, make_service
 
@@ -36,7 +35,7 @@ def disconnect(clients):
         client.disconnect()
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_burst_starts_gradually_and_keeps_up_with_other_traffic():
     async with proxy_rig() as proxy:
         clients = send_together(proxy, BURST_REQUESTS + 100)
@@ -51,7 +50,7 @@ async def test_burst_starts_gradually_and_keeps_up_with_other_traffic():
         disconnect(clients)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_admin_request_does_not_wait():
     async with proxy_rig() as proxy:
         proxy.server.serves_admin = False  # The proxy then responds by itself.
@@ -66,7 +65,7 @@ async def test_admin_request_does_not_wait():
         disconnect([admin, *clients])
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_waiting_request_precedes_the_next_event_of_its_connection():
     async with proxy_rig() as proxy:
         clients = send_together(proxy, BURST_REQUESTS + 5)
@@ -86,7 +85,7 @@ async def test_waiting_request_precedes_the_next_event_of_its_connection():
         disconnect(clients)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_duration_includes_the_wait_only_of_a_held_request(monkeypatch):
     now = 100.0
     monkeypatch.setattr(burst_queue, "precise_time", lambda: now)
@@ -104,7 +103,7 @@ async def test_duration_includes_the_wait_only_of_a_held_request(monkeypatch):
         assert sum(each.seconds for each in totals) == 3 * 2
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_proxy_process_reports_held_requests():
     async with proxy_rig() as proxy:
         clients = send_together(proxy, BURST_REQUESTS + 3)
@@ -128,7 +127,7 @@ async def test_proxy_process_reports_held_requests():
         (b"\xff\nHost: [\xff", False),
     ],
 )
-@scenario
+@pytest.mark.virtual_time
 async def test_held_request_counts_for_its_own_service(packet, is_for_shop):
     async with proxy_rig() as proxy:
         shop = make_service("shop", **LOCKED)
@@ -142,7 +141,7 @@ async def test_held_request_counts_for_its_own_service(packet, is_for_shop):
         disconnect([client, *clients])
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_packet_can_be_held_without_counters():
     async with proxy_rig() as proxy:
         clients = send_together(proxy, BURST_REQUESTS + 1)

@@ -2,8 +2,10 @@
 
 import asyncio
 
+import pytest
+
 from loadbalancer.proxy.core.responses import MAX_BUFFERED_RESPONSE_BYTES
-from tests.support.fleet.fakes import advance_time, scenario
+from tests.support.fleet.fakes import advance_time
 from tests.support.proxy.rig import FakeTransport, proxy_rig
 
 GET = b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -12,7 +14,7 @@ CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 OK = b"HTTP/1.1 200 OK\r\nDate: then\r\nContent-Length: 2\r\n\r\nok"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_forwards_100_continue_once_if_expected() -> None:
     async with proxy_rig() as proxy:
         replica, client = proxy.add_idle_connection(), proxy.connect_client()
@@ -30,7 +32,7 @@ async def test_forwards_100_continue_once_if_expected() -> None:
         assert client.written.startswith(b"HTTP/1.1 200 "), "and to nobody else"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_sends_100_continue_if_replica_is_silent() -> None:
     async with proxy_rig() as proxy:
         replica, client = proxy.add_idle_connection(), proxy.connect_client()
@@ -42,7 +44,7 @@ async def test_sends_100_continue_if_replica_is_silent() -> None:
         assert client.written.endswith(b"ok")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_final_response_to_expect_closes_connection() -> None:
     """RFC 9110, section 10.1.1: the client may omit the body, so the next bytes are ambiguous."""
     for length in (2, MAX_BUFFERED_RESPONSE_BYTES + 1):
@@ -54,7 +56,7 @@ async def test_final_response_to_expect_closes_connection() -> None:
             assert client.half_closed
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_forwards_early_hints_except_to_http10() -> None:
     hint = b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\nContent-Length: 3\r\n\r\n"
     async with proxy_rig() as proxy:
@@ -69,7 +71,7 @@ async def test_forwards_early_hints_except_to_http10() -> None:
         assert old.written.startswith(b"HTTP/1.1 200 ")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_retries_truncated_short_response_and_streams_slow_one() -> None:
     async with proxy_rig(2) as proxy:
         client = proxy.connect_client()
@@ -87,7 +89,7 @@ async def test_retries_truncated_short_response_and_streams_slow_one() -> None:
         assert client.written.endswith(b"\r\n\r\nabcd")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_skips_replica_that_goes_silent_during_connect() -> None:
     async with proxy_rig(2) as proxy:
 
@@ -106,7 +108,7 @@ async def test_skips_replica_that_goes_silent_during_connect() -> None:
         assert client.written.startswith(b"HTTP/1.1 200 ")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_buffers_short_body_while_draining() -> None:
     post = EXPECTS.replace(b"Expect: 100-continue\r\n", b"")
     async with proxy_rig(buffering="off") as proxy:

@@ -3,13 +3,15 @@
 import asyncio
 import re
 
+import pytest
+
 from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.net.poller import get_poller
 from loadbalancer.proxy.dispatch.concurrency_queue import CallbackWaiter
 from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.proxy.message.raw_head import get_header
 from loadbalancer.routing.snapshot import snapshot_maker
-from tests.support.fleet.fakes import advance_time, now, scenario
+from tests.support.fleet.fakes import advance_time, now
 from tests.support.proxy.rig import FakeTransport, ProxyRig, proxy_rig
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -47,7 +49,7 @@ def count_waits(proxy: ProxyRig) -> tuple[int, int]:
     return metrics.waiting, int(recorded[0])
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_requests_wait_in_order_without_tasks() -> None:
     async with proxy_rig(max_concurrency=1, queue_timeout=2, queue_size=3) as proxy:
         tasks = len(asyncio.all_tasks())
@@ -61,7 +63,7 @@ async def test_requests_wait_in_order_without_tasks() -> None:
         assert not proxy.service.dispatcher._concurrency_queue._deadlines
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_each_request_times_out_at_its_own_deadline() -> None:
     async with proxy_rig(max_concurrency=1, queue_timeout=2) as proxy:
         clients = await fill_queue(proxy, 4, pause=0.3)
@@ -75,7 +77,7 @@ async def test_each_request_times_out_at_its_own_deadline() -> None:
         assert await respond(proxy, 1) == [0, 1]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_client_that_leaves_passes_its_slot_on() -> None:
     async with proxy_rig(max_concurrency=1, queue_timeout=2) as proxy:
         clients = await fill_queue(proxy, 4)
@@ -87,7 +89,7 @@ async def test_client_that_leaves_passes_its_slot_on() -> None:
         assert count_waits(proxy) == (0, 3)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_request_that_ends_after_its_wakeup_is_not_resumed() -> None:
     resumed: list[None] = []
     waiters = [CallbackWaiter(RetryState("key"), get_poller(), resumed.append) for _ in range(2)]
@@ -100,7 +102,7 @@ async def test_request_that_ends_after_its_wakeup_is_not_resumed() -> None:
     assert len(resumed) == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_wait_continues_through_pause() -> None:
     async with proxy_rig(max_concurrency=1, queue_timeout=2, queue_size=1) as proxy:
         clients = await fill_queue(proxy, 2)

@@ -11,7 +11,7 @@ from loadbalancer.proxy.http1.client import Http1ClientPhase, Http1ClientState
 from loadbalancer.proxy.server import ProxyServer
 from loadbalancer.proxy.transport.lingering_close import MAX_LINGER_SECONDS
 from loadbalancer.proxy.upstream.http1 import Http1UpstreamConnection
-from tests.support.fleet.fakes import advance_time, now, scenario, wait_until
+from tests.support.fleet.fakes import advance_time, now, wait_until
 from tests.support.harness import WAIT_TIMEOUT
 from tests.support.proxy.rig import FakeTransport, ProxyRig, make_peer, proxy_rig
 from tests.support.raw import CLOSING_GET, GET
@@ -36,7 +36,7 @@ def test_conflicting_framing_is_independent_of_split(both: bytes) -> None:
         assert (first.error, second.error, second.body, second.is_complete) == (None, None, b"ok", True), cut
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_buffered_response_survives_write_pause() -> None:
     """The client stops reading for a moment, when a part of the response has arrived."""
     async with proxy_rig() as proxy:
@@ -49,7 +49,7 @@ async def test_buffered_response_survives_write_pause() -> None:
         assert client.written.endswith(b"\r\n\r\nhalf")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_forwards_408_for_non_retryable_request() -> None:
     """RFC 9110, section 15.5.9: the replica timed out in this request, not while its connection was idle."""
     async with proxy_rig(buffering="off") as proxy:
@@ -84,7 +84,7 @@ def connect_non_reading_client(lane: ProxyRig) -> tuple[NonReadingTransport, Htt
     return wire, connection
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_idle_timeout_finishes_the_connection() -> None:
     """The transport has its own timeout for a client that never reads the rest."""
     async with proxy_rig() as proxy:
@@ -98,7 +98,7 @@ async def test_idle_timeout_finishes_the_connection() -> None:
         assert not client.reset
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_trailing_bytes_do_not_reset_last_response() -> None:
     """RFC 9112, section 9.6: after a reset, the kernel drops the data that a slow client has not read."""
     async with proxy_rig() as proxy:
@@ -113,7 +113,7 @@ async def test_trailing_bytes_do_not_reset_last_response() -> None:
         assert not client.reset
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_lingers_after_early_response() -> None:
     """The client may read the response only when it has sent its whole request."""
     async with proxy_rig(buffering="off") as proxy:
@@ -131,7 +131,7 @@ async def test_lingers_after_early_response() -> None:
         assert connection.deadline <= proxy.server.now, "but not for ever"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_drain_serves_first_request_of_new_connection() -> None:
     async with proxy_rig() as proxy:
         proxy.add_idle_connection()
@@ -148,7 +148,7 @@ async def test_drain_serves_first_request_of_new_connection() -> None:
         await drain
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_drain_waits_for_a_connection_that_opens_after_the_last_has_closed() -> None:
     async with proxy_rig() as proxy:
         proxy.add_idle_connection()
@@ -173,7 +173,7 @@ async def test_drain_waits_for_a_connection_that_opens_after_the_last_has_closed
         assert drain.done()
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_drain_finishes_when_request_body_ends() -> None:
     async with proxy_rig(buffering="off") as proxy:
         proxy.add_idle_connection()
@@ -189,7 +189,7 @@ async def test_drain_finishes_when_request_body_ends() -> None:
         assert now() - started_at < 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_closed_tunnel_finishes_the_connection() -> None:
     async with proxy_rig() as proxy:
         proxy.add_idle_connection()
@@ -204,7 +204,7 @@ async def test_closed_tunnel_finishes_the_connection() -> None:
         assert not client.reset
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_half_close_before_upgrade_reaches_tunnel() -> None:
     async with proxy_rig(half_close=True) as proxy:
         replica, client = proxy.add_idle_connection(), proxy.connect_client()
@@ -217,7 +217,7 @@ async def test_half_close_before_upgrade_reaches_tunnel() -> None:
         assert (client.closed, replica.closed) == (True, True)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_eof_aborts_event_stream() -> None:
     async with proxy_rig() as proxy:
         proxy.add_idle_connection()
@@ -298,7 +298,7 @@ class FailingConnection:
     def drain(self) -> None: ...
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_internal_error_does_not_stop_other_timeouts() -> None:
     async with proxy_rig(idle_timeout=1) as proxy:
         defective, usual = FailingConnection(proxy.server), proxy.connect_client()
@@ -307,7 +307,7 @@ async def test_internal_error_does_not_stop_other_timeouts() -> None:
         assert len(defective.defects) == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_local_response_closes_http10_connection() -> None:
     """RFC 9112, section 9.3: without `Connection: keep-alive`, the client waits for the close."""
     async with proxy_rig(replicas=0) as proxy:

@@ -12,7 +12,7 @@ from loadbalancer.routing.origin import Origin
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from loadbalancer.telemetry.metrics import ServiceMetrics
-from tests.support.fleet.fakes import make_snapshot, now, scenario
+from tests.support.fleet.fakes import make_snapshot, now
 from tests.support.proxy.scripted_service import scripted_service
 
 HEAD = b"HTTP/1.1 200 OK\r\n"
@@ -52,7 +52,7 @@ async def test_advertises_the_public_port_of_http3(options, added):
     assert dispatcher.add_response_headers(RetryState("key"), upstream, "https", HEAD) == HEAD + added
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_request_that_keeps_returning_from_an_external_server_is_rejected():
     async with scripted_service() as service:
         service.replicas["S2"].origin = Origin("http://shop.example", "shop.example", 80, "shop.example")

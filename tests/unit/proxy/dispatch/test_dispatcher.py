@@ -24,7 +24,7 @@ from loadbalancer.proxy.dispatch.retry_state import RetryState
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.routing.upstream import Upstream
 from tests.support.assertions import assert_mentions, expect_error
-from tests.support.fleet.fakes import advance_time, make_snapshot, now, scenario
+from tests.support.fleet.fakes import advance_time, make_snapshot, now
 from tests.support.proxy.dispatch_rig import dispatch, stay_connected
 
 
@@ -85,14 +85,14 @@ async def dispatch_with_outcomes(
     return tried
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_healthy_replica_is_tried_once() -> None:
     one = make_upstream(1)
     assert await dispatch_with_outcomes(FakePublisher(one), None) == ["S1"]
     assert one.in_flight == 0
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_fails_over_after_refused_connection() -> None:
     source = FakePublisher(make_upstream(1), make_upstream(2), make_upstream(3))
     assert await dispatch_with_outcomes(source, UpstreamRefusedError, UpstreamRefusedError, None) == [
@@ -103,7 +103,7 @@ async def test_fails_over_after_refused_connection() -> None:
     assert all(one.in_flight == 0 for one in source.snapshot.upstreams)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_stale_connection_reconnects_to_same_replica() -> None:
     """RFC 9112, section 9.3.1: the connection failed, not the replica."""
     one = make_upstream(1)
@@ -111,7 +111,7 @@ async def test_stale_connection_reconnects_to_same_replica() -> None:
     assert one.consecutive_failures == 0
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_failures_after_stale_connection_count() -> None:
     one = make_upstream(1)
     with pytest.raises(UpstreamClosedError):
@@ -121,7 +121,7 @@ async def test_failures_after_stale_connection_count() -> None:
     assert one.consecutive_failures == 1, "the second close may be the fault of the request"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_non_retryable_request_fails_on_stale_connection() -> None:
     one = make_upstream(1)
     with pytest.raises(UpstreamStaleError):
@@ -131,7 +131,7 @@ async def test_non_retryable_request_fails_on_stale_connection() -> None:
     assert one.consecutive_failures == 0
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_does_not_reconnect_to_removed_replica() -> None:
     one, two = make_upstream(1), make_upstream(2)
     source, route = FakePublisher(one, two), RetryState("key")
@@ -141,14 +141,14 @@ async def test_does_not_reconnect_to_removed_replica() -> None:
     assert dispatcher.pick(route) is two
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_non_retryable_request_is_not_retried() -> None:
     source = FakePublisher(make_upstream(1), make_upstream(2))
     with pytest.raises(UpstreamRefusedError):
         await dispatch_with_outcomes(source, UpstreamRefusedError, None, may_repeat=lambda error: False)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_retries_refusing_replicas_until_timeout() -> None:
     started_at = now()
     assert (
@@ -164,7 +164,7 @@ async def test_retries_refusing_replicas_until_timeout() -> None:
     assert now() - started_at == pytest.approx(2.0)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_snapshot_changes_do_not_delay_retry() -> None:
     source = FakePublisher(one := make_upstream(1))
     started_at = now()
@@ -176,7 +176,7 @@ async def test_snapshot_changes_do_not_delay_retry() -> None:
     assert now() - started_at == pytest.approx(RETRY_ALL_SECONDS, abs=0.1)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_does_not_retry_replica_after_connect_timeout() -> None:
     """Each attempt takes seconds, which `--queue-timeout` does not limit."""
     started_at = now()
@@ -190,7 +190,7 @@ async def test_does_not_retry_replica_after_connect_timeout() -> None:
     assert now() - started_at == pytest.approx(RETRY_ALL_SECONDS)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_tries_new_replica_after_connect_timeout() -> None:
     source = FakePublisher(one := make_upstream(1))
     dispatching = asyncio.create_task(
@@ -216,7 +216,7 @@ async def test_keeps_waiting_when_removal_coincides_with_retry() -> None:
     assert await dispatching == ["S1", "S2"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_replacement_gets_retried_request() -> None:
     source = FakePublisher(make_upstream(1))
     dispatching = asyncio.create_task(dispatch_with_outcomes(source, UpstreamClosedError, None))
@@ -227,7 +227,7 @@ async def test_replacement_gets_retried_request() -> None:
     assert await dispatching == ["S1", "S1"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_reports_no_replica_after_failed_replica_is_removed() -> None:
     source = FakePublisher(make_upstream(1))
     dispatching = asyncio.create_task(dispatch_with_outcomes(source, UpstreamClosedError, None))
@@ -237,7 +237,7 @@ async def test_reports_no_replica_after_failed_replica_is_removed() -> None:
         await dispatching
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_waits_for_first_replica() -> None:
     source = FakePublisher()
     dispatching = asyncio.create_task(dispatch_with_outcomes(source, None))
@@ -246,7 +246,7 @@ async def test_waits_for_first_replica() -> None:
     assert await dispatching == ["S7"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_sees_replica_added_before_wait() -> None:
     """The replica enters the rotation between `pick_first` and `wait_for_upstream`.
 
@@ -261,7 +261,7 @@ async def test_sees_replica_added_before_wait() -> None:
     assert now() == started_at
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_fails_fast_when_no_replica_is_expected() -> None:
     source = FakePublisher()
     source.expects_upstream = False
@@ -271,7 +271,7 @@ async def test_fails_fast_when_no_replica_is_expected() -> None:
     assert now() == started_at
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_queue_is_bounded() -> None:
     source = FakePublisher()
     queue = make_dispatcher(source, size=3)
@@ -292,7 +292,7 @@ async def test_queue_is_bounded() -> None:
     assert_mentions(str(outcomes[-1]), "3")
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_disconnect_frees_queue_slot() -> None:
     source = FakePublisher()
     queue = make_dispatcher(source, size=1)
@@ -313,7 +313,7 @@ async def test_disconnect_frees_queue_slot() -> None:
     await waiting
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_reports_outcomes_to_upstream() -> None:
     one, refused = make_upstream(1), []
     one.on_refusal = lambda: refused.append(1)
@@ -323,7 +323,7 @@ async def test_reports_outcomes_to_upstream() -> None:
     assert (len(refused), one.consecutive_failures) == (1, 3)
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_malformed_response_does_not_count_toward_ejection() -> None:
     one = make_upstream(1)
     for _ in range(10):

@@ -17,7 +17,7 @@ from loadbalancer.routing.snapshot import snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from tests.support.assertions import expect_error
-from tests.support.fleet.fakes import advance_time, now, scenario
+from tests.support.fleet.fakes import advance_time, now
 
 VALUE = compute_cookie_value("S1").decode()
 
@@ -174,7 +174,7 @@ async def test_zero_share_replica_loses_affinity() -> None:
 # Pausing requests
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_pause_holds_requests_until_it_expires() -> None:
     one, two, _ = upstreams()
     source, over = make_publisher(one), []
@@ -194,7 +194,7 @@ async def test_pause_holds_requests_until_it_expires() -> None:
     assert len(over) == 1
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_resume_cancels_pause_timer() -> None:
     source, over = make_publisher(*upstreams(1)), []
     source.pause(now() + 10, lambda: over.append(1))
@@ -207,7 +207,7 @@ async def test_resume_cancels_pause_timer() -> None:
     assert (source.snapshot.paused, over) == (False, [2])
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_pause_does_not_count_toward_queue_timeout() -> None:
     source = make_publisher()
     router = sticky_router(source)
@@ -219,7 +219,7 @@ async def test_pause_does_not_count_toward_queue_timeout() -> None:
     assert (await waiting).hostname == "S1"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_stale_retry_waits_for_pause() -> None:
     one, two, _ = upstreams()
     source = make_publisher(one, two)
@@ -231,7 +231,7 @@ async def test_stale_retry_waits_for_pause() -> None:
     assert await router.wait_for_upstream(route) is one
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_pause_queue_is_bounded_and_sets_retry_after() -> None:
     source = make_publisher(*upstreams(1))
     router = sticky_router(source, size=2)
@@ -245,7 +245,7 @@ async def test_pause_queue_is_bounded_and_sets_retry_after() -> None:
     assert [upstream.hostname for upstream in await asyncio.gather(*waiting)] == ["S1", "S1"]
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_retry_during_pause_reports_pause() -> None:
     source = make_publisher(*upstreams(1))
     router = sticky_router(source)

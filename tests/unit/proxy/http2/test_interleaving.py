@@ -23,7 +23,7 @@ from loadbalancer.proxy.http2.frames import PREFACE
 from loadbalancer.proxy.transport.batching import BATCHING_THRESHOLD
 from loadbalancer.proxy.upstream import http2_pool
 from loadbalancer.proxy.upstream.http2 import Http2UpstreamConnection
-from tests.support.fleet.fakes import advance_time, run, scenario
+from tests.support.fleet.fakes import advance_time, run
 from tests.support.proxy.echo_peers import RESPONSE_KINDS, EchoReplica, ReceivedRequest
 from tests.support.proxy.http2_frames import SETTINGS, frame, headers, uint32
 from tests.support.proxy.http2_frames import WINDOW as WINDOW_UPDATE
@@ -238,7 +238,7 @@ def test_streams_get_response_or_error_when_replicas_fail(
     assert all(times == 1 for times in writes.values()), "a request that may not be repeated was repeated"
 
 
-@scenario
+@pytest.mark.virtual_time
 async def test_slow_reader_is_not_timed_out() -> None:
     async with proxy_rig() as proxy:
         proxy.add_idle_connection()

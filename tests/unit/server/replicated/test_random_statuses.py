@@ -8,7 +8,6 @@ import pytest
 
 from server.replicated import random_statuses
 from server.replicated.random_statuses import change_statuses, draw_statuses
-from tests.support.server.world import run
 
 
 def draw(seed, hostname):
@@ -30,11 +29,12 @@ def test_series_depends_on_the_seed_and_the_replica():
         ("cut off", "active", "cut off"),
     ],
 )
-def test_replica_goes_offline_unless_it_is_the_last_or_cut_off(monkeypatch, own, other, expected):
+@pytest.mark.virtual_time
+async def test_replica_goes_offline_unless_it_is_the_last_or_cut_off(monkeypatch, own, other, expected):
     monkeypatch.setattr(random_statuses, "draw_statuses", lambda *_: [(0, "offline")])
     rows = [{"replica": "a", "status": own}, {"replica": "b", "status": other}]
     node = SimpleNamespace(status=own)
     service = SimpleNamespace(server_id="a", joined_node=node, query_statuses=AsyncMock(return_value=rows))
 
-    run(change_statuses(service, 1))
+    await change_statuses(service, 1)
     assert node.status == expected
