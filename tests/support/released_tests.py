@@ -16,6 +16,7 @@ from tests.support.releases import (
     WITH_CRASH_SUSPECTS,
     WITH_DATA_BACKUPS,
     WITH_GRID,
+    WITH_HEARTBEAT_PORT,
     WITH_HEDGING,
     WITH_LIVE_BACKUPS,
     WITH_MEMORY_RESTARTS,
@@ -44,6 +45,7 @@ TUTORIAL_TESTS = {
         WITH_GRID: "tests/docker/test_django_tutorial.py",
         WITH_MEMORY_RESTARTS: "tests/docker/test_django_tutorial.py",
         WITH_CRASH_SUSPECTS: "tests/docker/test_django_tutorial.py",
+        WITH_HEARTBEAT_PORT: "tests/docker/test_django_tutorial.py",
     },
     "without Docker": {
         WITH_PROCESS_TYPES: "tests/extended/test_django_tutorial.py",
@@ -58,6 +60,7 @@ TUTORIAL_TESTS = {
         WITH_GRID: "tests/e2e/guides/test_django_tutorial.py",
         WITH_MEMORY_RESTARTS: "tests/e2e/guides/test_django_tutorial.py",
         WITH_CRASH_SUSPECTS: "tests/e2e/guides/test_django_tutorial.py",
+        WITH_HEARTBEAT_PORT: "tests/e2e/guides/test_django_tutorial.py",
     },
 }
 """For each variant of the Django tutorial, the test file of each release that has that variant."""

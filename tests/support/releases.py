@@ -64,6 +64,9 @@ WITH_MEMORY_RESTARTS = "e347dd27"
 WITH_CRASH_SUSPECTS = "6b2f7381"
 """1.11.0, the first release that names a request that may crash its replica."""
 
+WITH_HEARTBEAT_PORT = "539ac3c0"
+"""1.12.0, the first release with `heartbeat-port`."""
+
 WITH_HOT_RESTART = (
     WITH_PROJECTS,
     WITH_BACKUPS,
@@ -76,6 +79,7 @@ WITH_HOT_RESTART = (
     WITH_GRID,
     WITH_MEMORY_RESTARTS,
     WITH_CRASH_SUSPECTS,
+    WITH_HEARTBEAT_PORT,
 )
 """The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
 
