@@ -160,32 +160,51 @@ async def check_rollback_mounts(service: Service, planned: DesiredFleet) -> None
 
 async def check_switch(service: Service, current: ServiceVersion, target: ServiceVersion) -> list[PlanNote]:
     """Return the notes for a `deploy` or a `rollback` about the data and the work of the replicas."""
-    running, new = current.spec, target.spec
     is_rollback = target.number in service.desired.served
-
-    # The version of a `deploy` gets the seeded volumes of the running one, and its image is not known yet.
-    mounted = await add_implied_volumes(service.backend, current) if is_rollback else running
-
-    # That lookup waits for a copy into a new volume, so a `deploy` that keeps all mounts goes without it.
-    planned = new
-    if is_rollback or any(volume_notes.check_detached_volumes("", running, new, running)):
-        planned = await add_implied_volumes(service.backend, target)
-
-    # As in `up`, only a seeded volume stops a script.
-    anonymous = [volume for volume in mounted.volumes if not parse_mount(volume).source]
-    known = running.model_copy(update={"volumes": (*running.volumes, *anonymous)})
-    notes = list(volume_notes.check_detached_volumes("", mounted, planned, known))
+    planned = await _find_planned_mounts(service, current, target, is_rollback=is_rollback)
 
     if is_rollback:
-        notes += volume_notes.check_hidden_volumes(mounted, planned)
+        notes = await _check_rollback_volumes(service, current, planned)
+    else:
+        # A new version gets the seeded volumes of the running one, so only listed volumes can be detached.
+        notes = list(volume_notes.check_detached_volumes("", current.spec, planned, current.spec))
 
-    if running.files:
-        notes += await _check_folders(service, running, new, is_rollback=is_rollback)
+    if current.spec.files:
+        notes += await _check_folders(service, current.spec, target.spec, is_rollback=is_rollback)
 
     if not current.shares_replicas_with(target):
-        notes += check_switch_writers(service, running, planned)
+        notes += check_switch_writers(service, current.spec, planned)
         notes += check_interrupted_work("", service)
     return notes
+
+
+async def _find_planned_mounts(
+    service: Service, current: ServiceVersion, target: ServiceVersion, *, is_rollback: bool
+) -> ServiceSpec:
+    """Return the spec of `target`, with the volumes that it mounts without listing them if those matter."""
+    detaches_volume = any(volume_notes.check_detached_volumes("", current.spec, target.spec, current.spec))
+
+    # The lookup waits for any copy into a new volume, so a `deploy` that keeps all mounts goes without it.
+    if is_rollback or detaches_volume:
+        return await add_implied_volumes(service.backend, target)
+    return target.spec
+
+
+async def _check_rollback_volumes(
+    service: Service, current: ServiceVersion, planned: ServiceSpec
+) -> list[PlanNote]:
+    """Return a note for each volume that a rollback detaches or hides."""
+    mounted = await add_implied_volumes(service.backend, current)
+
+    # Detaching a volume that is not configured stops a script. As in `up`, that should hold only for a seeded
+    # volume, so an image's anonymous volumes count as configured.
+    anonymous = [volume for volume in mounted.volumes if not parse_mount(volume).source]
+    configured = current.spec.model_copy(update={"volumes": (*current.spec.volumes, *anonymous)})
+
+    return [
+        *volume_notes.check_detached_volumes("", mounted, planned, configured),
+        *volume_notes.check_hidden_volumes(mounted, planned),
+    ]
 
 
 async def _check_folders(
