@@ -27,6 +27,7 @@ services:
       LB_HEARTBEAT_PATH:
       LB_HEARTBEAT_PORT:
       LB_ADMIN_TOKEN:
+      LB_METRICS_TOKEN:
       LB_ACME_EMAIL:
       LB_ACME_HOST: # one value per line
       LB_ACME_DIRECTORY:

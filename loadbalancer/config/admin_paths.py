@@ -2,14 +2,16 @@
 
 With `--admin-paths lb`, requests for `/rep`, `/add` and `/rm` are forwarded to the replicas instead. Those
 admin endpoints are always available as `/lb/rep`, `/lb/add` and `/lb/rm`. With `--admin-paths none`, the
-client port has no admin paths at all. On the host of a project, the three paths belong to the application
-unless the request has the admin token.
+client port has no admin paths at all, except that `--metrics-token` always reserves `GET /lb/metrics`. On the
+host of a project, the three paths belong to the application unless the request has the admin token.
 """
 
 import hashlib
 import hmac
 from dataclasses import dataclass, field
 from urllib.parse import unquote_to_bytes
+
+METRICS_PATH = "/lb/metrics"
 
 _TOP_LEVEL_PATHS = frozenset({b"/rep", b"/add", b"/rm"})
 

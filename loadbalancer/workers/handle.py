@@ -235,6 +235,7 @@ class WorkerHandle:
                 certificates=messages.KeyPairMessage.from_selector(certificate) if certificate else [],
                 reset_key=self._context.reset_key,
                 is_text_for_samples=self._is_text_for_samples,
+                serves_metrics=self._context.settings.metrics_token is not None,
             )
         )
         self.send_services()

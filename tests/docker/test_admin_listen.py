@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import docker
-from tests.support.admin.credentials import TOKEN, sign_in
+from tests.support.admin.credentials import METRICS_BEARER, METRICS_TOKEN, TOKEN, sign_in
 from tests.support.docker.project import ComposeProject
 from tests.support.docker.standby import get_health, run_leader_and_standby
 from tests.support.election import extend_election_timeouts
@@ -41,6 +41,18 @@ def test_standby_forwards_admin_requests_only_on_admin_port(fleet: str) -> None:
         assert request(port, "GET", "/lb/health").json["message"].endswith("(standby)")
         long_file = {"env": [f"V{number}={'x' * 1000}" for number in range(100)]}
         assert request(port, "PUT", "/lb/services?check=true", long_file).status == 200
+
+
+def test_standby_serves_its_metrics_on_the_clients_port(fleet: str) -> None:
+    options = ("--backend", "docker", "--fleet", fleet, "--standby", "--metrics-token", METRICS_TOKEN)
+    leader, standby = (
+        LoadBalancer(*options, "--admin-listen", f"127.0.0.1:{free_port()}", replicas=0) for _ in range(2)
+    )
+    with leader, extend_election_timeouts(standby):
+        for lb in (leader, standby):
+            assert lb.call("GET", "/lb/metrics", None, METRICS_BEARER).status == 200
+            assert lb.call("GET", "/lb/metrics").status == 401
+            assert lb.call("GET", "/lb/status", None, METRICS_BEARER).status == 404
 
 
 @pytest.mark.long

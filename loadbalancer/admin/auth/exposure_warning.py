@@ -4,11 +4,9 @@ from collections.abc import Mapping, Sequence
 
 from loadbalancer.config.lints.placeholders import is_placeholder_token
 from loadbalancer.config.options.global_options import GlobalOptions
+from loadbalancer.config.values.types import STRONG_TOKEN_LENGTH as STRONG_TOKEN_LENGTH
 from loadbalancer.config.values.types import parse_listen
 from loadbalancer.net.hostnames import is_loopback
-
-STRONG_TOKEN_LENGTH = 16
-"""Minimum number of characters for an admin token to count as unguessable."""
 
 ADMIN_TOKEN_HINT = (
     "set --admin-token (LB_ADMIN_TOKEN) to a random value, such as the output of `openssl rand -hex 16`"  # noqa: S105

@@ -79,3 +79,12 @@ def describe_token(token: SecretStr) -> str:
         "is a placeholder or a path, and that very text opens the admin API; write the secret itself, or put "
         "it into LB_ADMIN_TOKEN"
     )
+
+
+def describe_metrics_token(token: SecretStr) -> str:
+    if not is_placeholder_token(token):
+        return ""
+    return (
+        "is a placeholder or a path, and that very text opens the metrics; write the secret itself, or put "
+        "it into LB_METRICS_TOKEN"
+    )

@@ -117,6 +117,13 @@ def _check_conflicts(settings: Settings, origin: DescribeOrigin) -> None:
             code=ErrorCode.MISSING_OPTION,
         )
 
+    if settings.metrics_token is not None and settings.metrics_token == settings.admin_token:
+        raise SettingsError(
+            f"{origin('metrics_token')}: is the same as --admin-token, so it would open the whole admin API; "
+            "generate another one",
+            code=ErrorCode.CONFLICTING_OPTIONS,
+        )
+
     if settings.workers > 1 and (settings.lane == "asgi" or sys.platform != "linux"):
         raise SettingsError(
             f"{origin('workers')}: multiple proxy processes require --lane fast and Linux",

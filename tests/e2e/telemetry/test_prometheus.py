@@ -7,6 +7,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import tempfile
 import urllib.parse
 import urllib.request
 from collections.abc import Iterator
@@ -15,14 +16,14 @@ from typing import Any
 
 import pytest
 
+from tests.support.admin.credentials import METRICS_TOKEN
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, free_port, replica_command
+from tests.support.manual import read_current_manual
 
 DOCS = Path(__file__).parents[3] / "docs"
 CONFIG = """
 global: {{scrape_interval: 1s, scrape_timeout: 1s, evaluation_interval: 1s}}
 rule_files: ["{rules}"]
-scrape_configs:
-  - {{job_name: loadbalancer, metrics_path: /lb/metrics, static_configs: [{{targets: ["127.0.0.1:{port}"]}}]}}
 """
 
 
@@ -74,10 +75,28 @@ def test_rules_and_dashboard_use_existing_metrics(lb: LoadBalancer) -> None:
         assert {name, re.sub(r"_bucket$", "", name)} & existing, name
 
 
-def test_prometheus_scrapes_and_evaluates_rules(lb: LoadBalancer, tmp_path: Path) -> None:
+@pytest.fixture
+def server():
+    """A load balancer as `setup` and the guide configure it, with its admin API on a socket."""
+    with tempfile.TemporaryDirectory() as folder:
+        options = ("--admin-listen", f"unix:{folder}/admin", "--admin-paths", "none")
+        with LoadBalancer(*options, "--metrics-token", METRICS_TOKEN, replicas=2) as running:
+            yield running
+
+
+def read_scrape_config(port, token_file):
+    """Return the guide's job for a server on this machine."""
+    (job,) = read_current_manual().find_blocks("scrape_configs:", "monitoring.md")
+    job = job.replace("scheme: https", "scheme: http").replace("shop.example.com", f"127.0.0.1:{port}")
+    return job.replace("/etc/prometheus/loadbalancer-token", json.dumps(str(token_file)))
+
+
+def test_prometheus_scrapes_and_evaluates_rules(server: LoadBalancer, tmp_path: Path) -> None:
     prometheus, port = require_program("prometheus"), free_port()
     config = tmp_path / "prometheus.yml"
-    config.write_text(CONFIG.format(rules=DOCS / "alerts.yml", port=lb.port))
+    token_file = tmp_path / "token"
+    token_file.write_text(f"{METRICS_TOKEN}\n")
+    config.write_text(CONFIG.format(rules=DOCS / "alerts.yml") + read_scrape_config(server.port, token_file))
     log = (tmp_path / "log").open("wb")
     options = ("--config.file", config, "--storage.tsdb.path", tmp_path / "data", "--log.level", "warn")
     listen = ("--web.listen-address", f"127.0.0.1:{port}")

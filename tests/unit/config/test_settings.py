@@ -203,7 +203,15 @@ def test_accepts_valid_webhook_host(tmp_path: Path, host: str) -> None:
 
 
 def test_secret_options_are_derived_from_types() -> None:
-    expected = {"admin_token", "webhook", "env", "container_template", "basic_auth", "request_header"}
+    expected = {
+        "admin_token",
+        "metrics_token",
+        "webhook",
+        "env",
+        "container_template",
+        "basic_auth",
+        "request_header",
+    }
     assert expected == SECRET_OPTIONS
 
 
