@@ -30,8 +30,8 @@ def add_replica(project):
     assert project.call("POST", "/add", {"n": 1, "hostnames": [f"{project.name}-1"]}).status == 200
 
 
-def test_readme_command_removes_every_variant_after_a_forced_stop():
-    (command,) = find_commands("docker compose run --rm clean")
+def test_documented_command_removes_every_variant_after_a_forced_stop():
+    (command,) = find_commands("docker compose run --rm clean", "docs/reference/serve.md")
 
     with ComposeProject(**WITHOUT_REPLICAS) as project:
         add_replica(project)

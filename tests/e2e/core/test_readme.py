@@ -30,6 +30,7 @@ from tests.support.readme import (
 )
 
 GETTING_STARTED_PAGE = "docs/getting-started.md"
+HASHING_PAGE = "docs/learning/consistent-hashing.md"
 POLICY_PAGE = "docs/learning/custom-policy.md"
 SAMPLES_PAGE = "docs/learning/sample-services.md"
 
@@ -169,7 +170,7 @@ def test_examples_work_in_order(tmp_path: Path) -> None:
 
     # `test_coursework_preset.py` checks the distribution, and a long test in `test_compose.py` the command
     # with Compose.
-    _, preset = find_commands("docker compose --env-file")
+    _, preset = find_commands("docker compose --env-file", HASHING_PAGE)
     with checkout.serve(preset, replicas=3):
         assert re.fullmatch(r"Hello from Server: \d", request(port, "GET", "/home").json["message"])
 
