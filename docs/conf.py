@@ -44,6 +44,8 @@ html_show_copyright = False
 
 _LINK = re.compile(r"\[([^]]+)\]\(([^)\s]+)\)")
 
+_ENDPOINT_HEADING = re.compile(r"^#+ `(/\w+)`$", re.MULTILINE)
+
 _SOURCE_LANGUAGES = {".py": "python", ".toml": "toml", ".yml": "yaml"}
 """A link to such a file leads to a page that shows it. Sphinx offers any other file as a download."""
 
@@ -94,6 +96,10 @@ def _adapt_link(link: re.Match[str], root: Path, folder: Path) -> str:
 def _adapt_page(app: Any, name: str, source: list[str]) -> None:
     root = Path(app.srcdir).resolve()
     text = _LINK.sub(lambda link: _adapt_link(link, root, (root / name).parent), source[0])
+
+    # The search drops the slash of a query such as "/add", except when it compares the query with the index.
+    text = _ENDPOINT_HEADING.sub(r"```{index} ! \1\n```\n\n\g<0>", text)
+
     if name == root_doc:
         text = f"{text}\n{_format_navigation(text)}"
     elif not name.startswith("docs/"):
