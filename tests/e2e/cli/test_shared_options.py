@@ -314,6 +314,7 @@ ROWS = {
         401,
         {"admin_listen": "127.0.0.1:{spare}", "admin_token": "sesame"},
     ),
+    "metrics_token": Row("open-sesame-please", lambda run: run.status("/lb/metrics"), 401),
     # What it tells
     "webhook": Row("http://127.0.0.1:{spare}/hook", Run.first_posted_target, b"/hook"),
     "otlp": Row(OTLP["otlp"], Run.first_posted_target, b"/v1/traces"),

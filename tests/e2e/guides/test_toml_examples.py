@@ -120,8 +120,6 @@ def test_example_of_key_is_accepted(key: key_help.Key, servers: Servers, directo
         else:
             text = complete_project(example, has_containers="docker" in key.backends)
 
-        # A reader must replace the token, because a published one rightly gets a warning.
-        text = re.sub(r'admin-token = ".*"', 'admin-token = "q7Vd2kLx9RmT4bWz8NcY"', text)
         assert check_example(text, servers, directory) == []
 
 
@@ -166,6 +164,9 @@ def is_project(text: str) -> bool:
 
 def check_example(text: str, servers: Servers, directory: Path) -> list[str]:
     """Check that a block is accepted, and return the warnings."""
+    # A reader must replace a token, because a published one rightly gets a warning.
+    text = re.sub(r'(admin|metrics)-token = "REPLACE.*"', r'\1-token = "q7Vd2kLx9RmT4bWz8NcY\1"', text)
+
     comment = re.match(r"\s*# (\S+\.toml)", text)
     name = Path(comment[1]).name if comment else "lb.toml"
     if name == "server.toml":
