@@ -7,7 +7,7 @@ The modules, in reading order:
 - `projects`: decides which services are wanted when a project changes its own.
 - `renaming`: decides about `renamed-from`, and recognizes a renamed service.
 - `service_data`: what a plan knows about the data of a service.
-- `access_notes`: warns of a change that removes an access control.
+- `access_notes`: warns of a change that takes requests out of an access control.
 - `data_notes`: finds what changing or removing a service does to its data.
 - `volume_notes`: finds the steps that would detach, hide or share a volume.
 - `folder_notes`: says which files would be left behind in a version's folder.

@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
+from loadbalancer.config.route_owners import list_covering_routes
 from loadbalancer.config.services import RouteKey
 
 
@@ -122,12 +123,14 @@ def _is_free(
 
     Such a route is assigned before its service can handle it, because waiting is better than a 404.
     """
-    if any(holders.get(wider, name) != name for wider in _list_covering(route)):
+    if any(holders.get(wider, name) != name for wider in list_covering_routes(route)):
         return False
 
     # `*.example.com` is the next owner of a released `www.example.com`. Assigning it early would make the old
     # service let go of its route.
-    return not any(holders[narrower] != name and route in _list_covering(narrower) for narrower in released)
+    return not any(
+        holders[narrower] != name and route in list_covering_routes(narrower) for narrower in released
+    )
 
 
 def _list_expected(
@@ -143,13 +146,4 @@ def _list_expected(
 
 def overlap(first: RouteKey, second: RouteKey) -> bool:
     """Return whether one route matches all requests of the other, through a wildcard or a shorter prefix."""
-    return first in _list_covering(second) or second in _list_covering(first)
-
-
-def _list_covering(route: RouteKey) -> list[RouteKey]:
-    """Return every route that would match a request for the host and path of `route`."""
-    host, path = route
-    parts = path.split("/")
-    prefixes = ["/".join(parts[:length]) for length in range(1, len(parts) + 1)]
-    hosts = (host, f"*.{host.partition('.')[2]}", "")
-    return [(candidate, prefix) for candidate in hosts for prefix in prefixes]
+    return first in list_covering_routes(second) or second in list_covering_routes(first)

@@ -37,8 +37,66 @@ def test_warnings_about_access_come_last_and_refuse_nothing(tmp_path, monkeypatc
         assert "/a,/b" not in status.stdout
 
         assert "removes" not in "".join(run('private = ["/shop/a", "/shop/b"]', dry_run))
-        assert "/a,/b" in run("")[-1]
+        run('private = "/shop/a"')
+        assert "/shop/a" in run("")[-1]
         assert "private" not in "".join(run('private = "/shop/a/*"', dry_run))
+
+
+@pytest.fixture
+def change(tmp_path, monkeypatch):
+    """Return a function that writes services into the file of a project, and runs a command there."""
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/index.html").write_text("home")
+
+    with LoadBalancer(replicas=0) as lb:
+
+        def run(command, project="shop", **services):
+            folder = tmp_path / project
+            folder.mkdir(exist_ok=True)
+            monkeypatch.chdir(folder)
+            tables = (
+                f"[service.{name}]\nstatic = '{tmp_path}/site'\n{keys}\n" for name, keys in services.items()
+            )
+            (folder / "lb.toml").write_text("".join(tables))
+
+            result = loadbalancer(*command.split(), env={"LB_URL": f"http://127.0.0.1:{lb.port}"})
+            assert result.returncode == 0, result.stderr
+            return result.stderr.splitlines()
+
+        yield run
+
+
+@pytest.mark.parametrize("command", ["up", "apply lb.toml"])
+def test_a_new_service_that_opens_a_path_is_named_in_the_last_line(change, command):
+    shop = "host = 'shop.test'\nallow = '192.0.2.1'"
+    reports = "host = 'shop.test'\npath = '/reports'"
+    change(command, shop=shop)
+
+    last = change(command, shop=shop, reports=reports)[-1]
+    assert last.startswith("warning: reports:")
+    assert "shop.test/reports" in last
+    assert "allow" in last
+
+    assert "allow" not in "".join(change(command, shop=shop, reports=reports))
+
+
+def test_down_warns_of_a_path_that_falls_to_an_open_service(change):
+    services = {
+        "shop": "host = 'shop.test'",
+        "admin": "host = 'shop.test'\npath = '/admin'\nallow = '192.0.2.1'",
+    }
+    change("up", **services)
+
+    assert "shop.test/admin" in change("down admin", **services)[-1]
+
+
+@pytest.mark.parametrize("command", ["up", "apply lb.toml"])
+def test_a_shared_sticky_cookie_gets_one_warning(change, command):
+    lines = change(command, shop="path = '/shop'\nsticky = 'lb'", api="path = '/api'\nsticky = 'lb'")
+    assert sum("api and shop" in line for line in lines) == 1
+
+    assert "api, blog and shop" in "".join(change("up", "blog", blog="path = '/blog'\nsticky = 'lb'"))
+    assert "sticky" not in "".join(change("up", "wiki", wiki="path = '/wiki'"))
 
 
 def test_patterns_block_visitors_but_no_heartbeat_and_no_admin_request(tmp_path):

@@ -7,7 +7,8 @@ from click.testing import CliRunner
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.config.access_controls import keep_stricter_access
 from loadbalancer.config.notices import AccessNotice, to_plan_note
-from loadbalancer.platform.plan.access_notes import check_removed_access
+from loadbalancer.platform.plan.access_notes import check_moved_paths, check_removed_access
+from loadbalancer.platform.plan.desired_state import ServiceEntry
 
 
 @pytest.mark.parametrize(
@@ -15,13 +16,11 @@ from loadbalancer.platform.plan.access_notes import check_removed_access
     [
         ("/u/:id", "/u/*", False),
         ("/u/:id/x", "/u/*/x", False),
-        ("/o/*", "/o", False),
         ("/d.sql", "/*.sql", False),
-        ("/admin.*", "/admin*", False),
         ("/a,/b", "/a /b", False),
         ("/metrics$", "/metrics", False),
-        ("/.*", "/**/.*", False),
-        ("/*", "/a", False),
+        ("/o/x", "/o", False),
+        ("/**/.git", "/**/.git /a", False),
         ("/a,/b", "/a", True),
         ("/*.sql", "/d.sql", True),
         ("/admin*", "/admin", True),
@@ -42,6 +41,90 @@ def test_a_rewritten_private_path_is_not_removed(old, new, is_removed):
 def test_a_private_path_that_moves_below_the_route(prefixes, is_removed):
     notes = check_removed_access("shop", {"private": ["/a"]}, {"private": ["/api/a"]}, prefixes)
     assert any(notes) is is_removed
+
+
+PASSWORD = {"basic_auth": ["ann:$2b$04$secret"]}
+
+
+def make_entry(name, route, strip_path=False, **options):
+    host, slash, path = route.partition("/")
+    paths = (slash + path,) if path else ()
+    hosts = (host,) if host else ()
+    return ServiceEntry(name=name, hosts=hosts, paths=paths, strip_path=strip_path, options=options)
+
+
+def list_warnings(before, after):
+    notes = list(check_moved_paths(before, after))
+    assert all(note["concerns_access"] and "secret" not in note["message"] for note in notes)
+    return [note["message"] for note in notes]
+
+
+@pytest.mark.parametrize(
+    ("protected", "added", "opened"),
+    [
+        ("a.test", "a.test/x", "a.test/x"),
+        ("a.test/x", "a.test/x/y", "a.test/x/y"),
+        ("*.a.test", "www.a.test", "www.a.test"),
+        ("", "/x", "*/x"),
+        ("/admin", "a.test", "a.test/admin"),
+        ("a.test", "b.test/x", None),
+        ("a.test", "/x", None),
+        ("a.test/x", "a.test", None),
+        ("a.test/x", "a.test/xy", None),
+    ],
+)
+def test_a_new_service_that_takes_a_protected_path(protected, added, opened):
+    shop = make_entry("shop", protected, **PASSWORD)
+
+    warnings = list_warnings([shop], [shop, make_entry("new", added)])
+    assert [f" {opened} " in warning and "basic-auth" in warning for warning in warnings] == [True] * bool(
+        opened
+    )
+
+    assert not list_warnings([shop], [shop, make_entry("new", added, **PASSWORD)])
+
+
+def test_only_the_service_that_has_a_path_now_counts():
+    shop, blog = make_entry("shop", "a.test", **PASSWORD), make_entry("blog", "a.test/blog")
+
+    assert not list_warnings([shop, blog], [shop, blog, make_entry("feed", "a.test/blog/feed")])
+    assert not list_warnings([], [shop, blog])
+
+
+def test_a_path_that_its_protected_service_gives_up():
+    shop, admin = make_entry("shop", "a.test"), make_entry("admin", "a.test/admin", allow=["192.0.2.1"])
+
+    for after in (
+        [shop],
+        [shop, make_entry("admin", "a.test/staff", **admin.options)],
+        [shop, make_entry("renamed", "a.test/admin")],
+    ):
+        (warning,) = list_warnings([shop, admin], after)
+        assert "a.test/admin" in warning
+        assert "allow" in warning
+
+    assert not list_warnings([shop, admin], [])
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "lost"),
+    [
+        ({"private": ["/api/x/raw", "/api/y"]}, {}, "(/api/x/raw)"),
+        ({"private": ["/api"]}, {}, "(/api)"),
+        ({"private": ["/**/.git"]}, {}, "(/**/.git)"),
+        ({"private": ["/x/raw"], "strip_path": True}, {}, "(/api/x/raw)"),
+        ({"members_path": "/api/x/members"}, {}, "(/api/x)"),
+        ({"private": ["/api/y"]}, {}, None),
+        ({"private": ["/api/x/raw"]}, {"private": ["/api/x"]}, None),
+        ({"private": ["/api/x/raw"]}, {"private": ["/raw"], "strip_path": True}, None),
+        ({"private": ["/api/x/*.sql"]}, {"private": ["/*.sql"], "strip_path": True}, None),
+    ],
+)
+def test_only_the_private_paths_that_a_new_service_opens_are_named(old, new, lost):
+    api = make_entry("api", "a.test/api", **old)
+
+    warnings = list_warnings([api], [api, make_entry("new", "a.test/api/x", **new)])
+    assert [lost in warning for warning in warnings] == [True] * bool(lost)
 
 
 @pytest.mark.parametrize("err", [False, True])
