@@ -5,8 +5,10 @@ import re
 from loadbalancer.config.lints.names import SWITCH_WORDS
 from loadbalancer.config.lints.placeholders import describe_header_placeholder
 
-_FORWARDING_HEADERS = frozenset({"host", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto"})
-_CLIENT_ADDRESS_HEADERS = frozenset({"x-real-ip", "x-client-ip", "true-client-ip", "forwarded"})
+_FORWARDING_HEADERS = frozenset(
+    {"host", "x-forwarded-for", "x-forwarded-host", "x-forwarded-proto", "x-real-ip"}
+)
+_CLIENT_ADDRESS_HEADERS = frozenset({"x-client-ip", "true-client-ip", "forwarded"})
 
 _QUOTED_HEADERS = ("etag", "if-", "clear-site-data", "sec-", "soapaction", "idempotency-key")
 """The starts of the names whose values are quoted strings by their specifications."""

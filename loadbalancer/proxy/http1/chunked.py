@@ -8,10 +8,16 @@ packet. llhttp also rejects chunk lines that end in LF instead of CRLF, which so
 """
 
 import re
+from collections.abc import Sequence
 from typing import Final
 
-from loadbalancer.proxy.message.header_forwarding import TOKEN, is_allowed_trailer
+from loadbalancer.proxy.message.header_forwarding import (
+    TOKEN,
+    is_allowed_response_trailer,
+    is_allowed_trailer,
+)
 from loadbalancer.proxy.message.raw_head import Header, format_headers
+from loadbalancer.proxy.message.response_repair import replace_control_characters
 
 MAX_TRAILERS: Final = 100
 """The maximum number of trailers in one message. Common servers send one or two."""
@@ -28,13 +34,18 @@ class ChunkGrammar:
     Args:
         after_size: Regular expression for the rest of a chunk size line.
         end: Regular expression for a line ending.
+        is_response: Whether the grammar is for responses. Their trailers may have more names, and control
+            characters that can be replaced.
     """
 
-    def __init__(self, after_size: bytes, end: bytes) -> None:
+    def __init__(self, after_size: bytes, end: bytes, is_response: bool = False) -> None:
+        self.is_response = is_response
+
         size = rb"0*([0-9A-Fa-f]{1,15})%b%b" % (after_size, end)
         self.first_size = re.compile(size)
         self.next_size = re.compile(end + size)
-        self.trailer = re.compile(rb"(?:(%b):(%b*+))?%b" % (TOKEN.pattern, _TEXT, end))
+        value = rb"[^\0\r\n]" if is_response else _TEXT
+        self.trailer = re.compile(rb"(?:(%b):(%b*+))?%b" % (TOKEN.pattern, value, end))
         self.prefixes = {
             self.first_size: re.compile(rb"[0-9A-Fa-f]"),
             self.next_size: re.compile(rb"\r\Z|%b(?:[0-9A-Fa-f]|\Z)" % end),
@@ -47,9 +58,9 @@ class ChunkGrammar:
 
 STRICT_GRAMMAR: Final = ChunkGrammar(_EXTENSIONS, rb"\r\n")
 """The chunk grammar for requests, which allows no extra whitespace and requires CRLF."""
-PADDED_GRAMMAR: Final = ChunkGrammar(rb"[ \t]*+(?:;%b*+)?" % _TEXT, rb"\r\n")
+PADDED_GRAMMAR: Final = ChunkGrammar(rb"[ \t]*+(?:;%b*+)?" % _TEXT, rb"\r\n", is_response=True)
 """The chunk grammar for responses, which allows the spaces that some old servers put after the chunk size."""
-BARE_LF_GRAMMAR: Final = ChunkGrammar(rb"[ \t]*+(?:;%b*+)?" % _TEXT, rb"\r?\n")
+BARE_LF_GRAMMAR: Final = ChunkGrammar(rb"[ \t]*+(?:;%b*+)?" % _TEXT, rb"\r?\n", is_response=True)
 """The chunk grammar for responses from servers, typically scripts, that end lines with LF instead of CRLF."""
 
 
@@ -79,16 +90,29 @@ class ChunkedReader:
     Args:
         limit: Maximum bytes of framing between two chunks, and of all trailers together.
         grammar: Determines how strict the parsing is.
+        hop_by_hop: The lowercase names that the message lists in `Connection`. Such trailers are dropped.
     """
 
-    __slots__ = ("_fields", "_grammar", "_limit", "_next_pattern", "_partial", "_remaining", "trailers")
+    __slots__ = (
+        "_fields",
+        "_grammar",
+        "_hop_by_hop",
+        "_limit",
+        "_next_pattern",
+        "_partial",
+        "_remaining",
+        "trailers",
+    )
 
-    def __init__(self, limit: int, grammar: ChunkGrammar = STRICT_GRAMMAR) -> None:
+    def __init__(
+        self, limit: int, grammar: ChunkGrammar = STRICT_GRAMMAR, hop_by_hop: Sequence[bytes] = ()
+    ) -> None:
         self.trailers: list[Header] | None = None
         """The trailers that may be forwarded (RFC 9110, section 6.5.1), or None until the body is complete.
         """
         self._limit = limit
         self._grammar = grammar
+        self._hop_by_hop = hop_by_hop
         self._remaining = 0
         """The number of bytes of the current chunk that have not arrived yet."""
         self._next_pattern = grammar.first_size
@@ -141,13 +165,18 @@ class ChunkedReader:
             raise TrailersTooLargeError(f"the framing of a chunk is longer than {self._limit} bytes")
         self._partial = partial
 
+    def _is_forwarded(self, name: bytes) -> bool:
+        if name in self._hop_by_hop:
+            return False
+        return is_allowed_response_trailer(name) if self._grammar.is_response else is_allowed_trailer(name)
+
     def _add_trailer(self, name: bytes | None, content: bytes | None) -> None:
         fields = self._fields
         if name is None or content is None:
-            self.trailers = [field for field in fields if is_allowed_trailer(field[0])] if fields else []
+            self.trailers = [field for field in fields if self._is_forwarded(field[0])] if fields else []
             return
         if name.lower() in (b"content-length", b"transfer-encoding"):
             raise BodyFramingError("a trailer must not be content-length or transfer-encoding")
-        fields.append((name.lower(), content.strip(b" \t")))
+        fields.append((name.lower(), replace_control_characters(name, content)))
         if len(fields) > MAX_TRAILERS or len(format_headers(fields)) > self._limit:
             raise TrailersTooLargeError(f"the trailers exceed {self._limit} bytes or {MAX_TRAILERS} fields")

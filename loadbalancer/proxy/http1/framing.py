@@ -7,9 +7,7 @@ an upgraded protocol need no separate queue.
 
 import re
 from abc import ABC, abstractmethod
-from typing import Any, Final
-
-import httptools
+from typing import Final
 
 from loadbalancer.proxy.http1.chunked import ChunkedReader
 from loadbalancer.proxy.message.raw_head import Header
@@ -21,7 +19,7 @@ _find_head_end: Final = re.compile(rb"\n\r?\n").search
 class Http1Framing(ABC):
     """Splits the incoming bytes of one HTTP/1.1 connection into message heads and bodies."""
 
-    __slots__ = ("_remaining", "_validator", "chunked_reader", "partial_head", "unread")
+    __slots__ = ("_remaining", "chunked_reader", "partial_head", "unread")
 
     def __init__(self) -> None:
         self.partial_head = b""
@@ -32,10 +30,6 @@ class Http1Framing(ABC):
         """The decoder of the current body, or None if the body is not chunked."""
         self._remaining = 0
         """The number of body bytes that are still expected. It applies only to a body that is not chunked."""
-        self._validator: Any = None
-        """An llhttp parser that is fed `partial_head`, so that an invalid head is rejected before it is
-        complete.
-        """
 
     def _read_head(self, data: bytes, max_bytes: int) -> bytes:
         """Add `data` to the current message head. Return the head if it is now complete, otherwise b"".
@@ -52,13 +46,11 @@ class Http1Framing(ABC):
         self.unread = data[end:]
         if match is not None:
             if partial:
-                self.partial_head, self._validator = b"", None
+                self.partial_head = b""
             return data[:end]
-        self.partial_head, self._validator = data, self._validator or self._make_validator()
-        try:
-            self._validator.feed_data(data[len(partial) :])
-        except httptools.HttpParserError as error:
-            self._on_invalid_head(error)
+        self.partial_head = data
+        if data:
+            self._check_partial_head(len(partial))
         return b""
 
     def _consume_body(self, data: bytes) -> tuple[bytes, list[Header] | None]:
@@ -81,13 +73,9 @@ class Http1Framing(ABC):
         return part, reader.trailers
 
     @abstractmethod
-    def _make_validator(self) -> Any:
-        """Create the llhttp request or response parser that checks incomplete heads."""
-
-    @abstractmethod
-    def _on_invalid_head(self, error: Exception) -> None:
-        """Handle an incomplete head that llhttp has rejected. Raise an error, or return if more of the head
-        is needed to choose the error.
+    def _check_partial_head(self, checked_bytes: int) -> None:
+        """Raise an error if `partial_head` can no longer become valid, so that nobody waits for the rest.
+        Earlier calls have seen its first `checked_bytes`.
         """
 
     @abstractmethod

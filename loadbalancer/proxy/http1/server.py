@@ -32,10 +32,13 @@ from loadbalancer.proxy.message.request import (
     RequestReader,
     make_parse_error,
     make_target_too_long_error,
+    substitute_method,
 )
+from loadbalancer.proxy.message.request_line import MAX_METHOD_BYTES
 
-MAX_METHOD_BYTES: Final = 64
-"""The number of bytes after which an unknown request method is rejected without waiting for the rest of it.
+_MASK_NON_ASCII: Final = bytes(range(0x80)) + b"(" * 0x80
+"""A table for `bytes.translate`. It replaces each byte that is not ASCII with a character that llhttp accepts
+in the same places as the load balancer accepts that byte: in a target and in a header's value.
 """
 
 
@@ -72,7 +75,7 @@ CLOSED: Final = Http1ServerPhase.CLOSED
 class Http1ServerState(Http1Framing):
     """Parses the requests on one HTTP/1.1 client connection. After an error, no further data is parsed."""
 
-    __slots__ = ("_body_bytes", "_limits", "_reader", "rejected", "state")
+    __slots__ = ("_body_bytes", "_limits", "_reader", "_validator", "rejected", "state")
 
     def __init__(self, reader: RequestReader) -> None:
         super().__init__()
@@ -85,6 +88,8 @@ class Http1ServerState(Http1Framing):
         self._limits = reader.limits
         self._body_bytes = 0
         """The number of bytes of the current request body that have been received."""
+        self._validator: Any = None
+        """An llhttp parser that is fed `partial_head`, once the method is complete."""
 
     def read_request(self, data: bytes) -> ProxyRequest | None:
         """Parse data that belongs to a request head. Return the request, including the body received so far,
@@ -101,6 +106,7 @@ class Http1ServerState(Http1Framing):
             if request is not None:
                 self.unread = data[len(request.head) + 2 :]
             elif head := self._read_head(data, self._limits.max_head):
+                self._validator = None
                 request = self._reader.read(head)
             else:
                 self.state = HEAD if self.partial_head else IDLE
@@ -162,12 +168,20 @@ class Http1ServerState(Http1Framing):
         self.chunked_reader = self._validator = None
         return unparsed
 
-    def _make_validator(self) -> Any:
-        return httptools.HttpRequestParser(None)
+    def _check_partial_head(self, checked_bytes: int) -> None:
+        head = self.partial_head
+        if self._validator is not None:
+            unchecked = head[checked_bytes:]
+        elif len(head) <= MAX_METHOD_BYTES and TOKEN.fullmatch(head):
+            return  # The method is still arriving.
+        else:
+            self._validator = httptools.HttpRequestParser(None)
+            unchecked = substitute_method(head)
 
-    def _on_invalid_head(self, error: Exception) -> None:
-        if len(self.partial_head) > MAX_METHOD_BYTES or not TOKEN.fullmatch(self.partial_head):
-            raise make_parse_error(self.partial_head, error) from None
+        try:
+            self._validator.feed_data(unchecked.translate(_MASK_NON_ASCII))
+        except httptools.HttpParserError as error:
+            raise make_parse_error(head, error) from None
 
     def _head_too_large_error(self, data: bytes) -> Exception:
         target = data.partition(b"\r\n")[0].partition(b" ")[2].partition(b" ")[0]

@@ -10,6 +10,7 @@ The modules, in reading order:
 - `request_body`: buffers a request body for retries.
 - `response`: parses a response head and builds the downstream head.
 - `response_repair`: repairs the defects of a response that leave no doubt about its meaning.
+- `response_defects`: says what is wrong with a response that cannot be repaired.
 - `live_transfers`: recognizes the live streams and resumable uploads that must not be buffered.
 - `page_requests`: tells pages from static files, for the health checks.
 - `peer`: the remote end of a client connection.

@@ -1,7 +1,7 @@
 """The rules for the method and the target of a request, which are the same in every HTTP version."""
 
-import re
 from typing import Final
+from urllib.parse import quote_from_bytes
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import UnsupportedFeatureError
@@ -14,20 +14,22 @@ _NEVER_FORWARDED: Final = (b"CONNECT", b"PRI")
 HTTP/1.1 from a connection that other clients share.
 """
 
-_NON_ASCII: Final = re.compile(rb"[\x80-\xff]")
+_ASCII: Final = bytes(range(0x80))
 
 
-def check_method(method: bytes) -> None:
-    """Check that a method may be forwarded. Any upper-case token may, even if no standard defines it.
+def may_forward_method(method: bytes) -> bool:
+    """Return whether a method may be forwarded. Any upper-case token may, even if no standard defines it.
 
     Some servers ignore the case of a method. They would run `head` as HEAD, and omit a body for which the
     load balancer then waits.
-
-    Raises:
-        UnsupportedFeatureError: The method is not an upper-case token, is too long, or is CONNECT or PRI.
     """
-    is_upper_case_token = TOKEN.fullmatch(method) and method.isupper()
-    if not is_upper_case_token or len(method) > MAX_METHOD_BYTES or method in _NEVER_FORWARDED:
+    is_upper_case_token = TOKEN.fullmatch(method) is not None and method.isupper()
+    return is_upper_case_token and len(method) <= MAX_METHOD_BYTES and method not in _NEVER_FORWARDED
+
+
+def check_method(method: bytes) -> None:
+    """Raise `UnsupportedFeatureError` unless the method may be forwarded."""
+    if not may_forward_method(method):
         shown = method[:40].decode("latin-1")
         raise UnsupportedFeatureError(
             f"the method {shown} is not supported", code=ErrorCode.UNSUPPORTED_METHOD
@@ -41,4 +43,4 @@ def encode_target(target: bytes) -> bytes:
     Call this before any check of the path. A raw byte must never reach a replica, because some servers trim
     0xA0 as whitespace, and would thus see another path than the access controls did.
     """
-    return _NON_ASCII.sub(lambda match: b"%%%02X" % match[0][0], target)
+    return target if target.isascii() else quote_from_bytes(target, safe=_ASCII).encode()

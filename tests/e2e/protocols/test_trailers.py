@@ -69,10 +69,10 @@ def test_framing_trailers_are_not_forwarded(lb: LoadBalancer, name: bytes) -> No
 def test_filters_response_trailers(scripted: LoadBalancer) -> None:
     head = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nTrailer: X-Sum\r\n\r\n"
     scripted_response = (
-        head + b"5\r\nhello\r\n0\r\nX-Sum: 1\r\nSet-Cookie: a=1\r\nDate: now\r\nX-Forwarded-For: y\r\n\r\n"
+        head + b"5\r\nhello\r\n0\r\nX-Sum: 1\r\nKeep-Alive: 1\r\nRetry-After: 3\r\nTrailer: y\r\n\r\n"
     )
     response = send_and_read_all(scripted, scripted_request(scripted_response))
-    assert response.endswith(b"\r\n\r\n5\r\nhello\r\n0\r\nx-sum: 1\r\n\r\n")
+    assert response.endswith(b"\r\n\r\n5\r\nhello\r\n0\r\nx-sum: 1\r\nretry-after: 3\r\n\r\n")
     assert b"Trailer: X-Sum" in response.partition(b"\r\n\r\n")[0]
 
 

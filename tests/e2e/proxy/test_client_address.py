@@ -6,11 +6,15 @@ The trusted proxy connects from 127.0.0.1, and untrusted clients connect from 12
 import json
 import socket
 from collections.abc import Iterator, Mapping
+from contextlib import closing
+from http.client import HTTPConnection
 from typing import Any
 
 import pytest
 
+from analysis.harness.http3_client import connect_http3
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, replica_command
+from tests.support.middleware_rig import get_header_values
 
 PROXY, UNTRUSTED = "127.0.0.1", "127.0.0.2"
 
@@ -77,6 +81,7 @@ def test_replaces_untrusted_forwarding_headers(each: LoadBalancer, connection: s
         "host": ["lb.example"],
         "x-kept": ["1"],
         "x-forwarded-for": [UNTRUSTED],
+        "x-real-ip": [UNTRUSTED],
         "x-forwarded-proto": ["http"],
         "x-forwarded-host": ["lb.example"],
     }
@@ -119,7 +124,42 @@ def test_websocket_gets_same_forwarding_headers(each: LoadBalancer) -> None:
     assert forwarded["x-forwarded-proto"] == ["https"]
     forwarded = send_from(each, UNTRUSTED, {**FORWARDING_HEADERS, **UNDERSCORE_HEADERS, **handshake})
     assert (forwarded["x-forwarded-for"], forwarded["x-forwarded-proto"]) == ([UNTRUSTED], ["http"])
-    assert forwarded.keys() & {"forwarded", "x-real-ip", "x_forwarded_for"} == set()
+    assert forwarded["x-real-ip"] == [UNTRUSTED]
+    assert forwarded.keys() & {"forwarded", "x_real_ip", "x_forwarded_for"} == set()
+
+
+def test_each_client_on_one_connection_of_a_proxy_gets_its_own_real_ip(each):
+    cases = [
+        ({"X-Forwarded-For": f"192.0.2.66, 203.0.113.{n}, 10.0.0.1"}, f"203.0.113.{n}") for n in range(50)
+    ]
+    cases += [
+        ({"X-Forwarded-For": "203.0.113.1", "X-Real-IP": "198.51.100.1"}, "198.51.100.1"),
+        ({"X-Forwarded-For": "[2001:db8::1]:80", "X_Real_IP": "192.0.2.66"}, "2001:db8::1"),
+        ({"X-Forwarded-For": "203.0.113.2", "Connection": "X-Real-IP"}, "203.0.113.2"),
+        ({}, PROXY),
+    ]
+
+    with closing(HTTPConnection(PROXY, each.port, timeout=WAIT_TIMEOUT)) as connection:
+        connection.connect()
+        connection.auto_open = False
+        for headers, client in cases:
+            connection.request("GET", "/", headers=headers)
+            received = json.load(connection.getresponse())
+            assert get_header_values(received, "X-Real-IP") == [client]
+
+
+async def test_real_ip_follows_an_http3_client():
+    headers = [(b"x-forwarded-for", b"203.0.113.7"), (b"x_real_ip", b"192.0.2.66")]
+    options = ("--command", replica_command("odd"), "--http3", "--tls-local", "--trusted-proxies", PROXY)
+
+    with LoadBalancer(*options, replicas=1) as lb:
+        async with connect_http3(lb.port, source=PROXY) as client:
+            from_proxy = await client.request("/", fields=headers)
+            await client.migrate(UNTRUSTED)
+            forged = await client.request("/", fields=[*headers, (b"x-real-ip", b"192.0.2.66")])
+
+    assert get_header_values(from_proxy.json, "X-Real-IP") == ["203.0.113.7"]
+    assert get_header_values(forged.json, "X-Real-IP") == [UNTRUSTED]
 
 
 def test_the_client_is_found_behind_several_trusted_proxies(each: LoadBalancer) -> None:

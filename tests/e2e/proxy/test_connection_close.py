@@ -98,7 +98,7 @@ def test_ignores_partial_request_before_close(lb: LoadBalancer, data: bytes) -> 
     ("head", "status"),
     [
         (b"POST /x HTTP/1.1\r\nHost: x\r\nContent-Length: 40000000\r\n\r\n", 413),
-        (b"FETCH /x HTTP/1.1\r\nHost: x\r\nContent-Length: 3000000\r\n\r\n", 501),
+        (b"CONNECT x:443 HTTP/1.1\r\nHost: x\r\nContent-Length: 3000000\r\n\r\n", 501),
     ],
 )
 def test_rejection_is_readable_during_upload(lb: LoadBalancer, head: bytes, status: int) -> None:

@@ -108,6 +108,7 @@ def test_adds_only_forwarding_headers(lb: LoadBalancer) -> None:
     assert names == {
         "host",
         "x-forwarded-for",
+        "x-real-ip",
         "x-forwarded-proto",
         "x-forwarded-host",
         "x-request-id",

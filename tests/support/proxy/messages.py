@@ -7,6 +7,7 @@ from typing import Any
 import httptools
 from hypothesis import strategies as st
 
+from loadbalancer.proxy.message.request import substitute_method
 from tests.support.fuzzing import REQUESTS, RESPONSES
 
 Headers = list[tuple[bytes, bytes]]
@@ -64,8 +65,14 @@ def read_messages(data: bytes, kind: type[Any]) -> list[Message]:
     """
     events = _Events()
     events.parser = kind(events)
+
+    # llhttp knows a fixed list of methods, so another stands in for that of the first request.
+    is_request = kind is httptools.HttpRequestParser
     with suppress(httptools.HttpParserUpgrade):
-        events.parser.feed_data(data)
+        events.parser.feed_data(substitute_method(data) if is_request else data)
+
+    if is_request and events.messages and events.messages[0].start_line:
+        events.messages[0].start_line = (data.split()[0], *events.messages[0].start_line[1:])
     return events.messages
 
 

@@ -103,7 +103,7 @@ def test_reads_informational_responses() -> None:
 def test_reads_trailers() -> None:
     state = awaiting_response()
     state.receive(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\nX-S")
-    response = state.receive(b"um: 1\r\nSet-Cookie: evil\r\n\r\n")
+    response = state.receive(b"um: 1\r\nKeep-Alive: 1\r\n\r\n")
     assert (response.trailers, response.is_complete) == ([(b"x-sum", b"1")], True)
     assert state.try_reuse()
 

@@ -226,7 +226,7 @@ def test_rejects_long_target_early() -> None:
         (b"\x16\x03\x01", BadRequestError),
         (b"GET /x y", BadRequestError),
         (b"GARBAGE\r\n", BadRequestError),
-        (b"FETCH / HTTP/1.1\r\nHost: x\r\n\r\n", UnsupportedFeatureError),
+        (b"FETCH /\xe9 y", BadRequestError),
         (b"X" * 65, UnsupportedFeatureError),
         (b"CONNECT x:1 HTTP/1.1\r\nHost: x\r\n\r\n", UnsupportedFeatureError),
     ],

@@ -142,6 +142,7 @@ LOOKALIKES = [
 ]
 ADDED_HEADERS = [
     (b"x-forwarded-for", b"192.0.2.1"),
+    (b"x-real-ip", b"192.0.2.1"),
     (b"x-forwarded-proto", b"http"),
     (b"x-forwarded-host", b"h"),
     (b"x-request-id", b"made-up-id"),
@@ -187,6 +188,7 @@ def test_forwards_client_scheme(scheme: str, told: bytes) -> None:
 def test_omits_unknown_client_address() -> None:
     assert first(forwarded([], client=""), b"x-forwarded-for") is None
     assert first(forwarded(SPOOFED, client=""), b"x-forwarded-for") is None
+    assert first(forwarded(SPOOFED, client=""), b"x-real-ip") is None
 
 
 # Forwarding headers from a trusted proxy
@@ -196,16 +198,14 @@ def test_keeps_trusted_forwarding_headers() -> None:
     told = [(name.lower(), value) for name, value in SPOOFED if name.lower() != b"x-forwarded-for"]
     hops = (b"x-forwarded-for", b"203.0.113.7, 203.0.113.8, 10.0.0.1")
     got = [(name.lower(), value) for name, value in forwarded(SPOOFED, via="10.0.0.1")]
-    assert sorted(got) == sorted([*told, (b"host", b"h"), hops, *ADDED_HEADERS[3:]])
+    assert sorted(got) == sorted([*told, (b"host", b"h"), hops, *ADDED_HEADERS[4:]])
 
 
 def test_adds_missing_forwarding_headers() -> None:
     for nothing in ([], [(b"X-Forwarded-Proto", b""), (b"X-Forwarded-Host", b" ")]):
-        assert forwarded([(b"Host", b"h"), *nothing], client="10.0.0.1", via="10.0.0.1") == [
-            (b"Host", b"h"),
-            (b"x-forwarded-for", b"10.0.0.1"),
-            *ADDED_HEADERS[1:],
-        ]
+        headers = forwarded([(b"Host", b"h"), *nothing], client="10.0.0.1", via="10.0.0.1")
+        addresses = [(b"x-forwarded-for", b"10.0.0.1"), (b"x-real-ip", b"10.0.0.1")]
+        assert sorted(headers) == sorted([(b"Host", b"h"), *addresses, *ADDED_HEADERS[2:]])
 
 
 @pytest.mark.parametrize("header", LOOKALIKES, ids=lambda header: header[0].decode())
@@ -252,7 +252,23 @@ def test_drops_expect_without_body() -> None:
     assert first(forwarded([(b"Expect", b"100-continue")]), b"expect") is None
 
 
-# Trailers (RFC 9110, section 6.5.1)
+# TE (RFC 9110, section 10.1.4)
+
+
+@pytest.mark.parametrize("connection", [[], [(b"Connection", b"TE")]])
+def test_forwards_te_trailers(connection):
+    headers = forwarded([(b"TE", b"gzip, Trailers"), *connection])
+    assert (values(headers, b"te"), values(headers, b"connection")) == ([b"trailers"], [b"te"])
+
+
+@pytest.mark.parametrize(("length", "connection"), [(b"0", b"upgrade, te"), (b"1", b"te")])
+def test_te_and_upgrade_share_one_connection_line(length, connection):
+    upgrade = [(b"Connection", b"Upgrade"), (b"Upgrade", b"websocket"), (b"Content-Length", length)]
+    headers = forwarded([(b"TE", b"trailers"), *upgrade])
+    assert (values(headers, b"te"), values(headers, b"connection")) == ([b"trailers"], [connection])
+
+
+# Trailers of a request (RFC 9110, section 6.5.1)
 
 
 @pytest.mark.parametrize(
