@@ -122,7 +122,7 @@ def assert_no_injection(fields: list[Header]) -> None:
     for request in asked:
         assert request.start_line[:2] == (dict(fields)[b":method"], dict(fields)[b":path"])
         for name, value in request.headers:
-            ours = name.startswith((b"x-forwarded-", b"x-request-id", b"traceparent", b"via"))
+            ours = name.startswith((b"x-forwarded-", b"x-real-ip", b"x-request-id", b"traceparent", b"via"))
             assert (name, value) in fields or ours or name in (b"host", b"cookie", b"connection")
         assert [name for name, _ in request.headers].count(b"host") == 1
         assert seen.heads == seen_again.heads

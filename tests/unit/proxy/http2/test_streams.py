@@ -58,6 +58,7 @@ def test_translates_request_to_http1() -> None:
         "x-a: 1",
         "cookie: a=1; b=2",
         "x-forwarded-for: 192.0.2.1",
+        "x-real-ip: 192.0.2.1",
         "x-forwarded-proto: http",
         "x-forwarded-host: x",
         "te: trailers",
