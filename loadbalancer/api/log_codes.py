@@ -248,6 +248,7 @@ class LogCode(StrEnum):
     SUCCESSOR_UNKNOWN = "successor_unknown"
     TAKEOVER_STARTED = "takeover_started"
     TRACE_EXPORT_FAILED = "trace_export_failed"
+    UPGRADE_IGNORED = "upgrade_ignored"
     UPLOAD_ABORTED = "upload_aborted"
     UPSTREAM_CONNECTION_ENDED = "upstream_connection_ended"
     UPSTREAM_STREAM_RESET = "upstream_stream_reset"
