@@ -13,6 +13,7 @@ The modules, in reading order:
 - `key_spelling`: writes the flags in a message as the keys of a file.
 - `key_kinds`: sorts the options by what a rollback does to them.
 - `access_controls`: extracts and compares the access controls of a service.
+- `stored_routes`: compares and merges route tables, and hides their paths from earlier releases.
 - `dependencies`: checks and orders the dependencies between services.
 - `admin_paths`: recognizes the paths of the admin API.
 - `image_record`: the ID, content digest and origin of a version's image.

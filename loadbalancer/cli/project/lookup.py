@@ -163,14 +163,21 @@ def merge_tables(base: Mapping[str, Any], overlay: Mapping[str, Any], *, key: st
     if re.fullmatch(r"\.service\.[^.]+", key) and overlay.keys() & _CODE_KEYS:
         for replaced in _CODE_KEYS - overlay.keys():
             merged.pop(replaced, None)
-    spellings = {name.replace("_", "-"): name for name in merged}
+    spellings = {normalize_name(name): name for name in merged}
     for spelling, value in overlay.items():
-        name = spellings.get(spelling.replace("_", "-"), spelling)
+        name = spellings.get(normalize_name(spelling), spelling)
         if isinstance(value, dict) and isinstance(merged.get(name), dict):
             merged[name] = merge_tables(merged[name], value, key=f"{key}.{name}")
         else:
             merged[name] = value
     return merged
+
+
+def normalize_name(name: str) -> str:
+    """Return one spelling for a key or the name of a table. In a route's path, `_` and `-` differ."""
+    if name.startswith("/"):
+        return name.rstrip("/") or "/"
+    return name.replace("_", "-")
 
 
 def find_project_key_error(key: str, value: object) -> str:

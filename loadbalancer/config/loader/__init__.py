@@ -10,7 +10,8 @@ The modules, in reading order:
 - `tolerated_errors`: configuration errors that `serve` only reports, and that `apply` rejects.
 - `process_tables`: validates the `[process.NAME]` tables of a service.
 - `cron_tables`: validates the `[cron.NAME]` tables of a service.
-- `named_tables`: checks that both kinds of tables have in common.
+- `route_tables`: validates the `[route."PATH"]` tables of a service.
+- `named_tables`: checks that those kinds of tables have in common.
 - `middleware_checks`: validates middleware options, and reads the files that they name.
 - `template_checks`: checks the options beside a container template.
 - `memory_checks`: rejects a `max-memory-restart` that cannot work.

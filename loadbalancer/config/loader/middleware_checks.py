@@ -11,6 +11,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.access_controls import ACCESS_CONTROLS
 from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError
 from loadbalancer.config.options.middleware import SERVICE_URL_SCHEME
+from loadbalancer.config.options.route_tables import RouteOptions
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.config.values.htpasswd import read_htpasswd
@@ -30,23 +31,32 @@ def resolve_middleware_options(
     Raises:
         SettingsError: The options conflict, or a file that they refer to cannot be read.
     """
-    for name, rule in ACCESS_CONTROLS.items():
-        if name in provided and not getattr(settings, name) and not rule.may_be_empty:
-            raise SettingsError(
-                f"{origin(name)}: is empty and would not restrict access; give it a value, or remove it",
-                code=ErrorCode.EMPTY_ACCESS_CONTROL,
-            )
+    check_empty_controls(settings, provided, origin)
+
     folder = os.path.abspath(os.path.expanduser(settings.error_pages)) if settings.error_pages else ""
     if folder and not os.path.isdir(folder):
         raise SettingsError(
             f"{origin('error_pages')}: the load balancer cannot find the directory {folder}",
             code=ErrorCode.FILE_NOT_FOUND,
         )
-    resolved = {"basic_auth": _load_users(settings, origin), "basic_auth_file": "", "error_pages": folder}
+    resolved = {"basic_auth": load_users(settings, origin), "basic_auth_file": "", "error_pages": folder}
     return settings.model_copy(update=resolved)
 
 
-def _load_users(settings: Settings, origin: DescribeOrigin) -> tuple[str, ...]:
+def check_empty_controls(
+    options: Settings | RouteOptions, provided: Collection[str], origin: DescribeOrigin
+) -> None:
+    """Raise `SettingsError` if an access control among the options `provided` is empty, and must not be."""
+    for name, rule in ACCESS_CONTROLS.items():
+        if name in provided and not getattr(options, name) and not rule.may_be_empty:
+            raise SettingsError(
+                f"{origin(name)}: is empty and would not restrict access; give it a value, or remove it",
+                code=ErrorCode.EMPTY_ACCESS_CONTROL,
+            )
+
+
+def load_users(settings: Settings | RouteOptions, origin: DescribeOrigin) -> tuple[str, ...]:
+    """Return the users of `basic-auth` and `basic-auth-file`, or raise `SettingsError`."""
     users, source = settings.basic_auth, "basic_auth_file" if settings.basic_auth_file else "basic_auth"
     if settings.basic_auth_file:
         try:

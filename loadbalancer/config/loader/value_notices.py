@@ -30,7 +30,9 @@ from loadbalancer.config.values.traits import (
     list_traits,
 )
 
-ACCESS_KEYS = frozenset({*ACCESS_CONTROLS, "admin_token"})
+_CONTROLS = ACCESS_CONTROLS.keys() - TABLE_OPTIONS
+
+ACCESS_KEYS = frozenset({*_CONTROLS, "admin_token"})
 """The options without which a site or the admin API is open."""
 
 ALL_KEYS = frozenset({*Settings.model_fields, *ProcessOptions.model_fields, *ROUTE_FIELDS})
@@ -130,7 +132,7 @@ def _check_entry_name(key: str, place: str) -> Iterator[str]:
     )
 
     # An application may need the admin token, to call the admin API.
-    if name in ACCESS_CONTROLS or key == "admin-token":
+    if name in _CONTROLS or key == "admin-token":
         yield AccessNotice(notice)
     elif name in _DATA_KEYS or ("-" in key and name in ALL_KEYS):
         yield notice

@@ -9,6 +9,7 @@ The modules, in reading order:
 - `process`: the options of a process type.
 - `rollout`: the options that control how a new version is rolled out.
 - `middleware`: the options of a service's middleware.
+- `route_tables`: the options of one path of a service.
 - `access_rules`: the traits of access controls, which say which of two values is stricter.
 - `static`: the options for static files.
 - `cron`: the options of a cron job.

@@ -7,6 +7,7 @@ The modules, in reading order:
 - `traits`: the traits with which a declaration says how its option is treated.
 - `data_paths`: the syntax of `persist`, `disposable` and `renamed-from`.
 - `path_patterns`: the syntax of the patterns in `private`.
+- `route_paths`: the paths of route tables, and where their redirects lead.
 - `mounts`: tells which data a volume mount refers to.
 - `command_line`: finds what a command line expects of a shell.
 - `cron_schedule`: evaluates cron schedules.

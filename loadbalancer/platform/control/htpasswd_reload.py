@@ -17,20 +17,24 @@ from loadbalancer.util.time_slicing import yield_if_needed
 async def reload_users(
     desired: DesiredServices, just_read: LoadedConfig | None
 ) -> tuple[DesiredServices, list[str]]:
-    """Reread each service's htpasswd file. Return the desired state with the updated basic auth users, and a
-    message for each file that has errors. A service keeps its users only if its file cannot be read at all.
+    """Reread the htpasswd files of each service and its routes. Return the desired state with the updated
+    users, and a message for each file that has errors. Users stay only if their file cannot be read at all.
 
     Args:
         just_read: A configuration that has just been loaded, or None. Its htpasswd files are skipped, because
             `desired` already has their contents. They may also be files on a standby's machine.
     """
-    current = {service.name: service.users_file for service in just_read.services} if just_read else {}
+    loaded = just_read.services if just_read else ()
+    current = {(entry.name, source) for entry in loaded for source in entry.request_settings.users_files}
 
     services = []
     errors: list[str] = []
     for entry in desired.wanted:
-        reloaded, source = entry, entry.users_file
-        if source is not None and source != current.get(entry.name):
+        settings = entry.request_settings
+        for source in settings.users_files:
+            if (entry.name, source) in current:
+                continue
+
             await yield_if_needed()
             try:
                 users, problems = _read_valid_users(source)
@@ -41,8 +45,8 @@ async def reload_users(
                 if problems:
                     reason = f"{problems[0]}; only users with a valid, unambiguous entry have access"
                     errors.append(ServiceConfigProblem.of(entry.name, f"basic-auth-file: {reason}"))
-                reloaded = entry.model_copy(update={"options": entry.options | {"basic_auth": users}})
-        services.append(reloaded)
+                settings = settings.with_users_of(source, users)
+        services.append(entry.model_copy(update={"options": entry.options | settings.options}))
 
     return desired.model_copy(update={"wanted": tuple(services)}), errors
 
@@ -50,11 +54,10 @@ async def reload_users(
 async def reload_stored_users(service: Service) -> None:
     """Reread the htpasswd files of a service's versions. `reload_users` reports the errors in them."""
     stored = service.desired.settings.values()
-    for source in {settings.effective.users_file for settings in stored}:
-        if source is not None:
-            await yield_if_needed()
-            with suppress(OSError):
-                await service.replace_users(source, _read_valid_users(source)[0])
+    for source in {source for settings in stored for source in settings.effective.users_files}:
+        await yield_if_needed()
+        with suppress(OSError):
+            await service.replace_users(source, _read_valid_users(source)[0])
 
 
 def _read_valid_users(source: FileSource) -> tuple[list[str], list[str]]:

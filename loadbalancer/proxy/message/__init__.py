@@ -16,8 +16,8 @@ The modules, in reading order:
 - `peer`: the remote end of a client connection.
 - `authority`: authority checks for HTTP/2 requests.
 - `path_normalization`: path normalization, on which routing and access controls rely.
+- `path_matcher`: decides whether a request may reach a private path or a route.
 - `private_paths`: paths that are hidden from clients.
-- `private_patterns`: matches the private paths that have wildcards.
 - `error_pages`: HTML error pages for browsers.
 - `max_forwards`: the `Max-Forwards` header.
 - `header_forwarding`: which headers are forwarded.

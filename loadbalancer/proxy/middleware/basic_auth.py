@@ -62,15 +62,16 @@ class BasicAuth(RequestMiddleware):
 
     Args:
         users: One or more `NAME:HASH` lines.
-        realm: The realm under which browsers store the password.
+        realm: The realm under which browsers store the password. It is also the service's name in the log.
+        route: The path of the route that has these users, if any. It makes a realm of its own.
     """
 
     name = "basic-auth"
 
-    def __init__(self, users: Iterable[str], realm: str) -> None:
+    def __init__(self, users: Iterable[str], realm: str, route: str = "") -> None:
         self._hashes = dict(line.encode().split(b":") for line in users)
         self._decoys = list(self._hashes.values())
-        challenge = ("WWW-Authenticate", f'Basic realm="{realm}", charset="UTF-8"')
+        challenge = ("WWW-Authenticate", f'Basic realm="{realm}{route}", charset="UTF-8"')
         self._unauthorized = failure_response(
             401,
             "a valid username and password are required",

@@ -80,7 +80,7 @@ class RegisteredService:
         `ProxiedService` objects so that they are rebuilt.
         """
         is_unchanged = service.settings is self.service.settings or service.settings == self.service.settings
-        if not is_unchanged or service.hosts != self.service.hosts:
+        if not is_unchanged or service.route_settings != self.service.route_settings:
             middleware = build_middleware_chain(service, self._middleware)
             if not is_unchanged or middleware is not self._middleware:
                 self._proxied, self._middleware = {}, middleware

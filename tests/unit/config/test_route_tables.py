@@ -1,0 +1,295 @@
+"""Loading route tables, and what the desired state does with them."""
+
+import json
+import tomllib
+
+import pytest
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.cli.compose.reading.settings import read_settings
+from loadbalancer.cli.project.lookup import merge_tables
+from loadbalancer.config.access_controls import (
+    add_dropped_access,
+    keep_stricter_access,
+    list_control_keys,
+    list_stricter_controls,
+    select_dropped_access,
+)
+from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
+from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.config.notices import AccessNotice
+from loadbalancer.config.request_settings import RequestSettings
+from loadbalancer.config.secret_paths import list_secret_paths
+from loadbalancer.config.services import FileSource
+from loadbalancer.config.settings import Settings
+from loadbalancer.config.stored_routes import HIDDEN_OPTION, merge_route_edits, reveal_routes
+from loadbalancer.platform.plan.desired_state import ServiceEntry
+from loadbalancer.platform.state.version_settings import VersionSettings
+from loadbalancer.workers.messages import ServiceMessage
+from tests.support.middleware_rig import ANN_ENTRY, make_user_entry
+
+BOB_ENTRY = make_user_entry("bob", "b")
+ANN, BOB = {"basic_auth": [ANN_ENTRY]}, {"basic_auth": [BOB_ENTRY]}
+OFFICE = {"allow": ["10.0.0.0/8"]}
+PREFLIGHT = {"skip_auth_preflight": True}
+
+
+def load(text, notices=None):
+    table = tomllib.loads(f'[service.shop]\ncommand = "shop"\n{text}')
+    return load_configuration({}, None, {}, notices, table)
+
+
+def routes(**tables):
+    return {"route": {f"/{name}": table for name, table in tables.items()}}
+
+
+@pytest.mark.parametrize(
+    ("text", "code", "named"),
+    [
+        ('route."/a".response-timeout = 5', ErrorCode.MISPLACED_OPTION, "service's own table"),
+        ('route."/a".max-body = 5', ErrorCode.MISPLACED_OPTION, "serve"),
+        ('route."/a".upstream = "http://b"', ErrorCode.MISPLACED_OPTION, 'route."/a".upstream'),
+        ('route."/a".alow = "::1"', ErrorCode.UNKNOWN_OPTION, "allow"),
+        ('route."/a".allow = []', ErrorCode.EMPTY_ACCESS_CONTROL, "allow"),
+        ('route."/a".basic-auth-file = ""', ErrorCode.EMPTY_ACCESS_CONTROL, "basic-auth-file"),
+        ('route."/a".basic-auth-file = "missing"', ErrorCode.INVALID_OPTION, "missing"),
+        ('route."/a".rate-burst = 5', ErrorCode.MISSING_OPTION, "rate-limit"),
+        ('route."/a".response-header = "a"', ErrorCode.INVALID_OPTION, 'route."/a".response-header'),
+        ('route."/a" = {}', ErrorCode.MISSING_OPTION, "/a"),
+        ('route = "/a"', ErrorCode.INVALID_OPTION, "route"),
+        ('route."/a/*".allow = "::1"', ErrorCode.INVALID_OPTION, "/a/*"),
+        ('route.admin.allow = "::1"', ErrorCode.INVALID_OPTION, "admin"),
+        ('route."".allow = "::1"', ErrorCode.INVALID_OPTION, "route"),
+        ('route."/a/../b".allow = "::1"', ErrorCode.INVALID_OPTION, "/a/../b"),
+        ('route."/%61".allow = "::1"', ErrorCode.INVALID_OPTION, "/%61"),
+        ('route."/lb/x".allow = "::1"', ErrorCode.RESERVED_PATH, "/lb/x"),
+        ('route."/".allow = "::1"', ErrorCode.MISPLACED_OPTION, '"/"'),
+        ('route."/a".allow = "::1"\nroute."/a/".allow = "::2"', ErrorCode.DUPLICATE_OPTION, "/a"),
+        ('path = "/api"\nroute."/a".allow = "::1"', ErrorCode.CONFLICTING_OPTIONS, "/api"),
+        (
+            'path = ["/a", "/b"]\nstrip-path = true\nroute."/a/x".rate-limit = "1/s"',
+            ErrorCode.CONFLICTING_OPTIONS,
+            "strip-path",
+        ),
+        ('path = "/a"\nstrip-path = true\nroute."/a".allow = "::1"', ErrorCode.MISPLACED_OPTION, "/a"),
+        (
+            f'basic-auth = "{ANN_ENTRY}"\nroute."/a".basic-auth = "{BOB_ENTRY}"',
+            ErrorCode.CONFLICTING_OPTIONS,
+            "/a",
+        ),
+        (
+            f'route."/A".basic-auth = "{ANN_ENTRY}"\nroute."/a.json".basic-auth = "{BOB_ENTRY}"',
+            ErrorCode.CONFLICTING_OPTIONS,
+            "/a.json",
+        ),
+        (
+            f'route."/a" = {{basic-auth = "{ANN_ENTRY}", basic-auth-file = "users"}}',
+            ErrorCode.CONFLICTING_OPTIONS,
+            "basic-auth-file",
+        ),
+    ],
+)
+def test_refuses_a_route_that_cannot_work(text, code, named):
+    with pytest.raises(SettingsError) as raised:
+        load(text)
+    assert (raised.value.code, named in str(raised.value)) == (code, True), raised.value
+
+
+def test_no_error_quotes_a_password():
+    with pytest.raises(SettingsError) as raised:
+        load('route."/a".basic-auth = "ann:sesame"')
+    assert "sesame" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    "target",
+    [
+        "",
+        "new",
+        "//evil.test",
+        "/\\evil.test",
+        "/a\r\nb: c",
+        "/a?b",
+        "/$1",
+        "/a/*",
+        "/a/../b",
+        "ftp://a/",
+        "/a\n",
+    ],
+)
+def test_refuses_a_redirect_that_is_no_plain_path_or_url(target):
+    with pytest.raises(SettingsError, match="redirect"):
+        load(f'route."/old".redirect = {json.dumps(target)}')
+
+
+@pytest.mark.parametrize(
+    ("redirects", "is_loop"),
+    [
+        ({"/a": "/a"}, True),
+        ({"/a": "/b", "/b": "/a"}, True),
+        ({"/a": "/b/c", "/b": "/a"}, True),
+        ({"/a": "/b", "/b/c": "/a/c"}, True),
+        ({"/a": "https://shop.example/a"}, True),
+        ({"/a": "https://SHOP.example:443/b", "/b": "http://www.shop.example:5000/a"}, True),
+        ({"/": "https://shop.example"}, True),
+        ({"/a": "/a/"}, False),
+        ({"/": "https://shop.example/a"}, False),
+        ({"/a": "/b", "/b": "/c"}, False),
+        ({"/a": "https://other.example/a"}, False),
+        ({"/a": "https://shop.example:8443/a"}, False),
+    ],
+)
+def test_refuses_only_redirects_that_loop(redirects, is_loop):
+    text = 'host = "shop.example"\nredirect-host = "www.shop.example"\n'
+    text += "".join(f'route."{path}".redirect = "{target}"\n' for path, target in redirects.items())
+    if not is_loop:
+        assert load(text).services[1].settings.route.keys() == redirects.keys()
+        return
+
+    with pytest.raises(SettingsError) as raised:
+        load(text)
+    assert raised.value.code is ErrorCode.REDIRECT_LOOP
+
+
+def test_warns_of_a_parameter_in_the_path_and_of_an_admin_path():
+    notices = []
+    configuration = load('route."/users/:id".allow = "::1"\nroute."/add".allow = "::1"', notices)
+    assert [type(notice) for notice in notices if "/users/:id" in notice] == [AccessNotice]
+    assert [warning.is_unprotected for warning in configuration.warnings if "/add" in warning.message] == [
+        True
+    ]
+
+
+def test_the_password_of_a_route_gives_skip_auth_preflight_an_effect():
+    notices = []
+    load(f'skip-auth-preflight = true\nroute."/a".basic-auth = "{ANN_ENTRY}"', notices)
+    assert notices == []
+
+
+def test_the_server_reads_the_users_file_of_its_own_routes_only(tmp_path):
+    users = tmp_path / "users"
+    users.write_text(ANN_ENTRY)
+    configuration = load(f"route.'/a'.basic-auth-file = '{users}'")
+    assert configuration.services[1].settings.route["/a"].basic_auth == (ANN_ENTRY,)
+    assert ServiceEntry.from_service(configuration.services[1]).secret_files == [users]
+
+    # The command line of release 1.12 sends the key as it is written, and uploads the file with the code.
+    options = {"command": "shop", **routes(a={"basic-auth-file": str(users)})}
+    request = ProjectRequest.model_validate({"services": {"shop": {"options": options}}})
+    with pytest.raises(SettingsError, match="basic-auth-file"):
+        list(load_project(request, Settings.model_validate({"backend": "process"})))
+    assert list(list_secret_paths(options, tmp_path)) == [users]
+
+
+@pytest.mark.parametrize(
+    ("present", "restored", "expected"),
+    [
+        (routes(a=ANN), {}, routes(a=ANN)),
+        ({}, routes(a=ANN), routes(a=ANN)),
+        (routes(a=ANN), routes(a=OFFICE, b=BOB), routes(a=OFFICE | ANN, b=BOB)),
+        (routes(a=ANN), routes(a=BOB), routes(a=ANN)),
+        (routes(a={"basic_auth": [ANN_ENTRY, BOB_ENTRY]}), routes(a=BOB), routes(a=BOB)),
+        (routes(a={"rate_limit": "1/s", "redirect": "/b"}), {}, {}),
+        (routes(a=ANN), routes(a=BOB | {"basic_auth_file": "/old"}), routes(a=ANN)),
+        (routes(a=ANN), routes(a=ANN) | PREFLIGHT, routes(a=ANN)),
+        (routes(a=ANN), ANN | PREFLIGHT, routes(a=ANN) | ANN),
+        (routes(a=ANN) | PREFLIGHT, {}, routes(a=ANN) | PREFLIGHT),
+        (routes(a=ANN) | PREFLIGHT, routes(b=BOB), routes(a=ANN, b=BOB)),
+    ],
+)
+def test_rollback_loosens_no_control_of_a_route(present, restored, expected):
+    assert keep_stricter_access(present, restored) == expected
+    assert list_stricter_controls(present, expected) == []
+
+
+def test_rollback_restores_the_other_keys_of_a_route_and_names_what_it_keeps():
+    old = RequestSettings(options=routes(my_page={"rate_limit": "1/s"}))
+    present = RequestSettings(options=routes(my_page=ANN | {"answer_header": ["A: b"]}, c={"redirect": "/"}))
+
+    kept = VersionSettings(effective=old).restore(present, (), restores_access=False)
+    assert kept.effective.options == routes(my_page={"rate_limit": "1/s"} | ANN)
+    assert kept.kept_controls == ['route."/my_page".basic-auth']
+    assert kept.restore(present, (), restores_access=True).effective == old
+
+
+@pytest.mark.parametrize(
+    ("current", "keys"),
+    [
+        ({}, ['route."/a/b".allow', 'route."/a/b".basic-auth']),
+        (routes(a=BOB), ['route."/a/b".allow']),
+        (OFFICE | routes(ab=ANN), ['route."/a/b".basic-auth']),
+        ({"route": {"/a/b/c": ANN, "/a/b": {"allow": ["::1"]}}}, ['route."/a/b".basic-auth']),
+    ],
+)
+def test_a_control_is_dropped_only_if_none_of_its_kind_covers_the_path(current, keys):
+    earlier = {"route": {"/a/b": OFFICE | ANN | {"basic_auth_file": "/users"}}}
+    dropped = select_dropped_access(current, earlier)
+    assert list_control_keys(dropped) == keys
+    assert select_dropped_access(add_dropped_access(current, dropped), earlier) == {}
+
+
+def test_an_edit_of_one_key_leaves_the_other_keys_of_routes():
+    active = routes(a=ANN | {"redirect": "/1"}, b=OFFICE, c={"rate_limit": "1/s", "rate_burst": 5})
+    before = routes(a={"redirect": "/2"}, c={"rate_limit": "2/s"})
+    after = routes(a={"redirect": "/3"}, c={"rate_limit": "3/s"})
+    expected = routes(a=ANN | {"redirect": "/3"}, b=OFFICE, c={"rate_limit": "3/s"})
+
+    entries = [ServiceEntry(name="shop", options=options) for options in (active, before, after)]
+    assert entries[0].with_changes(*entries[1:]).options == expected
+    assert entries[1].diff(entries[2]) == ['route."/a".redirect', 'route."/c".rate-limit']
+
+    settings = [entry.request_settings for entry in entries]
+    assert settings[0].with_edits(*settings[1:]).options == expected
+    assert settings[1].diff(settings[2]) == entries[1].diff(entries[2])
+
+
+def test_a_users_file_changes_only_the_routes_that_read_it():
+    one, two = {"basic_auth_file": "/1"}, {"basic_auth_file": "/2"}
+    current = routes(a=ANN | one, b=ANN | two)
+    expected = routes(a=BOB | one, b=ANN | two)
+
+    before, after = routes(a=BOB | one, b=ANN | one), routes(a=BOB | one, b=BOB | one)
+    assert merge_route_edits(current, before, after) == expected["route"]
+    assert (
+        RequestSettings(options=current).with_users_of(FileSource(("/1",)), [BOB_ENTRY]).options == expected
+    )
+
+
+@pytest.mark.parametrize("private", [{}, {"private": ["/x"]}, {"private": ["/a"]}])
+def test_an_earlier_release_finds_each_protected_route_in_private(private):
+    options = routes(a=ANN, b=OFFICE, c={"rate_limit": "1/s"}) | private
+    entry = ServiceEntry(name="shop", options=options)
+    hidden = {"/a", "/a.*", "/b", "/b.*", *private.get("private", ())}
+
+    for stored in (entry, entry.request_settings):
+        text = stored.model_dump_json(exclude_defaults=True)
+        assert sorted(json.loads(text)["options"]["private"]) == sorted(hidden)
+        assert type(stored).model_validate_json(text).options == options
+
+    service = entry.build_settings(Settings.model_validate({}))
+    for include_secrets in (False, True):
+        message = ServiceMessage.from_service(service, include_secrets=include_secrets)
+        assert {*message.settings["private"]} == hidden
+        assert message.settings.keys().isdisjoint(("route", HIDDEN_OPTION))
+
+        received = ServiceMessage.model_validate_json(message.model_dump_json()).to_service(lambda same: same)
+        assert received.settings.route == service.settings.route
+        assert received.settings.private == service.settings.private
+
+
+def test_a_path_stays_private_if_an_earlier_release_has_lost_its_route():
+    assert reveal_routes({"private": ["/a", "/a.*"], HIDDEN_OPTION: ["/a", "/a.*"]}) == {
+        "private": ["/a", "/a.*"]
+    }
+
+
+def test_a_compose_service_adds_to_the_shared_routes():
+    own = routes(a={"rate-limit": "1/s"}, b={"redirect": "/"})
+    model = {"services": {"web": {}}, "x-loadbalancer": {**routes(a=OFFICE), "service": {"web": own}}}
+    expected = routes(a=OFFICE | {"rate_limit": "1/s"}, b={"redirect": "/"})
+    assert read_settings(model, "web").options == expected
+
+
+def test_a_destination_merges_only_routes_with_the_same_path():
+    merged = merge_tables(routes(a_b=ANN, c=ANN), {"route": {"/a-b": BOB, "/c/": OFFICE}})
+    assert merged == {"route": {"/a_b": ANN, "/a-b": BOB, "/c": ANN | OFFICE}}
