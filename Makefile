@@ -151,7 +151,7 @@ wheels: $(VENV)/.installed-dev ## build compiled wheels in dist/ for each instal
 release: wheels ## build and test the wheels, the source archive and the image of a release
 	UV="$(UV)" PYTHON="$(BIN)/python" sh tools/release.sh $(WHEEL_PYTHONS)
 
-bench: $(VENV)/.installed-dev ## benchmark against nginx and HAProxy (needs wrk; for one scenario: ARGS="--only varied")
+bench: $(VENV)/.installed-dev ## benchmark against nginx, HAProxy, Caddy and Traefik (needs wrk; for one scenario: ARGS="--only varied")
 	$(BIN)/python -m analysis.bench $(ARGS)
 
 analysis: $(VENV)/.installed-dev ## run the experiments, and write their report (30 minutes; only one: ARGS=a3)
