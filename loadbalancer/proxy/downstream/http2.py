@@ -13,7 +13,7 @@ from loadbalancer.proxy.core.context import ProxyContext
 from loadbalancer.proxy.core.session import log_stalled_client
 from loadbalancer.proxy.downstream.stream import DownstreamStream
 from loadbalancer.proxy.http2.connection import CLOSED, DRAINING
-from loadbalancer.proxy.http2.frames import Http2ErrorCode
+from loadbalancer.proxy.http2.frames import Http2ErrorCode, format_error_code
 from loadbalancer.proxy.http2.server import Http2ServerState, RequestChunk
 from loadbalancer.proxy.http2.stream import Http2Stream, Http2StreamState
 from loadbalancer.proxy.message.peer import DownstreamPeer
@@ -93,6 +93,8 @@ class Http2DownstreamConnection(Http2FrameWriter, BatchReceiver):
 
     def deliver(self, parsed: Any) -> None:
         chunks: dict[Http2Stream, RequestChunk] = parsed
+        if self.machine.faults:
+            self._log_faults()
         if chunks and self._wait_reason in (_REQUEST, _HEAD) and not self.machine.is_reading_head:
             # Restart the timeout, even if these requests finish before `_update_deadline` sees them.
             self._wait_reason, self._wait_deadline = _STREAMS, math.inf
@@ -152,7 +154,8 @@ class Http2DownstreamConnection(Http2FrameWriter, BatchReceiver):
     def _handle_connection_timeout(self) -> None:
         reason = self._wait_reason
         if reason is _HEAD:
-            self.machine.fail(Http2ErrorCode.NO_ERROR, "the request head was not received in time")
+            self.machine.fail_for_fault(Http2ErrorCode.NO_ERROR, "the request head was not received in time")
+            self._log_faults()
             self._cancel_sessions()
             self.flush_soon()
         elif reason is _REQUEST:
@@ -210,6 +213,17 @@ class Http2DownstreamConnection(Http2FrameWriter, BatchReceiver):
         self.flush_soon()
 
     # Internals
+
+    def _log_faults(self) -> None:
+        context = self.context
+        for fault in self.machine.take_faults():
+            log = context.ended_connection_log if fault.ends_connection else context.reset_stream_log
+            log.log(
+                protocol="HTTP/2",
+                address=self.peer.address,
+                reason=fault.reason,
+                error=format_error_code(fault.code),
+            )
 
     def _handle_chunk(self, stream: Http2Stream, chunk: RequestChunk) -> None:
         session = self._sessions.get(stream)

@@ -16,7 +16,8 @@ Limits:
   large closes the connection.
 - A header block may have 32 CONTINUATION frames (CVE-2024-27316).
 - Resets, pings, settings, empty frames and malformed requests share a budget of 1,000, which refills by 100
-  per second and by one for each response chunk (CVE-2023-44487, CVE-2019-9512, 9515 and 9518).
+  per second and by one for each response chunk (CVE-2023-44487, CVE-2019-9512, 9515 and 9518). If
+  cancellations exhaust it, the connection is drained instead of closed.
 
 The plaintext port serves both HTTP versions, so unrecognized bytes get an HTTP/1.1 400 instead of GOAWAY.
 RST_STREAM from a client closes that request's upstream connection. If a replica aborts a response, the client

@@ -2,7 +2,11 @@
 
 It mitigates rapid reset (CVE-2023-44487) and floods of settings, pings and empty frames (CVE-2019-9512, 9515
 and 9518). Each such frame consumes a token. Tokens refill over time, and each response chunk refunds one.
-Normal clients stay far below the limit. Replicas are not limited.
+Replicas are not limited.
+
+A client that empties the bucket is disconnected, unless it did so with the help of cancellations. A
+well-behaved client also cancels many requests, for example when a slow gRPC method misses its deadlines. Its
+connection is drained instead: no further request starts on it, and the open ones finish.
 """
 
 from enum import Enum
@@ -23,7 +27,7 @@ has used up `FLOOD_BURST`.
 
 class FloodKind(Enum):
     """The kind of traffic that a client sent too much of. The value appears in the debug data of the GOAWAY
-    frame.
+    frame, and in the log.
     """
 
     NO_REQUEST = "frames without a request"
@@ -34,7 +38,13 @@ class FloodKind(Enum):
     SETTINGS = "settings"
     HANDSHAKES = "handshakes"
     PINGS = "pings"
-    CANCELLED_REQUESTS = "cancelled requests"
+    REFUSED_STREAMS = "refused streams"
+
+
+DRAIN_REASON: Final = (
+    "too many cancelled streams; the open ones may finish, but new ones need a new connection"
+)
+"""What the log says when `FloodBudget.consume` asks for a drain."""
 
 
 class FloodBudget:
@@ -42,11 +52,14 @@ class FloodBudget:
     infinite `capacity` disables the limit.
     """
 
-    __slots__ = ("_capacity", "_tokens", "_updated_at")
+    __slots__ = ("_capacity", "_has_cancellations", "_has_drained", "_tokens", "_updated_at")
 
     def __init__(self, capacity: float = FLOOD_BURST) -> None:
         self._tokens = self._capacity = float(capacity)
         self._updated_at = 0.0
+        self._has_cancellations = False
+        """Whether a cancellation has consumed a token since the bucket was last full."""
+        self._has_drained = False
 
     def refund(self, count: int) -> None:
         """Add `count` tokens to the bucket, up to its capacity. Connections earn tokens by sending response
@@ -54,16 +67,32 @@ class FloodBudget:
         """
         self._tokens = min(self._capacity, self._tokens + count)
 
-    def consume(self, now: float, kind: FloodKind) -> None:
+    def consume(self, now: float, kind: FloodKind) -> bool:
         """Consume one token at time `now` (in seconds).
 
+        Returns:
+            Whether the caller must drain the connection. This is true at most once.
+
         Raises:
-            Http2ConnectionError: The bucket is empty. The message names `kind`.
+            Http2ConnectionError: The connection must be closed. The message names `kind`.
         """
         self._tokens = min(
             self._capacity, self._tokens + max(0.0, now - self._updated_at) * FLOOD_REFILL_PER_SECOND
         )
         self._updated_at = now
-        if self._tokens < 1:
+
+        # Clients send other frames between their cancellations, so any kind may take the last token.
+        if kind is FloodKind.CANCELLED_STREAMS:
+            self._has_cancellations = True
+        elif self._tokens == self._capacity:
+            self._has_cancellations = False
+
+        if self._tokens >= 1:
+            self._tokens -= 1
+            return False
+        if self._has_drained or not self._has_cancellations:
             raise Http2ConnectionError(Http2ErrorCode.ENHANCE_YOUR_CALM, f"too many {kind.value}")
-        self._tokens -= 1
+
+        # The new tokens cover the frames in transit, and the cancellation of the streams that are still open.
+        self._has_drained, self._tokens = True, self._capacity
+        return True

@@ -78,12 +78,24 @@ class Http2ErrorCode(IntEnum):
     PROTOCOL_ERROR = 0x1
     INTERNAL_ERROR = 0x2
     FLOW_CONTROL_ERROR = 0x3
+    SETTINGS_TIMEOUT = 0x4
     STREAM_CLOSED = 0x5
     FRAME_SIZE_ERROR = 0x6
     REFUSED_STREAM = 0x7
     CANCEL = 0x8
     COMPRESSION_ERROR = 0x9
+    CONNECT_ERROR = 0xA
     ENHANCE_YOUR_CALM = 0xB
+    INADEQUATE_SECURITY = 0xC
+    HTTP_1_1_REQUIRED = 0xD
+
+
+def format_error_code(code: int) -> str:
+    """Return the name of an error code. A peer may also send a code that has none."""
+    try:
+        return Http2ErrorCode(code).name
+    except ValueError:
+        return "an unknown error code"
 
 
 class Http2ConnectionError(Exception):
@@ -98,12 +110,32 @@ class Http2ConnectionError(Exception):
 
 
 class Http2StreamError(Exception):
-    """Protocol violation that resets one stream and leaves the others open (section 5.4.2)."""
+    """Protocol violation that resets one stream and leaves the others open (section 5.4.2).
 
-    def __init__(self, stream_id: int, code: Http2ErrorCode) -> None:
-        super().__init__(f"stream {stream_id}: {code.name}")
+    `message` says what the peer did wrong. It is logged, so it must not contain the value of a header.
+    """
+
+    def __init__(self, stream_id: int, code: Http2ErrorCode, message: str = "") -> None:
+        super().__init__(message or code.name)
         self.stream_id = stream_id
         self.code = code
+
+
+class Http2Fault:
+    """The record of a GOAWAY or RST_STREAM that was caused by an error, for the log.
+
+    Args:
+        code: The error code in the frame.
+        reason: What went wrong, in plain words.
+        ends_connection: Whether the frame is a GOAWAY.
+    """
+
+    __slots__ = ("code", "ends_connection", "reason")
+
+    def __init__(self, code: int, reason: str, *, ends_connection: bool) -> None:
+        self.code = code
+        self.reason = reason
+        self.ends_connection = ends_connection
 
 
 def encode_frame(frame_type: int, flags: int, stream_id: int, payload: bytes = b"") -> bytes:
@@ -161,6 +193,11 @@ def read_uint31(payload: bytes) -> int:
 def make_protocol_error(message: str) -> Http2ConnectionError:
     """Return a connection error with the code PROTOCOL_ERROR."""
     return Http2ConnectionError(Http2ErrorCode.PROTOCOL_ERROR, message)
+
+
+def make_stream_error(stream_id: int, message: str) -> Http2StreamError:
+    """Return a stream error with the code PROTOCOL_ERROR."""
+    return Http2StreamError(stream_id, Http2ErrorCode.PROTOCOL_ERROR, message)
 
 
 def strip_padding(payload: bytes) -> bytes:

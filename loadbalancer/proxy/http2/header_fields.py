@@ -19,8 +19,14 @@ from loadbalancer.proxy.http2.hpack import (
     HeaderListTooLargeError,
     HpackDecoder,
 )
-from loadbalancer.proxy.message.header_forwarding import HOP_BY_HOP, is_allowed_trailer
+from loadbalancer.proxy.message.header_forwarding import (
+    HOP_BY_HOP,
+    TOKEN,
+    is_allowed_response_trailer,
+    is_allowed_trailer,
+)
 from loadbalancer.proxy.message.raw_head import Header
+from loadbalancer.proxy.message.response_repair import replace_control_characters
 
 FIELD_NAME: Final = re.compile(rb"[!#$%&'*+.^_`|~0-9a-z-]+")
 """A valid field name, which is a lowercase token (RFC 9113, section 8.2.1)."""
@@ -44,8 +50,12 @@ ZERO_TABLE_SIZE_UPDATE: Final = b"\x20"
 
 
 class MalformedFieldsError(Exception):
-    """A header block is malformed (RFC 9113, section 8.1.1)."""
+    """A header block is malformed (RFC 9113, section 8.1.1). The message is logged, so it may name a header,
+    but must not contain its value.
+    """
 
+
+WRONG_BODY_SIZE: Final = "the size of the body does not match content-length"
 
 FIELD_CACHE_BYTES: Final = 4096
 """Capacity of a `FieldCache`. As in the HPACK table, each entry counts as its length plus
@@ -191,26 +201,83 @@ class ResponseHeadEncoder(FieldCache):
         return self.store(line, encode_field(name.lower(), value.strip(b" \t")), len(line))
 
 
+def validate_field_name(name: bytes) -> None:
+    """Raise `MalformedFieldsError` unless `name` is valid for a field other than a pseudo-header."""
+    if FIELD_NAME.fullmatch(name):
+        return
+
+    # What follows the first invalid character may be a value, as in the name `authorization: secret`.
+    start = TOKEN.match(name, 1 if name.startswith(b":") else 0)
+    if start is None:
+        raise MalformedFieldsError("a header name is empty or starts with an invalid character")
+
+    shown = format_field_name(name[: start.end()])
+    if start.end() < len(name):
+        raise MalformedFieldsError(f"a header name has an invalid character after {shown}")
+    if name.startswith(b":"):
+        raise MalformedFieldsError(f"the pseudo-header {shown} is unknown, repeated or misplaced")
+    raise MalformedFieldsError(f"the header name {shown} is not in lower case")
+
+
+def format_field_name(name: bytes) -> str:
+    """Return a name that consists of ASCII characters, quoted and shortened for an error message."""
+    return f"'{name[:64].decode()}'"
+
+
+def make_invalid_value_error(name: bytes) -> MalformedFieldsError:
+    return MalformedFieldsError(f"the value of {format_field_name(name)} contains a control character")
+
+
 def validate_field(field: Header) -> None:
-    """Validate a response header or a trailer.
+    """Validate a response header or a trailer, whose value has been trimmed.
 
     Raises:
-        MalformedFieldsError: The field is malformed or forbidden.
+        MalformedFieldsError: The name or the value is malformed.
     """
-    if (
-        not FIELD_NAME.fullmatch(field[0])
-        or not FIELD_VALUE.fullmatch(field[1])
-        or field[0] in CONNECTION_SPECIFIC_FIELDS
-    ):
-        raise MalformedFieldsError("a field is malformed or forbidden")
+    validate_field_name(field[0])
+    if not FIELD_VALUE.fullmatch(field[1]):
+        raise make_invalid_value_error(field[0])
+
+
+def check_not_connection_specific(name: bytes) -> None:
+    """Raise `MalformedFieldsError` for a field of a request that only HTTP/1.1 allows."""
+    if name in CONNECTION_SPECIFIC_FIELDS:
+        raise MalformedFieldsError(f"the header {format_field_name(name)} is only allowed in HTTP/1.1")
+
+
+def repair_response_field(field: Header) -> Header:
+    """Return a header or trailer of a response with its value trimmed and its control characters replaced.
+
+    Raises:
+        MalformedFieldsError: The field is beyond repair.
+    """
+    name, value = field
+    if FIELD_NAME.fullmatch(name) and FIELD_VALUE.fullmatch(value):
+        return field
+
+    repaired = (name, replace_control_characters(name, value))
+    validate_field(repaired)
+    return repaired
 
 
 def filter_trailers(fields: list[Header]) -> list[Header]:
-    """Validate trailers, and return those that may be forwarded.
+    """Trim and validate the trailers of a request, and return those that may be forwarded.
 
     Raises:
         MalformedFieldsError: A field is malformed or forbidden.
     """
-    for field in fields:
-        validate_field(field)
-    return [header for header in fields if is_allowed_trailer(header[0])]
+    trailers = [(name, value.strip(b" \t")) for name, value in fields]
+    for trailer in trailers:
+        validate_field(trailer)
+        check_not_connection_specific(trailer[0])
+    return [trailer for trailer in trailers if is_allowed_trailer(trailer[0])]
+
+
+def filter_response_trailers(fields: list[Header]) -> list[Header]:
+    """Repair the trailers of a response, and return those that may be forwarded.
+
+    Raises:
+        MalformedFieldsError: A field is beyond repair.
+    """
+    trailers = [repair_response_field(field) for field in fields]
+    return [trailer for trailer in trailers if is_allowed_response_trailer(trailer[0])]

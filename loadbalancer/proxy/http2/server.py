@@ -10,9 +10,10 @@ from loadbalancer.proxy.http2.frames import (
     Http2Setting,
     Http2StreamError,
     make_protocol_error,
+    make_stream_error,
 )
 from loadbalancer.proxy.http2.header_blocks import HeaderBlock, HeaderBlockAssembler
-from loadbalancer.proxy.http2.header_fields import MalformedFieldsError, ResponseHeadEncoder
+from loadbalancer.proxy.http2.header_fields import MalformedFieldsError, ResponseHeadEncoder, filter_trailers
 from loadbalancer.proxy.http2.request_decoder import Http2RequestDecoder
 from loadbalancer.proxy.http2.send_queue import DEFAULT_WINDOW_BYTES, SendQueue
 from loadbalancer.proxy.http2.stream import OPEN, RECEIVED, SENT, Http2Stream
@@ -129,6 +130,12 @@ class Http2ServerState(Http2ConnectionState):
     def _on_stream_reset(self, stream: Http2Stream, code: int) -> None:
         """Do nothing, because the caller detects a reset from the stream's state."""
 
+    def _on_stream_error(self, stream: Http2Stream, reason: str) -> None:
+        """Do nothing, as in `_on_stream_reset`."""
+
+    def _filter_trailers(self, fields: list[Header]) -> list[Header]:
+        return filter_trailers(fields)
+
     def _on_head(self, block: HeaderBlock) -> None:
         if block.stream_id % 2 == 0:
             raise make_protocol_error("client stream IDs must be odd")
@@ -141,17 +148,18 @@ class Http2ServerState(Http2ConnectionState):
         """Accept a new stream from the client, and decode its request."""
         self.streams.last_stream_id = block.stream_id
         if self.state is DRAINING or len(self.streams.open) >= MAX_STREAMS:
-            raise Http2StreamError(block.stream_id, Http2ErrorCode.REFUSED_STREAM)
-        if block.stream_error is not None:
-            raise Http2StreamError(block.stream_id, block.stream_error)
+            raise Http2StreamError(
+                block.stream_id, Http2ErrorCode.REFUSED_STREAM, f"{MAX_STREAMS} streams are already open"
+            )
+        block.check_priority()
 
         # A malformed header block only resets the stream. A well-formed request that the proxy rejects keeps
         # its stream, so that the client gets an error response.
         chunk = RequestChunk()
         try:
             chunk.request = self._reader.read(block.fields, block.ends_stream)
-        except MalformedFieldsError:
-            raise Http2StreamError(block.stream_id, Http2ErrorCode.PROTOCOL_ERROR) from None
+        except MalformedFieldsError as malformed:
+            raise make_stream_error(block.stream_id, str(malformed)) from None
         except LoadBalancerError as error:
             chunk.error, chunk.rejected = error, RejectedRequest.from_fields(block.fields)
 

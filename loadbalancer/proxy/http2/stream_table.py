@@ -184,13 +184,19 @@ class StreamTable:
         if stream_id == 0 or stream_id > self.last_stream_id:
             raise make_protocol_error(f"{frame_name} on a stream that was never opened")
 
+    def is_forgotten(self, stream_id: int) -> bool:
+        """Return whether a stream that is not open was closed so long ago that the reason is unknown."""
+        return (
+            stream_id % 2 == 1 and stream_id <= self.last_stream_id and stream_id not in self._close_reasons
+        )
+
     def check_closed(self, stream_id: int) -> None:
         """Raise a connection error for DATA or HEADERS on a stream that is not open (RFC 9113, section 5.1).
 
         No error is raised if this endpoint reset the stream, because the peer may not have received the reset
         yet.
         """
-        self.check_not_idle(stream_id, "DATA")
+        self.check_not_idle(stream_id, "DATA or HEADERS")
         reason = self._close_reasons.get(stream_id)
         if reason is None:
             raise make_protocol_error("stream IDs must increase")

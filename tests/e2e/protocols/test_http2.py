@@ -59,7 +59,7 @@ MALFORMED = {
     "two lengths (8.1.1)": [*REQUEST, (b"content-length", b"0"), (b"content-length", b"1")],
     "no path (8.3.1)": [REQUEST[0], *REQUEST[2:]],
     "an empty path (8.3.1)": [REQUEST[0], (b":path", b""), *REQUEST[2:]],
-    "a path that is none (8.3.1)": [REQUEST[0], (b":path", b"/\xff"), *REQUEST[2:]],
+    "a path that is none (8.3.1)": [REQUEST[0], (b":path", b"\xff"), *REQUEST[2:]],
     "a control character in the path (8.3.1)": [REQUEST[0], (b":path", b"/a\x01"), *REQUEST[2:]],
     "a method that is none (8.3.1)": [(b":method", b"G\xffT"), *REQUEST[1:]],
 }
@@ -191,7 +191,11 @@ def test_frame_flood_closes_connection(lb: LoadBalancer, kind: str) -> None:
     with socket.create_connection(("127.0.0.1", lb.port), timeout=WAIT_TIMEOUT) as connection:
         with contextlib.suppress(ConnectionError):
             connection.sendall(PREFACE + frames.frame(frames.SETTINGS) + b"".join(flood[kind]))
-        assert frames.parse_frames(read_all(connection)).goaway == Http2ErrorCode.ENHANCE_YOUR_CALM
+        goaway = frames.parse_frames(read_all(connection)).goaway
+
+    # Resets drain the connection, so it may close gracefully before the rest of the flood is read.
+    is_drained = kind == "resets" and goaway == Http2ErrorCode.NO_ERROR
+    assert is_drained or goaway == Http2ErrorCode.ENHANCE_YOUR_CALM
     eventually(lambda: lb.state()["Server-1"]["in_flight"] == 0, "no request is left")
 
 

@@ -92,7 +92,6 @@ def test_response_length_for_http1_client(method: bytes, fields: list[Header], l
         headers(1, [*OK, (b":status", b"200")]),
         headers(1, [*OK, (b"X-A", b"1")]),
         headers(1, [*OK, (b"x-a", b"1\r\nx-b: 2")]),
-        headers(1, [*OK, (b"transfer-encoding", b"chunked")]),
         headers(1, [*OK, (b"content-length", b"5")]),
         headers(1, [*OK, (b"content-length", b"5"), (b"content-length", b"6")], ends=False),
         headers(1, [*OK, (b"content-length", b"1")], ends=False) + frame(DATA, 0, 1, b"ab"),

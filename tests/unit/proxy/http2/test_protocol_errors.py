@@ -160,6 +160,8 @@ STREAM_ERRORS = {
     ),
     "second HEADERS without an end": (OPEN + headers(1, [(b"x", b"1")], ends=False), PROTOCOL),
     "pseudo-header field in trailers": (OPEN + headers(1, [(b":method", b"GET")]), PROTOCOL),
+    "connection in trailers": (OPEN + headers(1, [(b"connection", b"close")]), PROTOCOL),
+    "control character in trailers": (OPEN + headers(1, [(b"x", b"a\x01b")]), PROTOCOL),
     "upper case in trailers": (OPEN + headers(1, [(b"X", b"1")]), PROTOCOL),
     "length without a body": (headers(1, [*POST, (b"content-length", b"1")]), PROTOCOL),
     "body shorter than its length": (
@@ -185,8 +187,10 @@ MALFORMED = {
     "NUL in a value": [*GET, (b"x", b"a\0b")],
     "line feed in a value": [*GET, (b"x", b"a\nb: c")],
     "carriage return in a value": [*GET, (b"x", b"a\rb")],
-    "space before a value": [*GET, (b"x", b" a")],
-    "tab after a value": [*GET, (b"x", b"a\t")],
+    "line feed after a value": [*GET, (b"x", b"a \n")],
+    "space before the authority": [*SHORT, (b":authority", b" x")],
+    "space after the path": [*GET[:2], (b":path", b"/\xc3\xa4 ")],
+    "DEL in the path": [*GET[:2], (b":path", b"/\x7f")],
     "unknown pseudo-header field": [*GET, (b":test", b"1")],
     "pseudo-header field of answers": [*GET, (b":status", b"200")],
     "pseudo-header field after a field": [*SHORT, (b"x", b"1"), GET[3]],
@@ -228,6 +232,7 @@ def test_connection_error_sends_goaway(frames: bytes, code: Http2ErrorCode) -> N
     state.receive(frames + headers(101), 0.0)
     seen = drain_output(state)
     assert (seen.goaway, state.state) == (code, Http2Phase.CLOSED)
+    assert [(fault.code, fault.ends_connection) for fault in state.take_faults()] == [(code, True)]
 
 
 @pytest.mark.parametrize(("frames", "code"), STREAM_ERRORS.values(), ids=STREAM_ERRORS.keys())
@@ -237,6 +242,9 @@ def test_stream_error_resets_only_its_stream(frames: bytes, code: Http2ErrorCode
     seen = drain_output(state)
     assert (seen.goaway, seen.reset) == (None, {1: code})
     assert [stream.stream_id for stream in received if stream.state is not Http2StreamState.CLOSED] == [101]
+    [fault] = state.take_faults()
+    assert (fault.code, fault.ends_connection) == (code, False)
+    assert fault.reason != code.name
 
 
 @pytest.mark.parametrize("fields", MALFORMED.values(), ids=MALFORMED.keys())
@@ -317,14 +325,6 @@ def test_frame_flood_closes_connection(flood: bytes, kind: FloodKind) -> None:
     state.receive(flood * 1200, 100.0)
     assert kind.value.encode() in state.output.control_frames[-1]
     assert (state.state, drain_output(state).goaway) == (Http2Phase.CLOSED, CALM)
-
-
-def test_rapid_reset_closes_connection() -> None:
-    """CVE-2023-44487."""
-    state = make_server_state()
-    for number_ in range(1, 4001, 2):
-        state.receive(headers(number_) + frame(RST, 0, number_, uint32(8)), 0.0)
-    assert drain_output(state).goaway == CALM
 
 
 def test_continuation_flood_closes_connection() -> None:

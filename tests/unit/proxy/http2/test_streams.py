@@ -97,7 +97,7 @@ LIMITS = ProxyLimits.from_settings(
         ([*GET, *[(b"x", b"y")] * 30], HeadTooLargeError, 431),
         ([*GET[:2], (b":path", b"/" * 501), GET[3]], HeadTooLargeError, 414),
         ([*GET, (b"x", b"\x01")], LoadBalancerError, 400),
-        ([(b":method", b"BREW"), *GET[1:]], LoadBalancerError, 501),
+        ([(b":method", b"brew"), *GET[1:]], LoadBalancerError, 501),
         ([(b":method", b"CONNECT"), GET[3]], LoadBalancerError, 501),
         ([*POST, (b"content-length", b"11")], BodyTooLargeError, 413),
         ([*GET[:3], (b":authority", b"a b")], LoadBalancerError, 400),
