@@ -16,7 +16,7 @@ from tests.support.harness import WAIT_TIMEOUT, eventually
 POOL = """
 import pathlib, signal, subprocess, sys
 
-job = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
+job = subprocess.Popen(["cat"], stdin=subprocess.PIPE, process_group=0 if sys.argv[2] == "own" else None)
 signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
 pathlib.Path(sys.argv[1], "ready").touch()
 signal.sigwait({signal.SIGTERM})
@@ -29,20 +29,29 @@ pathlib.Path(sys.argv[1], "result").write_text(f"job {job.wait()}, signalled aga
 FORKING_WORKER = """
 import pathlib, signal, subprocess, sys
 
+signal.signal(signal.SIGTERM, signal.SIG_IGN)
 job = subprocess.Popen(["sleep", "120"], process_group=0)
 signal.signal(signal.SIGTERM, getattr(signal, sys.argv[2]))
 pathlib.Path(sys.argv[1], "job").write_text(str(job.pid))
 pathlib.Path(sys.argv[1], "ready").touch()
 job.wait()
 """
-"""A program that, like RQ, runs its job in another process group."""
+"""A program that, like RQ, runs its job in another process group. The job ignores SIGTERM."""
+
+OWN_GROUP = f"{sys.executable} -I -S -c 'import subprocess as s, sys; s.run(sys.argv[1:], process_group=0)'"
+"""A wrapper that, like `timeout` in a script, puts its program into another process group."""
 
 
 @pytest.mark.parametrize("stopper", ["backend", "shim"])
-@pytest.mark.parametrize("wrapper", ["{}", "sh -c '{}; true'", """sh -c 'sh -c "{}; true"; true'"""])
-async def test_children_finish_their_jobs(tmp_path: Path, wrapper: str, stopper: str) -> None:
+@pytest.mark.parametrize("job_group", ["same", "own"])
+@pytest.mark.parametrize(
+    "wrapper",
+    ["{}", "sh -c '{}; true'", """sh -c 'sh -c "{}; true"; true'""", OWN_GROUP + " {}"],
+    ids=["none", "shell", "two-shells", "own-group"],
+)
+async def test_children_finish_their_jobs(tmp_path: Path, wrapper: str, job_group: str, stopper: str) -> None:
     (tmp_path / "pool.py").write_text(POOL)
-    command = wrapper.format(f"{sys.executable} -I -S {tmp_path}/pool.py {tmp_path}")
+    command = wrapper.format(f"{sys.executable} -I -S {tmp_path}/pool.py {tmp_path} {job_group}")
     instance = Instance(ReplicaIdentity("Server-1", 1), ServiceVersion(spec=ServiceSpec(command=command)))
     backend = ProcessBackend()
     await backend.open()
