@@ -6,8 +6,8 @@ those is the cell's *reference*, and stands for a proxy that an expert has tuned
 
 The modules, in reading order:
 
-- `cells`: the five lists, and a seeded sample of their combinations.
-- `visitors`: sends the traffic of a cell, and counts the lost requests.
+- `cells`: the five lists, a seeded sample of their combinations, and the cell of slow reads.
+- `visitors`: sends the traffic of a cell, and counts the lost and the repeated requests.
 - `replicas`: the model of a replica, with its capacity and its faults.
 - `product`: the load balancer under test, with the changes of its fleet and the checks of its promises.
 - `wires`: carries the responses of a model replica over HTTP/1.1 or HTTP/2.

@@ -1,4 +1,4 @@
-"""Runs a seeded sample of the grid, and prints the cells that are behind their reference.
+"""Runs a seeded sample of the grid, and prints the cells that are behind their reference, or repeat work.
 
 The exit status is 1 if a key or a sticky client has left its replica without a cause, or a policy file fails.
 """
@@ -19,7 +19,7 @@ from loadbalancer.routing.policy_file import PolicyFile
 from loadbalancer.routing.policy_table import POLICIES
 from loadbalancer.routing.routing_file import RoutingFileError
 from tests.support.grid import blameless
-from tests.support.grid.cells import FAULTS, FILES, FLEETS, KEYS, TRAFFIC, sample_cells
+from tests.support.grid.cells import FAULTS, FILES, FLEETS, KEYS, SLOW_READS, TRAFFIC, sample_cells
 from tests.support.grid.measurement import measure
 from tests.support.grid.product import TUNABLE_OPTIONS
 
@@ -60,7 +60,7 @@ def read_output_path(text):
 
 
 def parse_arguments():
-    values = list(dict.fromkeys([*TRAFFIC, *KEYS, *FAULTS, *FLEETS, *FILES, *blameless.VALUES]))
+    values = list(dict.fromkeys([*TRAFFIC, *KEYS, *FAULTS, *FLEETS, *FILES, *SLOW_READS, *blameless.VALUES]))
     parser = argparse.ArgumentParser(prog="make grid ARGS=", description=__doc__)
     parser.add_argument("--seed", type=int, nargs="+", default=[1], help="several seeds are pooled")
     parser.add_argument(
@@ -91,7 +91,7 @@ def parse_arguments():
 
 
 def _report(result, seed):
-    if result.is_behind or result.violations:
+    if result.is_behind or result.is_wasteful or result.violations:
         print(f"seed {seed}: {result}", *result.violations[:3], sep="\n    ", flush=True)
     return result
 
@@ -115,6 +115,24 @@ def _run_sick_half(arguments):
     print(f"Of {len(results)} cells, {behind} are behind their reference, and {ahead} are ahead.")
     print(
         f"Of {sum(each.sent for each in results)} requests, {lost} were lost. The reference lost {reference}."
+    )
+    print(f"Requests were executed {sum(each.repeated for each in results)} times after their first.")
+    return results
+
+
+def _run_slow_reads(arguments):
+    """Run the cell of slow reads. It is no part of a sample, so that it does not change the totals."""
+    if arguments.cells < 1 or not set(arguments.only) <= set(SLOW_READS):
+        return []
+
+    results = [
+        _report(measure(SLOW_READS, seed, arguments.policy, dict(arguments.set)), seed)
+        for seed in arguments.seed
+    ]
+    sent, lost = sum(each.sent for each in results), sum(each.lost for each in results)
+    repeated, reference = sum(each.repeated for each in results), sum(each.reference for each in results)
+    print(
+        f"Of {sent} slow reads, {repeated} ran twice, and {lost} were lost. The reference lost {reference}."
     )
     return results
 
@@ -144,6 +162,7 @@ def main():
     results = []
     if arguments.half != "blameless":
         results += _run_sick_half(arguments)
+        results += _run_slow_reads(arguments)
     if arguments.half != "sick":
         results += _run_blameless_half(arguments)
     if not results:

@@ -68,10 +68,11 @@ class Costs:
     sent_late: int
     lost_late: int
     moved_late: int
+    repeated: int
 
     def __str__(self):
         return (
-            f"lost {self.lost} of {self.sent} and moved {self.moved}; "
+            f"lost {self.lost} of {self.sent}, repeated {self.repeated} and moved {self.moved}; "
             f"after the fault, lost {self.lost_late} of {self.sent_late} and moved {self.moved_late}"
         )
 
@@ -92,6 +93,10 @@ class BlamelessMeasurement:
     def is_behind(self):
         return self.costs.lost_late > self.reference.lost_late + MARGIN * self.costs.sent_late
 
+    @property
+    def is_wasteful(self):
+        return self.costs.repeated > self.reference.repeated + MARGIN * self.costs.sent
+
     def __str__(self):
         return f"{self.cell} {self.profile}\n    {self.costs}\n    the reference {self.reference}"
 
@@ -110,7 +115,8 @@ class BlamelessVisitors(Visitors):
     @property
     def costs(self):
         late = self._late_outcomes
-        return Costs(self.sent, self.lost, len(self._moved), late.total(), late[False], len(self._moved_late))
+        moved, moved_late = len(self._moved), len(self._moved_late)
+        return Costs(self.sent, self.lost, moved, late.total(), late[False], moved_late, self.repeated)
 
     async def _start_fault(self, group):
         await advance_time(FAULT_AT)

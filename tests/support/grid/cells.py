@@ -54,8 +54,12 @@ class Cell(NamedTuple):
         return self.traffic.startswith("tokens")
 
     @property
+    def has_slow_reads(self):
+        return self.traffic == "slow-reads"
+
+    @property
     def replicas(self):
-        return {"primary+backup": 2, "three+backup": 4}.get(self.fleet, 3)
+        return {"two": 2, "primary+backup": 2, "three+backup": 4}.get(self.fleet, 3)
 
     @property
     def backup(self):
@@ -82,6 +86,10 @@ class Cell(NamedTuple):
 
         # A sticky client waits a minute for a stuck replica on purpose, because its session may be there.
         return not (self.keys == "sticky" and self.fault in STUCK_FAULTS)
+
+
+SLOW_READS = Cell("slow-reads", "none", "healthy", "two")
+"""Bursts of slow reads, which queue on servers with one thread. This cell follows the sample of each seed."""
 
 
 def sample_cells(seed, count, only=()):

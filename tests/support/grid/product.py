@@ -1,5 +1,6 @@
 """The load balancer under test: the real proxy and fleet, in virtual time."""
 
+import itertools
 import math
 import re
 from collections import defaultdict
@@ -8,18 +9,21 @@ from functools import partial
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady
+from loadbalancer.fleet.health.probe.prober import HeartbeatMiss, HeartbeatNotReady
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.routing.policies import MIN_CLIENT_KEY_BOUND
+from loadbalancer.routing.server_kind import ServerKind
 from tests.support.fleet.fakes import FakeBackend, advance_time, now
 from tests.support.fleet.site import running_site
 from tests.support.grid.cells import HARMLESS_FAULTS
-from tests.support.grid.replicas import RECOGNITION_SECONDS, ModelReplica, call_later, count_slots
+from tests.support.grid.replicas import RECOGNITION_SECONDS, call_later
 from tests.support.grid.visitors import Call, Request
 from tests.support.grid.wires import GrpcConnection, Http1Reply
 
 TUNABLE_OPTIONS = ("eject-after", "eject-time", "hedge-after", "max-concurrency", "queue-timeout", "retry-on")
 """The options that reach the proxy or the fleet here. Any other might silently have no effect."""
+
+HEARTBEAT_TIMEOUT_SECONDS = 1
 
 
 class Product:
@@ -34,7 +38,11 @@ class Product:
         self._wires = defaultdict(set)
         self._grpc_connections = {}
         self._pages_began_at = math.inf
+        self._request_numbers = itertools.count()
         site.respond = self._receive
+
+        if cell.has_slow_reads:
+            backend.engine.probe = self._probe_in_turn
 
     # The side of the replicas
 
@@ -50,8 +58,10 @@ class Product:
             handle(data.split()[1], Http1Reply(wire, upstream.hostname))
 
     def _handle(self, upstream, target, reply):
-        path, _, seconds = target.decode().partition("?")
-        self._get_model(upstream).handle(path, float(seconds), reply)
+        path, seconds, number = re.split("[?&]", target.decode())
+        self._get_model(upstream).handle(path, float(seconds), int(number), reply)
+        if self._cell.has_slow_reads:
+            upstream.record_server_kind(ServerKind.WSGI)
 
         # A blocked event loop responds to no heartbeat either.
         if path == "/blocking":
@@ -60,11 +70,18 @@ class Product:
             engine.hung.add(container.id)
             call_later(float(seconds), engine.hung.discard, container.id)
 
+    async def _probe_in_turn(self, _host, port):
+        """Send a heartbeat to a server with one thread, where it waits behind the requests."""
+        if any(upstream.port == port and model.is_blocked for upstream, model in self._models.items()):
+            await advance_time(HEARTBEAT_TIMEOUT_SECONDS)
+            return HeartbeatMiss("timed out", timed_out=True)
+        return None
+
     def _get_model(self, upstream):
         """Return the model of an instance. A temporary replacement has an event loop of its own."""
         if upstream not in self._models:
             model = self._replicas[upstream.number]
-            self._models[upstream] = ModelReplica(count_slots(self._cell)) if model.is_blocked else model
+            self._models[upstream] = model.make_sibling() if model.is_blocked else model
         return self._models[upstream]
 
     # The side of the clients
@@ -85,7 +102,8 @@ class Product:
     def _format_request(self, request):
         is_grpc = self._cell.traffic == "tokens-grpc"
         method = "POST" if is_grpc else request.method
-        lines = [f"{method} {request.path}?{request.seconds:.3f} HTTP/1.1", "Host: shop"]
+        target = f"{request.path}?{request.seconds:.3f}&{next(self._request_numbers)}"
+        lines = [f"{method} {target} HTTP/1.1", "Host: shop"]
 
         if request.key:
             lines.append(f"X-Request-Id: {request.key}")

@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections import deque
+from collections import Counter, deque
 
 from tests.support.fleet.fakes import now
 
@@ -26,10 +26,14 @@ def call_later(seconds, function, *arguments):
 
 
 class ModelReplica:
-    """Works on `slots` requests at once, and holds any number of open requests for free."""
+    """Works on `slots` requests at once, and holds any number of open requests for free.
 
-    def __init__(self, slots):
+    `executions` counts how often the replicas of a cell have begun to work on each request, by its number.
+    """
+
+    def __init__(self, slots, executions):
         self.fault = None
+        self.executions = executions
         self._slots = self._free_slots = slots
         self._queue = deque()
         self._load_ends = []
@@ -45,8 +49,12 @@ class ModelReplica:
         self._load_ends = [end for end in self._load_ends if end >= now()]
         return self._slots - self._free_slots + len(self._queue) + len(self._load_ends)
 
-    def handle(self, path, seconds, reply):
-        self._call(self._route, path, seconds, reply)
+    def make_sibling(self):
+        """Return the model of another instance of the same program."""
+        return type(self)(self._slots, self.executions)
+
+    def handle(self, path, seconds, number, reply):
+        self._call(self._route, path, seconds, number, reply)
 
     def _call(self, function, *arguments):
         if self.is_blocked:
@@ -66,7 +74,7 @@ class ModelReplica:
         for call in calls:
             self._call(*call)
 
-    def _route(self, path, seconds, reply):
+    def _route(self, path, seconds, number, reply):
         if status := self._take_error(path):
             self._respond_after(QUICK_SECONDS, reply, status)
         elif self.fault == "stuck":
@@ -76,13 +84,15 @@ class ModelReplica:
         elif self.fault == "stuck-but-static" or path == "/hanging":
             pass
         elif path == "/blocking":
+            self.executions[number] += 1
             self._block(seconds, reply)
         elif path == "/slow":
+            self.executions[number] += 1
             self._respond_after(seconds, reply, 200)
         elif path == "/poll" or path in OPEN_RESPONSES:
             self._hold_open(path, seconds, reply)
         else:
-            self._enqueue(path, seconds, reply)
+            self._enqueue(path, seconds, number, reply)
 
     def _take_error(self, path):
         if self.fault == "blip" and path not in STATIC_PATHS:
@@ -108,20 +118,21 @@ class ModelReplica:
         if path == "/ticker":
             self._call_later(TICK_INTERVAL_SECONDS, self._send_data, reply, TICK_INTERVAL_SECONDS, math.inf)
 
-    def _enqueue(self, path, seconds, reply):
+    def _enqueue(self, path, seconds, number, reply):
         # A model server sends the head of its response at once, even if the request has to wait.
         if path == "/tokens":
             self._call_later(QUICK_SECONDS, reply.begin, "events")
 
-        self._queue.append((path, seconds, reply))
+        self._queue.append((path, seconds, number, reply))
         self._start_next()
 
     def _start_next(self):
         while self._free_slots and self._queue:
-            path, seconds, reply = self._queue.popleft()
+            path, seconds, number, reply = self._queue.popleft()
             if not reply.is_open:
                 continue
 
+            self.executions[number] += 1
             self._free_slots -= 1
             self._call_later(seconds, self._finish, path, reply)
             if path == "/tokens":
@@ -142,10 +153,19 @@ class ModelReplica:
         self._start_next()
 
 
+class OneThreadReplica(ModelReplica):
+    """Handles one request at a time, as gunicorn does, and even if its client has left."""
+
+    def _route(self, _path, seconds, number, reply):
+        self.executions[number] += 1
+        self._block(seconds, reply)
+
+
 def count_slots(cell):
     return 8 if cell.has_tokens else 2
 
 
 def make_replicas(cell):
     """Return the models for a cell, by the number of their replica. Some are for replicas that are added."""
-    return {number: ModelReplica(count_slots(cell)) for number in range(1, 7)}
+    model, executions = OneThreadReplica if cell.has_slow_reads else ModelReplica, Counter()
+    return {number: model(count_slots(cell), executions) for number in range(1, 7)}

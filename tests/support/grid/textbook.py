@@ -4,6 +4,7 @@ It has a textbook policy, backup servers, and a passive check like nginx's. Its 
 its clients, and a kill or a deployment costs it nothing.
 """
 
+import itertools
 import math
 import random
 from collections import Counter, defaultdict, deque
@@ -30,6 +31,7 @@ class Textbook:
         self._failed_at = defaultdict(lambda: deque(maxlen=MAX_FAILS))
         self._down_until = defaultdict(float)
         self._turn = 0
+        self._request_numbers = itertools.count()
 
     async def change(self, name):
         if name in ("add", "add-and-remove"):
@@ -41,7 +43,7 @@ class Textbook:
         number = self._pick(request)
         reply = TextbookReply(self, number, request)
         self.in_flight[number] += 1
-        self._replicas[number].handle(request.path, request.seconds, reply)
+        self._replicas[number].handle(request.path, request.seconds, next(self._request_numbers), reply)
         return reply.call
 
     def record_failure(self, number):

@@ -12,6 +12,9 @@ TRAFFIC_SECONDS, CHANGE_AT, FAULT_AT = 70, 12, 20
 OPEN_REQUESTS = 150
 BLOCKING_SECONDS = 30
 
+BURSTS, READS_PER_BURST, BURST_INTERVAL_SECONDS = 5, 14, 120
+"""The slow reads. Two replicas need about 42 s for a burst, so none has to reach the timeout of 60 s."""
+
 PAGE_RATE, TOKEN_RATE = 5.5, 1.6
 """The requests per second for each healthy replica, which use 55 % and 65 % of its capacity."""
 
@@ -62,6 +65,12 @@ class Visitors:
         self._rng = cell.make_rng("visitors", seed)
         self._users = [f"user{self._rng.getrandbits(30)}" for _ in range(10)]
         self._cookies = {}
+
+    @property
+    def repeated(self):
+        """How many times the replicas have worked on a request that one of them had already begun."""
+        executions = self._replicas[1].executions
+        return executions.total() - len(executions)
 
     async def run(self):
         count = OPEN_REQUESTS if self._cell.traffic in OPEN_PATHS else 0
@@ -207,3 +216,15 @@ class Visitors:
             finally:
                 call.close()
             await advance_time(3 if call.status >= 400 else 0.1)
+
+
+class SlowReaders(Visitors):
+    """Patient clients who ask for a slow report at about the same time."""
+
+    async def run(self):
+        async with asyncio.TaskGroup() as group:
+            for _ in range(BURSTS):
+                for _ in range(READS_PER_BURST):
+                    await advance_time(self._rng.uniform(0.1, 0.2))
+                    group.create_task(self._count(Request("GET", "/report", self._rng.uniform(5.5, 6.5), 60)))
+                await advance_time(BURST_INTERVAL_SECONDS)
