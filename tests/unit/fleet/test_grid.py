@@ -8,7 +8,7 @@ import pytest
 from loadbalancer.routing.policy_table import POLICIES
 from tests.support.grid import blameless
 from tests.support.grid.__main__ import read_policy, read_setting
-from tests.support.grid.cells import HARMLESS_FAULTS, OPEN_PATHS, Cell
+from tests.support.grid.cells import HARMLESS_FAULTS, OPEN_PATHS, SLOW_READS, Cell
 from tests.support.grid.chart import count_verdicts, save_chart
 from tests.support.grid.measurement import Measurement, measure, run_product
 
@@ -64,6 +64,20 @@ def test_blameless_fault_costs_nothing_lasting(name):
     assert costs.sent_late > 80
     assert costs.lost_late <= 0.01 * costs.sent_late
     assert (costs.moved_late, violations) == (0, [])
+
+
+@pytest.mark.parametrize("policy", ["consistent-hash", "round-robin"])
+def test_slow_reads_stay_in_their_queues_on_servers_with_one_thread(policy):
+    result = measure(SLOW_READS, 1, policy)
+
+    assert result.lost == 0
+    assert not result.is_wasteful, str(result)
+
+
+def test_hedges_count_as_repeated_requests():
+    cell = Cell("pages", "none", "healthy", "three")
+
+    assert measure(cell, 1).repeated == 0 < measure(cell, 1, settings={"hedge-after": 1}).repeated
 
 
 @pytest.mark.sampled(4)
