@@ -37,9 +37,9 @@ class RecordingDispatcher(Dispatcher):
 
     last_retry_state: RetryState
 
-    def pick_first(self, retry_state: RetryState) -> Upstream | None:
+    def pick_first(self, retry_state: RetryState, method: bytes = b"") -> Upstream | None:
         self.last_retry_state = retry_state
-        return super().pick_first(retry_state)
+        return super().pick_first(retry_state, method)
 
 
 class SimulatedProxyContext(ProxyServer):
