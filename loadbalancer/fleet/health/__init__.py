@@ -8,6 +8,7 @@ The modules, in reading order:
 - `ejection`: takes a replica that fails requests out of rotation for a while.
 - `probation`: tests and restarts a replica that completes no request.
 - `slow_start`: raises a replica's share of the traffic step by step.
+- `known_state`: applies a new instance's first load, and the history of its external server.
 - `monitor`: connects all these for one serving instance.
 - `reporting`: samples the overdue requests of all replicas.
 - `probe`: the clients that send heartbeats.

@@ -16,8 +16,12 @@ from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.routing.upstream import Upstream
 
 
+def describe_load(load: ReportedLoad) -> str:
+    return f"it reports the load '{load}'"
+
+
 class LoadReports:
-    """Follows the readiness and the `ReportedLoad` of one serving instance. Callers hold the write lock."""
+    """Follows the readiness and the `ReportedLoad` of one serving instance. Changes need the write lock."""
 
     def __init__(
         self,
@@ -34,6 +38,12 @@ class LoadReports:
         self._slow_start = slow_start
         self._clock = asyncio.get_running_loop().time
         self._unready_since: float | None = None
+
+    def announce_first_load(self) -> None:
+        """Tell the observers if the instance has entered the rotation with another load than `NORMAL`."""
+        load = self._instance.health.load
+        if load is not ReportedLoad.NORMAL and self._replica.is_served_by(self._instance):
+            self._replica_set.emit_event("load", self._replica, describe_load(load))
 
     def apply(self, outcome: HeartbeatNotReady | ReportedLoad | None, previous_load: ReportedLoad) -> None:
         """Adjust the replica's traffic share to its reported load, and tell the reconciler if the replica has
@@ -53,7 +63,9 @@ class LoadReports:
                 self._replica_set.request_reconcile()
         else:
             load = outcome or ReportedLoad.NORMAL
-            reason = f"it reports the load '{load}'"
+            self._instance.health.record_load(load, self._clock())
+
+            reason = describe_load(load)
             was_unreachable = (
                 Reason.from_source(self._replica.reason or "").code is ReasonCode.NODE_UNREACHABLE
             )

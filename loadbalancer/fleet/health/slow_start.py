@@ -3,6 +3,7 @@
 import asyncio
 from typing import NoReturn
 
+from loadbalancer.fleet.model.instance_health import InstanceHealth
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.rules.timing import FleetTiming
@@ -22,13 +23,19 @@ def compute_first_share(replica: Replica, timing: FleetTiming) -> float:
 class SlowStart:
     """Ramps up an instance that has joined a serving fleet, and again after each ejection."""
 
-    def __init__(self, replica: Replica, upstream: Upstream, replica_set: ReplicaSet) -> None:
+    def __init__(
+        self, replica: Replica, upstream: Upstream, replica_set: ReplicaSet, health: InstanceHealth
+    ) -> None:
         self._replica = replica
+        self._health = health
         self._upstream = upstream
         self._replica_set = replica_set
         self._is_due = asyncio.Event()
-        self.factor = 1.0
+
+    @property
+    def factor(self) -> float:
         """The fraction of its normal traffic that the replica currently gets."""
+        return self._health.slow_start_factor
 
     def start_over(self) -> None:
         """Return to the first step. Call this before the replica enters the rotation, or its keys would come,
@@ -38,8 +45,10 @@ class SlowStart:
             self._set_factor(1 / SLOW_START_STEPS)
             self._is_due.set()
 
-    async def run_slow_starts(self) -> NoReturn:
-        self._set_factor(compute_first_share(self._replica, self._replica_set.options.timing))
+    async def run_slow_starts(self, inherited_factor: float | None = None) -> NoReturn:
+        """Ramp up whenever that is due. An external server continues from its `inherited_factor`."""
+        first_share = compute_first_share(self._replica, self._replica_set.options.timing)
+        self._set_factor(inherited_factor or first_share)
         if self.factor < 1:
             self._is_due.set()
 
@@ -53,7 +62,7 @@ class SlowStart:
                 self._set_factor(1.0)
 
     async def _ramp_up(self) -> None:
-        for step in range(2, SLOW_START_STEPS + 1):
+        for step in range(round(self.factor * SLOW_START_STEPS) + 1, SLOW_START_STEPS + 1):
             seconds = self._replica_set.options.timing.slow_start / SLOW_START_STEPS
             await wait_for_first(work=self._is_due.wait(), timeout=seconds)
             if self._is_due.is_set():
@@ -61,5 +70,5 @@ class SlowStart:
             self._set_factor(step / SLOW_START_STEPS)
 
     def _set_factor(self, factor: float) -> None:
-        self.factor = factor
+        self._health.record_slow_start(factor)
         self._upstream.share = factor * self._replica.reported_load.share

@@ -49,9 +49,24 @@ def assign_ring_numbers(urls: Sequence[str], base: ServiceVersion | None) -> tup
 
 
 def moves_servers(first: ServiceSpec, second: ServiceSpec) -> bool:
-    """Return whether a URL has different positions in two specs, and so passes to another replica."""
+    """Return whether a URL passes to another replica, so that the list must change in one step."""
+    # If one list is the beginning of the other, its first URLs repeat in the further replicas. A canary would
+    # keep its server, so the bake time would end before anything had changed.
+    shorter, longer = sorted((first.upstream, second.upstream), key=len)
+    if 0 < len(shorter) < len(longer) and longer[: len(shorter)] == shorter:
+        return True
+
     positions = {url: position for position, url in enumerate(first.upstream)}
     return any(positions.get(url, position) != position for position, url in enumerate(second.upstream))
+
+
+def list_kept_urls(old: ServiceSpec, new: ServiceSpec) -> set[str]:
+    """Return the URLs that both specs list, if their servers get the same requests under both."""
+
+    def describe_access(spec: ServiceSpec) -> tuple[object, ...]:
+        return spec.upstream_host, spec.upstream_ca, spec.is_http2, spec.upstream_headers
+
+    return set(old.upstream) & set(new.upstream) if describe_access(old) == describe_access(new) else set()
 
 
 def describe_moved_weights(

@@ -7,9 +7,20 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from loadbalancer.fleet.model.heartbeat_log import HeartbeatResult
+from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.rules.health.busy_detection import ProbeHistory
+from loadbalancer.fleet.rules.health.ejection_state import EjectionStateMachine
 from loadbalancer.fleet.rules.health.shared_outage import OutageRecord
 from loadbalancer.fleet.rules.health.unanswered_requests import UnansweredHistory
+
+
+@dataclass(frozen=True, slots=True)
+class ServerHistory:
+    """The state of an external server's health checks, which passes from one of its instances to the next."""
+
+    ejections: EjectionStateMachine
+    slow_start_factor: float
+    is_on_probation: bool
 
 
 @dataclass(eq=False)
@@ -36,6 +47,14 @@ class InstanceHealth:
     thawed_at: float = -math.inf
     start_result: HeartbeatResult | None = None
     """The result of the latest heartbeat during the start, or None until the first one has ended."""
+    load: ReportedLoad = ReportedLoad.NORMAL
+    """The load in the last heartbeat that has passed."""
+    load_reported_at: float = -math.inf
+    ejections: EjectionStateMachine | None = field(default=None, repr=False)
+    """The ejections so far, or None until the instance is monitored."""
+    slow_start_factor: float = 1.0
+    """The fraction of its normal traffic that slow start last gave the instance."""
+    _inherited: ServerHistory | None = field(default=None, repr=False)
 
     @property
     def missed_heartbeats(self) -> int:
@@ -62,6 +81,25 @@ class InstanceHealth:
 
     def record_start_result(self, result: HeartbeatResult) -> None:
         self.start_result = result
+
+    def record_load(self, load: ReportedLoad, now: float) -> None:
+        self.load, self.load_reported_at = load, now
+
+    def record_slow_start(self, factor: float) -> None:
+        self.slow_start_factor = factor
+
+    def track_ejections(self, ejections: EjectionStateMachine) -> None:
+        self.ejections = ejections
+
+    def inherit(self, history: ServerHistory) -> None:
+        """Keep the history of the instance's external server for the monitor that is about to start."""
+        self._inherited = history
+        self.ejections, self.slow_start_factor = history.ejections, history.slow_start_factor
+
+    def take_inherited(self) -> ServerHistory | None:
+        """Return what `inherit` has recorded, but only once."""
+        history, self._inherited = self._inherited, None
+        return history
 
     def record_outage(self, outage: OutageRecord | None) -> None:
         self.outage = outage

@@ -1,15 +1,20 @@
-"""Finds the external servers that a change of the `upstream` list does not wait for. No I/O.
+"""Finds the external servers whose trouble is not the fault of a change of the `upstream` list. No I/O.
 
-A server that both lists name says nothing about the change. If it is down, its replica passes to the other
-version without a heartbeat, and enters the rotation when the server returns.
+If a server that both lists name is down, its replica passes to the other version without a heartbeat, and
+enters the rotation when the server returns. If it was failing requests before the change, the verdict ignores
+its requests in both versions.
 """
 
+from collections.abc import Collection, Iterable
+
 from loadbalancer.config.service_spec import ServiceVersion, get_spec
+from loadbalancer.fleet.model.external import list_kept_urls
 from loadbalancer.fleet.model.instance import InstancePhase
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.fleet.model.replica_health import count_missed_heartbeats
+from loadbalancer.fleet.model.replica_health import count_missed_heartbeats, is_stuck
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.fleet.rules.health.outlier_detection import is_outlier
 from loadbalancer.platform.state.shared_replicas import restarts_replicas
 
 
@@ -33,6 +38,70 @@ def list_exempt_replicas(
 
     origins = {replica: new.get_origin(replica.number) for replica in replica_set.members()}
     return [replica for replica, origin in origins.items() if origin is not None and origin.url in down]
+
+
+def list_excused_urls(replica_set: ReplicaSet, old: ServiceVersion | None, new: ServiceVersion) -> set[str]:
+    """Return the URLs whose requests must not decide a deployment. Call this when it begins."""
+    kept = list_kept_urls(get_spec(old), new.spec)
+    if not kept:
+        return set()
+
+    failing = {
+        _get_url(replica) for replica in replica_set.members() if _fails_requests(replica_set, replica)
+    }
+
+    # If the new list has no other server, the verdict would be left without any evidence.
+    return set() if failing.issuperset(new.spec.upstream) else kept & failing
+
+
+def omit_excused(replicas: Iterable[Replica], urls: Collection[str]) -> list[Replica]:
+    """Return the replicas that do not stand for one of the `urls` from `list_excused_urls`."""
+    return [replica for replica in replicas if not urls or _get_url(replica) not in urls]
+
+
+def find_unusable_server(
+    replica_set: ReplicaSet, old: ServiceVersion | None, new: ServiceVersion
+) -> tuple[str, str] | None:
+    """Return a replica's name and a reason, if a list that takes no requests would replace a working one.
+
+    A server that is ejected or draining passes its heartbeats, and gets no requests while another one serves.
+    Nothing would therefore fail until the last working server is gone.
+    """
+    urls = set(new.spec.upstream)
+    if not urls or urls != list_kept_urls(get_spec(old), new.spec):
+        return None
+
+    members = replica_set.members()
+    working = {_get_url(replica) for replica in members if replica.is_in_rotation}
+    if not working or working & urls:
+        return None
+
+    for replica in members:
+        if (url := _get_url(replica)) in urls and (
+            replica.is_ejected or replica.load is ReportedLoad.DRAINING
+        ):
+            return replica.hostname, (
+                f"{url} is {'ejected' if replica.is_ejected else 'draining'}, and no other server of the new "
+                "list takes requests; list one that does, or try again when this one is back in rotation"
+            )
+    return None
+
+
+def _get_url(replica: Replica) -> str:
+    upstream = replica.upstream
+    return upstream.origin.url if upstream is not None and upstream.origin is not None else ""
+
+
+def _fails_requests(replica_set: ReplicaSet, replica: Replica) -> bool:
+    """Return whether a replica is ejected, has had no success since, or does far worse than the others."""
+    instance = replica.serving_instance
+    if instance is None or instance.upstream is None:
+        return False
+
+    ejections = instance.health.ejections
+    if ejections is not None and ejections.is_half_open(instance.upstream.conclusive_successes):
+        return True
+    return replica.is_ejected or is_stuck(instance) or is_outlier(*replica_set.recent_outcomes(replica))
 
 
 def _list_healthy_urls(replica_set: ReplicaSet) -> set[str]:

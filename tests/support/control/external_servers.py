@@ -2,6 +2,7 @@
 
 import json
 import socket
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -9,6 +10,7 @@ from unittest import mock
 
 from loadbalancer.fleet.health.probe.http2 import MultiProtocolProber
 from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady, HeartbeatOutcome, make_refused_miss
+from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.reconcile import external_servers
 from loadbalancer.routing.server_kind import ServerKind
 from tests.support.control.rig import ControlPlaneRig
@@ -23,6 +25,8 @@ class Network:
         self._world = world
         self.up = {A, B, C}
         self.unready: set[str] = set()
+        self.loads: dict[str, ReportedLoad] = {}
+        self.heartbeats: Counter[str] = Counter()
         self.failure: HeartbeatOutcome = None
         """If set, this is the outcome of every heartbeat."""
         self.names: dict[str, list[str]] = {}
@@ -33,11 +37,13 @@ class Network:
     async def probe(self, host: str, port: int, spec: Any) -> HeartbeatOutcome:
         if not spec.upstream:
             return await self._world.probe(host, port, spec)
+
+        self.heartbeats[host] += 1
         if self.failure is not None:
             return self.failure
         if host in self.unready:
             return HeartbeatNotReady("heartbeat returned 503")
-        return None if host in self.up else make_refused_miss(host, port)
+        return self.loads.get(host) if host in self.up else make_refused_miss(host, port)
 
     async def resolve(self, name: str) -> list[str]:
         if name not in self.names:

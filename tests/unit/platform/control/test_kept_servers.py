@@ -1,0 +1,218 @@
+"""A change of the `upstream` list forgets nothing about a server that both lists name."""
+
+import asyncio
+import itertools
+from collections import Counter
+from contextlib import asynccontextmanager
+
+import pytest
+
+from loadbalancer.fleet.model.replica_load import ReportedLoad
+from tests.support.control.external_servers import A, B, C, apply, roll_back, simulate_network, table
+from tests.support.fleet.fakes import advance_time, now, wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.virtual_time]
+
+D = "192.0.2.4"
+OPTIONS = "eject-time = 60\nbake = 10\n"
+RATE = 20
+
+LISTS = {
+    "without the last": [A, B, C],
+    "without the second": [A, C, D],
+    "reversed": [D, C, B, A],
+    "longer": [A, B, C, D, "192.0.2.5"],
+}
+
+
+class Shop:
+    """Four external servers, and visitors who send `RATE` requests per second."""
+
+    def __init__(self, world, network):
+        self.world, self.network = world, network
+        self.fleet = world.controllers["shop"].fleet
+        self.failing = set()
+        self.capacity = RATE
+        """How many requests a server can handle in a second."""
+        self.requests = []
+        """The time and the server of each request."""
+
+    @property
+    def shares(self):
+        return {upstream.host: upstream.share for upstream in self.fleet.snapshot.upstreams}
+
+    def list_times(self, host, since):
+        return [at for at, server in self.requests if server == host and at > since]
+
+    async def visit(self):
+        turns = itertools.count()
+        while True:
+            counts = Counter()
+            for _ in range(RATE):
+                await advance_time(1 / RATE)
+                upstreams = self.fleet.snapshot.upstreams
+                upstream = upstreams[next(turns) % len(upstreams)]
+                self.requests.append((now(), upstream.host))
+
+                counts[upstream.host] += 1
+                fails = upstream.host in self.failing or counts[upstream.host] > self.capacity
+                upstream.record_answer(500 if fails else 200)
+
+    async def eject(self, host):
+        self.failing.add(host)
+        await wait_until(lambda: host not in self.shares, within=10)
+        return now()
+
+    async def change(self, hosts, options=OPTIONS):
+        await apply(self.world, table(*hosts) + options)
+        return (await self.world.call("GET", "/shop/deploy"))["state"]
+
+
+@asynccontextmanager
+async def running_shop(world, options=OPTIONS):
+    with simulate_network(world) as network:
+        network.up.update(LISTS["longer"])
+        await world.start(table(A, B, C, D) + options)
+        await world.settle()
+
+        shop = Shop(world, network)
+        visitors = asyncio.create_task(shop.visit())
+        try:
+            await advance_time(10)
+            yield shop
+        finally:
+            visitors.cancel()
+
+
+@pytest.mark.parametrize("hosts", LISTS.values(), ids=LISTS)
+async def test_ejected_server_returns_when_it_would_have_without_the_change(world, hosts):
+    async with running_shop(world) as shop:
+        ejected_at = await shop.eject(A)
+        shop.failing.clear()
+
+        assert await shop.change(hosts) == "done"
+        await advance_time(60)
+
+        assert shop.list_times(A, ejected_at)[0] - ejected_at == pytest.approx(60, abs=0.5)
+        assert shop.shares.keys() == set(hosts)
+
+
+async def test_next_ejection_lasts_longer_despite_a_change_and_its_rollback(world):
+    async with running_shop(world) as shop:
+        ejected_at = await shop.eject(A)
+        assert await shop.change([B, A]) == "done"
+        await roll_back(world)
+        await advance_time(200)
+
+        times = shop.list_times(A, ejected_at)
+        pauses = [later - earlier for earlier, later in itertools.pairwise([ejected_at, *times])]
+        assert [round(pause) for pause in pauses if pause > 1] == [60, 120]
+
+
+@pytest.mark.parametrize("hosts", LISTS.values(), ids=LISTS)
+async def test_server_that_fails_again_during_the_change_causes_no_rollback(world, hosts):
+    async with running_shop(world) as shop:
+        await shop.eject(A)
+        await advance_time(55)
+
+        began_at = now()
+        assert await shop.change(hosts) == "done"
+        assert shop.list_times(A, began_at)
+
+
+async def test_server_that_fails_without_an_ejection_causes_no_rollback(world):
+    options = "eject-after = 0\nbake = 10\n"
+    async with running_shop(world, options) as shop:
+        shop.failing.add(A)
+        await advance_time(20)
+
+        assert await shop.change([A, B, C], options) == "done"
+
+
+@pytest.mark.parametrize("hosts", [[A, B], [A, C]], ids=" ".join)
+@pytest.mark.parametrize("is_ejected", [False, True])
+async def test_shorter_list_that_overloads_healthy_servers_is_rolled_back(world, is_ejected, hosts):
+    async with running_shop(world) as shop:
+        shop.capacity = 7
+        if is_ejected:
+            await shop.eject(A)
+
+        assert await shop.change(hosts) == "rolled-back"
+
+
+@pytest.mark.parametrize("hosts", [[A], [A, B]], ids=["alone", "beside one that is down"])
+@pytest.mark.parametrize("trouble", ["ejected", "draining"])
+async def test_list_that_takes_no_requests_does_not_replace_a_working_one(world, trouble, hosts):
+    async with running_shop(world) as shop:
+        shop.network.up.remove(B)
+        if trouble == "ejected":
+            shop.failing.add(A)
+        else:
+            shop.network.loads[A] = ReportedLoad.DRAINING
+        await wait_until(lambda: shop.shares.keys() == {C, D}, within=10)
+
+        began_at = now()
+        assert await shop.change(hosts) == "rolled-back"
+        assert A in (await world.call("GET", "/shop/deploy"))["reason"]
+        assert shop.shares.keys() == {C, D}
+        assert not shop.list_times(A, began_at)
+
+
+async def test_new_api_key_gives_an_ejected_server_another_chance(world):
+    async with running_shop(world) as shop:
+        await shop.eject(A)
+        shop.failing.clear()
+
+        assert await shop.change([A], OPTIONS + 'request-header = "X-Api-Key: new"') == "done"
+
+
+@pytest.mark.parametrize("hosts", LISTS.values(), ids=LISTS)
+@pytest.mark.parametrize(("load", "share"), [(ReportedLoad.DRAINING, None), (ReportedLoad.OVERLOADED, 0.5)])
+async def test_reported_load_holds_in_every_snapshot(world, hosts, load, share):
+    async with running_shop(world) as shop:
+        shop.network.loads[A] = load
+        await advance_time(2)
+        seen = set()
+        shop.fleet.publisher.on_change.append(lambda: seen.add(shop.shares.get(A)))
+
+        assert await shop.change(hosts) == "done"
+        assert seen == {share}
+
+
+async def test_load_that_is_reported_during_the_bake_survives_the_rollback(world):
+    async with running_shop(world) as shop:
+        await world.apply(table(D, C, B, A) + "bake = 60")
+        await advance_time(10)
+        shop.network.loads[D] = ReportedLoad.DRAINING
+        await advance_time(2)
+
+        began_at = now()
+        await roll_back(world)
+        assert list(shop.shares) == [A, B, C]
+        assert not shop.list_times(D, began_at)
+
+
+async def test_only_a_new_server_starts_slowly(world):
+    options = OPTIONS + "slow-start = 300"
+    async with running_shop(world, options) as shop:
+        await shop.change([B, C, "192.0.2.5"], options)
+        before = shop.shares["192.0.2.5"]
+        await shop.change(["192.0.2.5", B, C], options)
+
+        assert (shop.shares[B], shop.shares[C]) == (1, 1)
+        assert before < shop.shares["192.0.2.5"] < 0.5
+
+
+@pytest.mark.parametrize("is_up", [True, False])
+async def test_shorter_heartbeat_interval_applies_at_once(world, is_up):
+    with simulate_network(world) as network:
+        if not is_up:
+            network.up.remove(B)
+        await world.start(table(A, B) + "heartbeat-interval = 120\nstart-timeout = 300")
+        await advance_time(5)
+
+        await world.apply(table(A, B) + "heartbeat-interval = 1\nstart-timeout = 300")
+        network.heartbeats.clear()
+        await advance_time(10)
+
+        assert 9 <= network.heartbeats[B] <= 11
