@@ -21,6 +21,8 @@ DATA_PATH_TOPICS := http1 http2 http3 grpc websocket compression tls workers sta
 DATA_PATH_TOPICS += buffering whole_or_error hedges
 DATA_PATH_TESTS := tests/unit/proxy tests/unit/net tests/unit/routing/test_ring_lookup.py
 DATA_PATH_TESTS += $(wildcard $(patsubst %,tests/e2e/*/test_%.py,$(DATA_PATH_TOPICS)))
+# The two builds parse heads with different code, so CI runs these tests in both.
+PARSER_TESTS := tests/e2e/protocols/test_framing.py tests/e2e/protocols/test_differential_peers.py
 # The tests of the compiled build run beside it, so that they do not import the sources.
 FILES_FOR_TESTS := server analysis tests tools conftest.py pyproject.toml
 # uv installs much faster than pip. If it is not on the PATH, it is installed into the virtual environment first.
@@ -143,7 +145,7 @@ copy-compiled:
 test-compiled: $(VENV)/.installed-dev
 	cd build/compiled && export PYTHONPATH="$$PWD" PATH="$(abspath $(BIN)):$$PATH" \
 		&& python -m loadbalancer --version | grep -F '(compiled)' \
-		&& python -m pytest -n $(TEST_PROCESSES) --dist loadscope $(DATA_PATH_TESTS) $(ARGS)
+		&& python -m pytest -n $(TEST_PROCESSES) --dist loadscope $(DATA_PATH_TESTS) $(PARSER_TESTS) $(ARGS)
 
 wheels: $(VENV)/.installed-dev ## build compiled wheels in dist/ for each installed CPython from 3.11 to 3.15
 	UV="$(UV)" sh tools/build-wheels.sh $(WHEEL_PYTHONS)

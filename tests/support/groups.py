@@ -20,6 +20,15 @@ GROUPS = {
         *("unit/server", "unit/simulation"),
     ),
     "control": ("unit", "e2e/core", "e2e/deploy", "e2e/lifecycle"),
+    "guards": (
+        "e2e/middleware",
+        "e2e/protocols/test_differential.py",
+        "e2e/protocols/test_differential_http2.py",
+        "e2e/protocols/test_differential_peers.py",
+        "e2e/protocols/test_differential_responses.py",
+        "e2e/protocols/test_framing.py",
+        "e2e/protocols/test_real_software.py",
+    ),
     "features": (".",),
 }
 """The paths of each group. The first match counts, and the last group takes the rest, so no file is lost."""

@@ -32,6 +32,10 @@ async def send_events(signal: Path, send: Any) -> None:
 
 
 async def application(scope: dict[str, Any], receive: Any, send: Any) -> None:
+    if scope["type"] == "websocket":
+        await receive()
+        await send({"type": "websocket.accept"})
+        await send({"type": "websocket.send", "text": f"te: {dict(scope['headers'])[b'te'].decode()}"})
     if scope["type"] != "http":
         return
 
