@@ -80,6 +80,15 @@ def test_a_new_service_that_opens_a_path_is_named_in_the_last_line(change, comma
     assert "allow" not in "".join(change(command, shop=shop, reports=reports))
 
 
+def test_the_controls_of_a_route_table_count(change):
+    shop = "host = 'shop.test'\nroute.'/admin'.allow = '192.0.2.1'"
+    change("up", shop=shop)
+
+    key = 'route."/admin".allow'
+    assert key in change("up --dry-run", shop=shop, users="host = 'shop.test'\npath = '/admin/users'")[-1]
+    assert key in change("up", shop="host = 'shop.test'")[-1]
+
+
 def test_down_warns_of_a_path_that_falls_to_an_open_service(change):
     services = {
         "shop": "host = 'shop.test'",

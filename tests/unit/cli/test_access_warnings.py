@@ -46,8 +46,8 @@ def test_a_private_path_that_moves_below_the_route(prefixes, is_removed):
 PASSWORD = {"basic_auth": ["ann:$2b$04$secret"]}
 
 
-def make_entry(name, route, strip_path=False, **options):
-    host, slash, path = route.partition("/")
+def make_entry(name, address, strip_path=False, **options):
+    host, slash, path = address.partition("/")
     paths = (slash + path,) if path else ()
     hosts = (host,) if host else ()
     return ServiceEntry(name=name, hosts=hosts, paths=paths, strip_path=strip_path, options=options)
@@ -125,6 +125,53 @@ def test_only_the_private_paths_that_a_new_service_opens_are_named(old, new, los
 
     warnings = list_warnings([api], [api, make_entry("new", "a.test/api/x", **new)])
     assert [lost in warning for warning in warnings] == [True] * bool(lost)
+
+
+@pytest.mark.parametrize(
+    ("path", "options", "is_opened"),
+    [
+        ("/app/admin", {}, True),
+        ("/app/admin/users", {}, True),
+        ("/app/Admin", {}, True),
+        ("/app/admin.json", {}, True),
+        ("/app", {}, True),
+        ("/app", {"route": {"/app/other": PASSWORD}}, True),
+        ("/app/administrator", {}, False),
+        ("/app/admin", PASSWORD, False),
+        ("/app", {"route": {"/app/admin": PASSWORD}}, False),
+        ("/app/admin/users", {"route": {"/app/admin/users": PASSWORD}}, False),
+    ],
+)
+def test_a_new_service_that_takes_the_path_of_a_route_table(path, options, is_opened):
+    shop = make_entry("shop", "a.test", route={"/app/admin": PASSWORD, "/old": {"redirect": "/new"}})
+
+    warnings = list_warnings([shop], [shop, make_entry("new", f"a.test{path}", **options)])
+    assert ['route."/app/admin".basic-auth' in warning for warning in warnings] == [True] * is_opened
+
+
+def test_a_route_table_can_replace_a_protected_service():
+    before = [make_entry("shop", "a.test"), make_entry("admin", "a.test/admin", **PASSWORD)]
+
+    assert not list_warnings(before, [make_entry("shop", "a.test", route={"/admin": PASSWORD})])
+    assert list_warnings(before, [make_entry("shop", "a.test", route={"/admin/users": PASSWORD})])
+
+
+@pytest.mark.parametrize(
+    ("wanted", "removed"),
+    [
+        ({}, ['route."/admin".allow', 'route."/admin".basic-auth']),
+        ({"route": {"/admin": PASSWORD}}, ['route."/admin".allow']),
+        ({"route": {"/admin": PASSWORD}, "allow": ["192.0.2.1"]}, []),
+    ],
+)
+def test_each_control_that_a_route_table_loses_is_named(wanted, removed):
+    running = {"route": {"/admin": {"allow": ["192.0.2.1"], **PASSWORD}}}
+    messages = [note["message"] for note in check_removed_access("shop", running, wanted)]
+
+    assert len(messages) == len(removed)
+    assert all(
+        key in message and "secret" not in message for key, message in zip(removed, messages, strict=True)
+    )
 
 
 @pytest.mark.parametrize("err", [False, True])
