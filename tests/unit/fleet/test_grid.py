@@ -74,6 +74,14 @@ def test_slow_reads_stay_in_their_queues_on_servers_with_one_thread(policy):
     assert not result.is_wasteful, str(result)
 
 
+def test_added_replica_does_not_get_all_sticky_clients_beside_subscriptions_by_post():
+    visitors, product = run_product(
+        Cell("pages+post-subscriptions", "sticky", "healthy", "three+changes"), 301
+    )
+
+    assert (visitors.lost, product.violations) == (0, [])
+
+
 def test_hedges_count_as_repeated_requests():
     cell = Cell("pages", "none", "healthy", "three")
 
