@@ -7,9 +7,13 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from loadbalancer.config.upstream_options import make_origin
 from loadbalancer.fleet.model.replica_load import ReportedLoad
+from loadbalancer.routing.penalty import PenaltyCause
+from loadbalancer.routing.upstream import Upstream
 from tests.support.control.external_servers import A, B, C, apply, roll_back, simulate_network, table
 from tests.support.fleet.fakes import advance_time, now, wait_until
+from tests.support.worker_rig import WorkerRig
 
 pytestmark = [pytest.mark.slow, pytest.mark.virtual_time]
 
@@ -31,7 +35,7 @@ class Shop:
     def __init__(self, world, network):
         self.world, self.network = world, network
         self.fleet = world.controllers["shop"].fleet
-        self.failing = set()
+        self.failing, self.hanging = set(), set()
         self.capacity = RATE
         """How many requests a server can handle in a second."""
         self.requests = []
@@ -53,6 +57,10 @@ class Shop:
                 upstreams = self.fleet.snapshot.upstreams
                 upstream = upstreams[next(turns) % len(upstreams)]
                 self.requests.append((now(), upstream.host))
+
+                if upstream.host in self.hanging:
+                    upstream.work.stall.record_unanswered([len(self.requests)], upstream.conclusive_successes)
+                    continue
 
                 counts[upstream.host] += 1
                 fails = upstream.host in self.failing or counts[upstream.host] > self.capacity
@@ -190,6 +198,40 @@ async def test_load_that_is_reported_during_the_bake_survives_the_rollback(world
         await roll_back(world)
         assert list(shop.shares) == [A, B, C]
         assert not shop.list_times(D, began_at)
+
+
+async def test_stuck_server_stays_on_probation(world):
+    async with running_shop(world) as shop:
+        shop.hanging.add(A)
+        await wait_until(lambda: A not in shop.shares, within=10)
+
+        assert await shop.change([D, C, B, A]) == "done"
+        assert shop.fleet.replica_set.members()[3].upstream.is_on_probation
+
+
+async def test_server_keeps_its_penalty(world):
+    async with running_shop(world) as shop:
+        shop.fleet.snapshot.upstreams[0].add_penalty(now, PenaltyCause.RATE_LIMITS)
+
+        await shop.change([B, A])
+        assert [upstream.host for upstream in shop.fleet.snapshot.upstreams if upstream.penalty] == [A]
+
+
+async def test_server_keeps_its_penalty_in_a_proxy_process():
+    pair = WorkerRig()
+
+    def list_servers(*hosts):
+        upstreams = [
+            Upstream(f"shop-{number}", number, host, 80, origin=make_origin(f"http://{host}"))
+            for number, host in enumerate(hosts, 1)
+        ]
+        pair.fleet.snapshot = pair.fleet.make(upstreams)
+        pair.send_rotation()
+        return pair.follower.publisher.snapshot.upstreams
+
+    list_servers(A, B)[0].add_penalty(now, PenaltyCause.RATE_LIMITS)
+
+    assert [upstream.host for upstream in list_servers(B, A) if upstream.penalty] == [A]
 
 
 async def test_only_a_new_server_starts_slowly(world):
