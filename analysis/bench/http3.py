@@ -71,7 +71,7 @@ async def serve_with_aioquic(port: int, file: str, head: Fields, body: bytes) ->
                     self.http.send_headers(h3_event.stream_id, [*head])
                     self.http.send_data(h3_event.stream_id, body, True)
 
-    options = QuicConfiguration(["h3"], is_client=False)
+    options = QuicConfiguration(alpn_protocols=["h3"], is_client=False)
     options.load_cert_chain(file + ".crt", file)
     await serve("127.0.0.1", port, configuration=options, create_protocol=FixedResponseProtocol)
     await asyncio.sleep(600)

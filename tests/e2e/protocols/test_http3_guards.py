@@ -3,10 +3,12 @@
 import asyncio
 
 import pytest
+from aioquic.buffer import encode_uint_var
 from aioquic.h3.connection import ErrorCode, FrameType, encode_frame
 
 from analysis.harness.http3_client import connect_http3
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.proxy.http3.quic import MAX_UNORDERED_BYTES
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, replica_command
 
 
@@ -97,3 +99,19 @@ async def test_faults_are_logged_and_a_normal_close_is_not(lb):
     assert "secret" not in reset["reason"]
     errors = [record["error"] for record in list_logged(lb, LogCode.CLIENT_CONNECTION_ENDED)]
     assert errors == ["H3_FRAME_UNEXPECTED", "H3_CLOSED_CRITICAL_STREAM"]
+
+
+async def test_connection_window_starts_at_its_limit_and_does_not_grow(lb):
+    async with connect_http3(lb.port) as client:
+        assert client.quic._remote_max_data == MAX_UNORDERED_BYTES
+        upload = await client.request("/", "POST", bytes(3 * MAX_UNORDERED_BYTES))
+        assert upload.json["length"] == 3 * MAX_UNORDERED_BYTES
+        assert client.quic._remote_max_data - client.quic._remote_max_data_used <= MAX_UNORDERED_BYTES
+
+
+async def test_large_frame_on_the_control_stream_is_not_buffered(lb):
+    async with connect_http3(lb.port) as client:
+        header = encode_uint_var(FrameType.MAX_PUSH_ID) + encode_uint_var(1 << 30)
+        client.quic.send_stream_data(client.h3._local_control_stream_id, header)
+        client.transmit()
+        assert (await client.wait_terminated()).error_code == ErrorCode.H3_FRAME_ERROR
