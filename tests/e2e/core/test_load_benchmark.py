@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 from collections import Counter
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -153,7 +154,8 @@ def test_the_admin_token_goes_only_to_its_own_load_balancer():
         (b"Server: nginx", Counter(S4=1), {"S4": 1}, False),
         (b"Hello from Server: S4", Counter(S4=3), {"S4": 1}, True),
         (b"Hello from Server: S4", MetricsError("hidden"), {"S4": 1}, True),
-        (b"hello", Counter(S4=3), {"S4": 3}, True),
+        (b"hello", Counter(S4=3), {"S4": 1}, False),
+        (b"hello", Counter(S4=2, S5=1), {"S4": 0, "S5": 0}, True),
         (b"hello", Counter(), {}, True),
         (b"hello", MetricsError("hidden"), {}, True),
     ],
@@ -166,6 +168,23 @@ def test_metrics_that_do_not_match_the_run_get_a_note(body, measured, expected, 
 
     assert (counts, bool(note)) == (expected, has_note)
     assert "100.0%" in format_report(record, counts)
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize("body", [b"hello", b"Hello from Server: S4"])
+@pytest.mark.parametrize(("counted", "others"), [(43, None), (45, None), (47, "at least 2")])
+def test_a_failed_request_that_the_load_balancer_has_counted_appears_once(body, counted, others):
+    record = LoadRecord()
+    for number in range(90):
+        record.add(number, 0.0, 0.01, 200, body)
+    for number in range(5):
+        record.add(90 + number, 0.0, 60.0, 0, b"TimeoutError")
+
+    counts, note = choose_counts(record, Counter(S4=50, S5=counted))
+
+    rows = re.findall(r"^\S+ +(\d+) +[\d.]+%", format_report(record, counts), re.MULTILINE)
+    assert sum(map(int, rows)) == 90
+    assert re.findall(r"also counted (.*) requests of other clients", note) == ([others] if others else [])
 
 
 def test_loopback_in_a_container_suggests_the_service_name():
@@ -201,23 +220,78 @@ def test_own_limit_of_open_files_is_named_first_and_fails_no_request():
     assert "464" in advice  # A load balancer with the same limit needs two files for each request.
 
 
+@contextmanager
+def responding_with(response):
+    """Run a server that sends these bytes for each request and closes the connection. Yield its port."""
+
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self):
+            if self.request.recv(4096):
+                self.request.sendall(response)
+
+    class Server(socketserver.TCPServer):
+        request_queue_size = 1024
+
+    with Server(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield server.server_address[1]
+        server.shutdown()
+
+
+def run_burst(port, clients, programs):
+    arguments = [f"http://127.0.0.1:{port}/home", f"--requests={clients}", f"--concurrency={clients}"]
+    result = CliRunner().invoke(requests_per_replica, arguments, env={"PATH": str(programs)})
+    assert result.exit_code == 1
+    return result.output
+
+
+@pytest.fixture
+def short_queue(monkeypatch, tmp_path):
+    (tmp_path / "somaxconn").write_text("140\n")
+    monkeypatch.setattr("analysis.requests_per_replica._QUEUE_LIMIT_FILE", tmp_path / "somaxconn")
+
+
 @pytest.mark.parametrize("docker", ["absent", "other port", "this port"])
-def test_docker_is_suspected_only_if_it_publishes_the_port(tmp_path, docker):
-    # This server closes each connection without a response.
-    with socketserver.TCPServer(("127.0.0.1", 0), socketserver.BaseRequestHandler) as server:
-        port = server.server_address[1]
+def test_docker_is_suspected_only_if_it_publishes_the_port(tmp_path, short_queue, docker):
+    with responding_with(b"") as port:
         if docker != "absent":
             published = port if docker == "this port" else 1
             (tmp_path / "docker").write_text(f"#!/bin/sh\necho '127.0.0.1:{published}->{port}/tcp'\n")
             (tmp_path / "docker").chmod(0o755)
 
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        arguments = [f"http://127.0.0.1:{port}/home", "--requests", "1"]
-        broken = CliRunner().invoke(requests_per_replica, arguments, env={"PATH": str(tmp_path)})
-        server.shutdown()
+        broken = run_burst(port, 150, tmp_path)
+        alone = run_burst(port, 1, tmp_path)
 
-    closed = CliRunner().invoke(requests_per_replica, arguments, env={"PATH": str(tmp_path)})
+    closed = run_burst(port, 1, tmp_path)
 
-    assert ("somaxconn" in broken.output) == (docker != "this port")
-    for result in (broken, closed):
-        assert ("docker compose restart" in result.output) == (docker == "this port")
+    assert ("somaxconn" in broken) == (docker != "this port")
+    for output in (broken, closed):
+        assert ("docker compose restart" in output) == (docker == "this port")
+    assert "docker" not in alone
+
+
+@pytest.mark.parametrize(
+    ("response", "clients"),
+    [(b"", 135), (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut", 150), (b"not HTTP\r\n\r\n", 150)],
+    ids=["the queue has room", "cut body", "not HTTP"],
+)
+def test_the_listen_queue_is_not_suspected_if_it_cannot_be_the_cause(
+    tmp_path, short_queue, response, clients
+):
+    with responding_with(response) as port:
+        output = run_burst(port, clients, tmp_path)
+
+    assert f"{clients} failed" in output
+    assert "somaxconn" not in output
+
+
+@pytest.mark.parametrize("clients", [1, 2])
+def test_only_several_clients_are_told_to_lower_the_concurrency(monkeypatch, tmp_path, clients):
+    monkeypatch.setattr("analysis.requests_per_replica.REQUEST_TIMEOUT", 0.01)
+    monkeypatch.setattr("analysis.load.metrics.TIMEOUT_SECONDS", 0.01)
+
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        output = run_burst(silent.getsockname()[1], clients, tmp_path)
+
+    assert f"{clients} x TimeoutError" in output
+    assert ("--concurrency" in output) == (clients > 1)
