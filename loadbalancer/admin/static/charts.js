@@ -7,6 +7,9 @@ import { number } from "./format.js";
 /** A chart spans at least this time, so that it has several time labels from its first sample on. */
 const MIN_SECONDS = 30;
 
+/** The usual time between two samples. */
+const SAMPLE_SECONDS = 1;
+
 const charts = new Set();
 
 function style(name) {
@@ -16,6 +19,19 @@ function style(name) {
 /** Redraw all charts in the colours of the current theme. */
 export function redrawAll() {
   for (const chart of charts) chart.rebuild();
+}
+
+/**
+ * Repeat each late sample at the start of its interval. A rate or a latency covers all the time since the previous
+ * sample, so a slope across a stall would show traffic that never was.
+ * @param {Array[]} data - the times, followed by one array of values per series
+ */
+export function spanIntervals([times, ...series]) {
+  const points = times.flatMap((at, index) => {
+    const isLate = index > 0 && at - times[index - 1] > 2 * SAMPLE_SECONDS;
+    return isLate ? [{ at: times[index - 1] + SAMPLE_SECONDS, index }, { at, index }] : [{ at, index }];
+  });
+  return [points.map(({ at }) => at), ...series.map((values) => points.map(({ index }) => values[index]))];
 }
 
 /** A time series chart with axes. */

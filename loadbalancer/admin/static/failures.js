@@ -17,9 +17,8 @@ const groups = new Map();
 /** The latest cumulative counts of responses, each with the time of its sample in seconds. */
 let samples = [];
 
-/** Show the response rates, given the cumulative counts for the status classes 1xx to 5xx. */
-export function showResponses(counts, secondsSinceLast) {
-  const at = (samples.at(-1)?.at ?? 0) + secondsSinceLast;
+/** Show the response rates, given the cumulative counts for the status classes 1xx to 5xx at the Unix time `at`. */
+export function showResponses(counts, at) {
   samples = [...samples.slice(-RATE_SAMPLES), { at, counts }];
   const [first] = samples;
 

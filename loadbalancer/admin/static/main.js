@@ -2,7 +2,7 @@
 
 import { act, clearOutcomes } from "./actions.js";
 import { call, onSignIn, session } from "./api.js";
-import { Chart, redrawAll } from "./charts.js";
+import { Chart, redrawAll, spanIntervals } from "./charts.js";
 import { Deployment, isInProgress } from "./deployment.js";
 import { ask, isDialogOpen } from "./dialog.js";
 import { addFailures, resetFailures, showResponses, showHttpVersions } from "./failures.js";
@@ -111,17 +111,33 @@ function showPause() {
 
 const trafficHistory = { count: 0, maxSamples: 300, step: 5, at: [], samples: [], sums: {} };
 
+/** Append a sample that the load balancer took at the Unix time `at`. */
+function addSample(at, sample) {
+  const { at: times, samples, maxSamples } = trafficHistory;
+
+  // A chart needs ascending times, but the load balancer's clock may have been set back.
+  while (times.at(-1) >= at) {
+    times.pop();
+    samples.pop();
+  }
+
+  times.push(at);
+  samples.push(sample);
+  while (samples.length > maxSamples) {
+    times.shift();
+    samples.shift();
+  }
+}
+
 function setHistory(history) {
-  const now = Math.round(Date.now() / 1000);
   trafficHistory.count = history.count;
   trafficHistory.maxSamples = history.kept;
   trafficHistory.step = history.step;
-  trafficHistory.samples = history.whole;
-  trafficHistory.at = history.whole.map((_, index) => now - history.whole.length + 1 + index);
-  trafficHistory.sums = {};
+  Object.assign(trafficHistory, { at: [], samples: [], sums: {} });
+  history.whole.forEach((sample, index) => addSample(history.times[index], sample));
   state.pauseLeft = history.pause_left;
   table.setHistories(history.replicas);
-  showResponses(history.answers, history.interval);
+  if (history.times.length) showResponses(history.answers, history.times.at(-1));
   showHttpVersions(history.http ?? {});
   addFailures(history.failures, history.failure_count);
   drawCharts();
@@ -130,16 +146,11 @@ function setHistory(history) {
 
 function addTraffic(traffic) {
   if (traffic.count <= trafficHistory.count) return;
-  showResponses(traffic.answers, traffic.count - trafficHistory.count);
+  showResponses(traffic.answers, traffic.time);
   showHttpVersions(traffic.http ?? {});
   addFailures(traffic.failures, traffic.failure_count);
   trafficHistory.count = traffic.count;
-  trafficHistory.at.push(Math.max(Math.round(Date.now() / 1000), (trafficHistory.at.at(-1) ?? 0) + 1));
-  trafficHistory.samples.push(traffic.whole);
-  while (trafficHistory.samples.length > trafficHistory.maxSamples) {
-    trafficHistory.samples.shift();
-    trafficHistory.at.shift();
-  }
+  addSample(traffic.time, traffic.whole);
   state.totals = traffic.recent;
   state.traffic = traffic.replicas;
   state.requestTotals = traffic.totals;
@@ -159,8 +170,8 @@ function addTraffic(traffic) {
 function drawCharts() {
   if (document.hidden) return;
   const column = (index) => trafficHistory.samples.map((row) => row[index]);
-  charts.rate.draw([trafficHistory.at, column(1), column(2)]);
-  charts.latency.draw([trafficHistory.at, column(3), column(4)]);
+  charts.rate.draw(spanIntervals([trafficHistory.at, column(1), column(2)]));
+  charts.latency.draw(spanIntervals([trafficHistory.at, column(3), column(4)]));
   charts.inFlight.draw([trafficHistory.at, column(0)]);
 }
 

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from quart import Quart
 
+from loadbalancer.platform.status import traffic_sampler
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
@@ -113,6 +114,57 @@ async def test_traffic_stream_starts_with_history() -> None:
         assert traffic["pause_left"] == 0
     assert rig.recorder.listener_count == 0
     rig.recorder.sample()
+
+
+async def test_samples_carry_their_time(monkeypatch):
+    rig = EventsRig()
+
+    def sample_at(time):
+        monkeypatch.setattr(traffic_sampler, "wall_time", lambda: time)
+        rig.recorder.sample()
+
+    for time in (1000.0, 1001.0, 1067.0):
+        sample_at(time)
+
+    async with rig.subscribe("?traffic=true") as client:
+        await client.next()
+        assert (await client.next())[1]["times"] == [1000.0, 1001.0, 1067.0]
+
+        sample_at(1070.5)
+        assert (await client.next())[1]["time"] == 1070.5
+
+    rig.recorder.clear()
+    history = rig.recorder.build_history_event()
+    assert (history["times"], len(history["whole"])) == ([1070.5], 1)
+
+
+async def test_stream_that_misses_a_sample_gets_the_history_again():
+    rig = EventsRig()
+    async with rig.subscribe("?traffic=true") as client:
+        await client.next()
+        await client.next()
+
+        rig.recorder.sample()
+        assert (await client.next())[0] == "traffic"
+
+        rig.recorder.sample()
+        rig.recorder.sample()
+        events = [await client.next() for _ in range(2)]
+        assert [(name, data["count"]) for name, data in events] == [("traffic", 2), ("history", 3)]
+
+
+@pytest.mark.virtual_time
+async def test_slow_event_loop_is_sampled_after_each_of_its_iterations(monkeypatch):
+    sleep = asyncio.sleep
+    rig = EventsRig()
+    monkeypatch.setattr(asyncio, "sleep", lambda _: sleep(3))
+
+    sampling = asyncio.create_task(traffic_sampler.run_samplers(lambda: [rig.recorder], rig.metrics.counters))
+    await sleep(10)
+    sampling.cancel()
+    await asyncio.wait({sampling})
+
+    assert rig.recorder.rates.count == 3
 
 
 async def test_shutdown_closes_stream() -> None:
