@@ -155,15 +155,28 @@ async def test_magnifier_says_that_the_load_bound_has_moved_a_request(page, lb):
     assert lb.call("POST", "/lb/playground", {"rate": 20}).status == 200
 
 
-async def test_phone_keeps_the_ring_in_sight_during_a_crash(page):
+async def expect_uncovered(part):
+    await expect(part).to_be_in_viewport(ratio=0.99)
+    assert await part.evaluate("""(part) => {
+        const { left, right, top, bottom } = part.getBoundingClientRect();
+        const x = (left + right) / 2;
+        return [top + 2, bottom - 2].every((y) => part.contains(document.elementFromPoint(x, y)));
+    }"""), part
+
+
+@pytest.mark.parametrize("hostname", ["Server-1", "Server-3"])
+async def test_phone_shows_a_replica_with_the_ring_and_the_message(page, hostname):
     await page.set_viewport_size({"width": 375, "height": 667})
-    await fault_button(page, "Server-3", "crash").click()
+    crash = fault_button(page, hostname, "crash")
+    await crash.click()
     await expect_step(page, "up")
 
-    for part in ("#user-ring", "#user-stretch", "#story-now"):
-        await expect(page.locator(part)).to_be_in_viewport(ratio=0.99)
-    pictures, story = [await page.locator(part).bounding_box() for part in (".pictures", "#story-now")]
-    assert pictures["y"] + pictures["height"] < story["y"]
+    if hostname == "Server-1":  # It is on the first screen.
+        await page.evaluate("scrollTo(0, 0)")
+
+    lane = page.locator(f"[data-lane={hostname}]")
+    for part in (crash, lane.locator(".health"), page.locator("#user-ring"), page.locator("#story-now")):
+        await expect_uncovered(part)
 
 
 async def test_long_list_of_moves_is_not_cut_off(page):

@@ -84,10 +84,10 @@ export function drawUsers({ users, arcs, slots }, moved, movedAt, followed) {
 
   svg.append(shape("circle", { cx: centre[0], cy: centre[1], r: (outer + inner) / 2, class: "track", "stroke-width": outer - inner }));
   svg.append(...arcs.map((arc) => arcBand(outer, inner, arc, slots, `Replica ${arc.number}`, centre)));
-  svg.append(text([centre[0], centre[1] - (moved.length ? 15 : 0)], "Hash ring", "name"));
+  svg.append(text([centre[0], centre[1] - (moved.length ? 21 : 0)], "Hash ring", "name"));
   if (moved.length) {
-    svg.append(text([centre[0], centre[1] + 1], "framed: moved", "muted"));
-    svg.append(text([centre[0], centre[1] + 15], `at ${time(1000 * movedAt)}`, "muted"));
+    const lines = ["Framed users", "moved at", time(1000 * movedAt)];
+    svg.append(...lines.map((line, index) => text([centre[0], centre[1] - 4 + 14 * index], line, "muted")));
   }
 
   const sorted = users.toSorted((a, b) => a.slot - b.slot);
