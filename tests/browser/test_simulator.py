@@ -760,6 +760,22 @@ async def test_says_once_that_python_cannot_load(browser, address, name, status,
         assert len(workers) <= worker_count
 
 
+async def test_story_shows_its_nodes_while_python_loads(browser, address):
+    async with await new_context(browser) as context:
+        page, held = await context.new_page(), []
+        await page.route("**/pyodide.asm.wasm", lambda route: held.append(route))
+        await page.goto(address)
+        await page.locator("#set-nodes").fill("2")
+
+        await page.locator("[data-story=election]").click()
+
+        await expect(page.locator("#set-nodes")).not_to_have_value("2")
+        await expect(page.locator("#world .node")).to_have_count(int(await page.input_value("#set-nodes")))
+        await expect(page.locator("#loading")).to_be_visible()
+        for route in held:
+            await route.abort()
+
+
 async def test_code_reaches_neither_the_network_nor_the_storage(simulator, address):
     await paste_code(
         simulator,

@@ -267,6 +267,7 @@ async function playScene(scene, isAnimated) {
   page.drafts.show(scene.run.algorithm);
   showDraft();
   fillOptions(splitWords(scene.run.options));
+  if (!page.ready) showIdleWorld();
 
   const plays = isAnimated && !matchMedia("(prefers-reduced-motion: reduce)").matches;
   if (!(await open(null, scene))) return;
@@ -468,14 +469,19 @@ async function shorten() {
 /** Show the world as it will be. */
 function preview() {
   leaveScene();
-  const names = (letter, id) => Array.from({ length: Math.min(10, Math.max(1, byId(id).value)) }, (_, index) => `${letter}${index + 1}`);
-  page.run = Run.of([{ e: "run", seed: null, nodes: names("n", "set-nodes"), clients: names("c", "set-clients") }]);
   Object.assign(page, { shown: 0, known: 0, result: null });
   redraw();
   timeline.truncate(0);
   offer(null);
   byId("covered").hidden = true;
   byId("output").textContent = "";
+  showIdleWorld();
+}
+
+/** Show the nodes and the clients that the options name, without a run. */
+function showIdleWorld() {
+  const names = (letter, id) => Array.from({ length: Math.min(10, Math.max(1, byId(id).value)) }, (_, index) => `${letter}${index + 1}`);
+  page.run = Run.of([{ e: "run", seed: null, nodes: names("n", "set-nodes"), clients: names("c", "set-clients") }]);
   world.show(page.run);
 }
 
@@ -661,8 +667,11 @@ function redraw() {
 function frame(stamp) {
   page.frame = page.state === "running" ? requestAnimationFrame(frame) : 0;
 
-  // The last scene stays on the screen while the run of the next one catches up with it.
-  if (page.scene && page.state === "busy") return;
+  // The last scene stays on the screen while the run of the next one catches up with it. Before the first scene, the idle world does.
+  if (page.scene && page.state === "busy") {
+    world.draw(world.time);
+    return;
+  }
 
   const passed = Math.min(Math.max(0, stamp - page.stamp), 250) / 1000;
   page.stamp = stamp;
