@@ -18,6 +18,7 @@ from server.bookings.cache import VersionedCache
 from server.bookings.database import BookingDatabase
 from server.bookings.errors import DatabaseUnavailableError
 from server.bookings.migration import migrate
+from server.bookings.postgresql_url import build_driver_arguments
 from server.bookings.queries import BookingQueries, VersionedBooking
 from server.bookings.settings import BookingSettings
 from server.bookings.tracing import write_log_line
@@ -76,14 +77,17 @@ class DatabaseMonitor:
         for task in self._tasks:
             await task.stop()
 
-    def _set_health(self, health: DatabaseHealth, reason: str = "") -> None:
-        if health is not self.health:
+    def _set_health(self, health: DatabaseHealth, reason: str = "", detail: str = "") -> None:
+        """Record the state, and log it if it has changed, or if the opening fails for a new reason."""
+        if health is not self.health or (health is DatabaseHealth.OPENING and reason != self.reason):
             event = {
                 "event": "database",
                 "code": LogCode.DATABASE_STATE_CHANGED,
                 "state": health.name.lower(),
+                "reason": reason,
+                "detail": detail,
             }
-            write_log_line(json.dumps({**event, "reason": reason} if reason else event))
+            write_log_line(json.dumps({name: value for name, value in event.items() if value}))
         self.health, self.reason = health, reason
 
     async def _poll(self) -> None:
@@ -93,18 +97,7 @@ class DatabaseMonitor:
                 await self._database.write(migrate, timeout=30.0)
                 break  # The node becomes ready after the first probe has opened its connection.
             except DatabaseUnavailableError as error:
-                if error.reason != self.reason:
-                    write_log_line(
-                        json.dumps(
-                            {
-                                "event": "database",
-                                "code": LogCode.DATABASE_STATE_CHANGED,
-                                "state": "opening",
-                                "reason": error.reason,
-                            }
-                        )
-                    )
-                self.reason = error.reason
+                self._set_health(DatabaseHealth.OPENING, error.reason, error.detail)
                 await asyncio.sleep(POLL_INTERVAL_SECONDS)
         while True:
             requested_at = time.monotonic()
@@ -115,24 +108,29 @@ class DatabaseMonitor:
                 )
                 self._set_health(DatabaseHealth.READY)
             except DatabaseUnavailableError as error:
-                self._set_health(DatabaseHealth.AWAY, error.reason)
+                self._set_health(DatabaseHealth.AWAY, error.reason, error.detail)
             except Exception:
                 self._set_health(DatabaseHealth.AWAY, "the database monitor failed; see the log for details")
                 raise
             await asyncio.sleep(max(0.05, POLL_INTERVAL_SECONDS - (time.monotonic() - requested_at)))
 
     async def _listen(self) -> None:
-        url = self._settings.url.set(drivername="postgresql").render_as_string(hide_password=False)
         while True:
             # `_poll` reports outages, so connection errors can be ignored here.
-            with suppress(OSError, asyncpg.PostgresError, asyncpg.InterfaceError, TimeoutError):
-                await self._listen_once(url)
+            with suppress(
+                OSError,
+                asyncpg.PostgresError,
+                asyncpg.InterfaceError,
+                asyncpg.TargetServerAttributeNotMatched,
+            ):
+                await self._listen_once()
             await asyncio.sleep(RECONNECT_DELAY_SECONDS)
 
-    async def _listen_once(self, url: str) -> None:
+    async def _listen_once(self) -> None:
         """Evict the cached bookings that PostgreSQL reports as changed, until the connection closes."""
         closed = asyncio.Event()
-        connection = await asyncpg.connect(url, timeout=self._settings.request_timeout)
+        arguments = build_driver_arguments(self._settings.url) | {"timeout": self._settings.request_timeout}
+        connection = await asyncpg.connect(**arguments)
         try:
             connection.add_termination_listener(lambda _: closed.set())
             await connection.add_listener(NOTIFY_CHANNEL, lambda *message: self._cache.invalidate(message[3]))
