@@ -1,4 +1,4 @@
-"""Compares the load balancer with nginx and HAProxy, and prints Markdown tables.
+"""Compares the load balancer with nginx, HAProxy, Caddy and Traefik, and prints Markdown tables.
 
 All load goes to loopback, and the number and duration of runs are limited.
 """
@@ -17,6 +17,9 @@ from analysis.context import describe_commit
 
 CHART_NAME = "performance.svg"
 """The file for the chart of the summary, next to the page of `--report`."""
+
+_OWN_SECTIONS = ("summary", "caddy-traefik")
+"""The rows that `--report` puts between markers of their own name, so that each can be renewed alone."""
 
 
 def main() -> int:
@@ -49,7 +52,7 @@ def _run(options: argparse.Namespace) -> None:
     heading = _format_heading(sizes)  # The checkout may change during a long run.
     sections: dict[str, list[str]] = {}
     for name in options.only:
-        section = sections.setdefault("summary" if name == "summary" else "bench", [])
+        section = sections.setdefault(name if name in _OWN_SECTIONS else "bench", [])
         section += (ROWS | EXTRA_ROWS)[name](sizes)
     for marker, tables in sections.items():
         text = "\n".join([*heading, *tables])

@@ -10,6 +10,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
+from analysis.bench.caddy_traefik import CADDY_NAME, TRAEFIK_NAME
 from analysis.bench.compared_proxies import (
     ALL_PEERS,
     DIRECT_NAME,
@@ -28,8 +29,8 @@ REQUIRED_PROGRAMS = {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linu
 OPTIONAL_PROGRAMS = {"haproxy": "haproxy", "h2load": "nghttp2-client", "curl": "curl"}
 """Programs that only some benchmark workloads need, mapped to their Debian packages."""
 
-REFERENCE_NAMES = (NGINX_NAME, HAPROXY_NAME)
-"""The load balancers with which the others are compared."""
+REFERENCE_NAMES = (NGINX_NAME, HAPROXY_NAME, CADDY_NAME, TRAEFIK_NAME)
+"""The load balancers with which the others are compared. At most three of them fit into one comparison."""
 
 WARM_UP_CONNECTIONS, WARM_UP_SECONDS = 20, 1
 
@@ -51,7 +52,7 @@ class ProxyMeasurements:
         system: System CPU time per request in each run, in microseconds.
         failures: Total of 4xx and 5xx responses, connection errors and timeouts.
         memory: Resident memory after the last run in MiB, or 0 if unknown.
-        reference_cpu: The `cpu` of nginx and HAProxy in the same runs, by name.
+        reference_cpu: The `cpu` of the `REFERENCE_NAMES` in the same runs, by name.
         body_bytes: The mean size of a response body in each run, or 0 if unknown.
         not_modified: The share of 304 responses in each run.
     """
@@ -119,8 +120,8 @@ def compare_peers(
     ):
         for group in split_into_groups(peers):
             for peer in group:
-                if peer.name not in (*REFERENCE_NAMES, DIRECT_NAME):
-                    # The ring finds the owner of a slot when a request first needs it.
+                if peer.name not in (NGINX_NAME, HAPROXY_NAME, DIRECT_NAME):
+                    # The ring finds the owner of a slot when a request first needs it, and Go's heap grows.
                     (traffic if peer.tls else send_varied)(peer, WARM_UP_CONNECTIONS, WARM_UP_SECONDS)
             for count in connections:
                 by_peer = {peer: ProxyMeasurements(peer.name, count) for peer in group}
@@ -141,7 +142,7 @@ def compare_peers(
 
 
 def split_into_groups(peers: Sequence[ComparedProxy]) -> list[list[ComparedProxy]]:
-    """Return the groups of load balancers that take turns together. nginx and HAProxy are in every group."""
+    """Return the groups of load balancers that take turns together. The references are in every group."""
     references = [peer for peer in peers if peer.name in REFERENCE_NAMES]
     others = [peer for peer in peers if peer.name not in REFERENCE_NAMES]
     size = MAX_PEERS - len(references)

@@ -20,7 +20,7 @@ from analysis.bench.compared_proxies import (
     ComparisonSetup,
     running_peers,
 )
-from analysis.bench.comparison import ProxyMeasurements, compute_cpu_ratios, format_size
+from analysis.bench.comparison import REFERENCE_NAMES, ProxyMeasurements, compute_cpu_ratios, format_size
 
 Results = Mapping[str, Mapping[str, ProxyMeasurements]]
 """The measurements by kind of traffic and by load balancer."""
@@ -54,6 +54,29 @@ def format_summary(results: Results) -> list[str]:
         cells.append(", ".join(map(format_size, sizes)) if any(sizes[0]) else "—")
         cells.append(str(sum(result.failures for result in by_name.values())))
         lines.append(f"| {traffic} | {' | '.join(cells)} |")
+    return [*lines, ""]
+
+
+def format_peers(results: Results) -> list[str]:
+    """Return a Markdown table with a row for each load balancer and kind of traffic. The rows of the other
+    products have their CPU time divided by that of each build.
+    """
+    builds = _list_builds(results)
+    titles = [*(f"÷ {_label(build)}" for build in builds), "µs", "memory, MiB", "body bytes", "failures"]
+    lines = [f"| Traffic | Load balancer | {' | '.join(titles)} |", "|---" * (len(titles) + 2) + "|"]
+
+    for traffic, by_name in results.items():
+        for name, result in by_name.items():
+            cells = [traffic, _label(name)]
+            for build in builds:
+                ratios = [] if name in builds else compute_cpu_ratios(by_name[build], name)
+                cells.append(
+                    f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})" if ratios else "—"
+                )
+
+            cells += [f"{median(result.cpu):.0f}", f"{result.memory:.0f}"]
+            cells += [format_size(result.body_bytes), str(result.failures)]
+            lines.append(f"| {' | '.join(cells)} |")
     return [*lines, ""]
 
 
@@ -122,7 +145,7 @@ def _time_help() -> float:
 def _list_builds(results: Results) -> list[str]:
     """Return the names of the measured builds of this project, with the compiled one first."""
     names = dict.fromkeys(name for by_name in results.values() for name in by_name)
-    builds = [name for name in names if name not in (NGINX_NAME, HAPROXY_NAME)]
+    builds = [name for name in names if name not in REFERENCE_NAMES]
     return sorted(builds, key=lambda name: name != COMPILED_NAME)
 
 

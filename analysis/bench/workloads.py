@@ -14,6 +14,7 @@ from statistics import median
 import uvloop
 
 from analysis.bench import (
+    caddy_traefik,
     comparison,
     connection_burst,
     deployments,
@@ -223,6 +224,34 @@ def _measure_summary(options: BenchmarkOptions) -> list[str]:
     return [*lines, *summary.measure_footprint(BALANCERS, options.builds)]
 
 
+def _measure_caddy_and_traefik(options: BenchmarkOptions) -> list[str]:
+    """Compare the builds with Caddy and Traefik. nginx and HAProxy would not fit into the same turns."""
+    peers = [name for name, program in caddy_traefik.PROGRAMS.items() if shutil.which(program)]
+    notes = [
+        f"{name} is not installed, so it is not measured."
+        for name in caddy_traefik.PROGRAMS
+        if name not in peers
+    ]
+    if not peers:
+        return [" ".join(notes), ""]
+
+    results = {}
+    for row in ("varied", "site"):
+        workload, label = ROWS[row], SUMMARY_ROWS[row]
+        if not (isinstance(workload, ThroughputWorkload) and workload.can_run):
+            notes.append(f"h2load is not installed, so {label} is not measured.")
+            continue
+
+        options.log(label)
+        counts = (workload.connections or options.connections)[:1]
+        measured = workload.measure(options, (FAST_LANE_NAME, COMPILED_NAME, *peers), counts)
+        results[label] = {result.name: result for result in measured}
+
+    versions = " and ".join(f"{name} {caddy_traefik.read_version(name)}" for name in peers)
+    title = f"The CPU time per request of {versions}, divided by ours."
+    return [" ".join([title, *notes]), "", *summary.format_peers(results)]
+
+
 def _measure_connection_burst(options: BenchmarkOptions) -> list[str]:
     lines = [
         f"{options.clients:,} clients connect at once. The table shows the time from connecting to the first "
@@ -370,6 +399,7 @@ ROWS: dict[str, BenchmarkWorkload] = {
         traffic.send_varied,
         ALL_PEERS,
     ),
+    "caddy-traefik": _measure_caddy_and_traefik,
     "trusted-proxies": ThroughputWorkload(
         "Varied traffic from IPv6 clients through a trusted proxy, with a rate limit.",
         traffic.send_through_proxy,
