@@ -250,3 +250,11 @@ def test_closing_discards_buffer() -> None:
     receive(state, GET + GET)
     state.stop_parsing(CLOSING)
     assert (state.state, state.unread) == (CLOSING, b"")
+
+
+def test_validates_each_split_head_from_its_start():
+    state = make_state()
+    for method in (b"GET", b"LIST"):
+        assert state.read_request(method + b" / HTTP/1.1\r\n") is None
+        assert state.read_request(b"Host: x\r\n\r\n").method == method
+        state.finish_response()
