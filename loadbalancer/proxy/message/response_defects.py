@@ -64,7 +64,7 @@ def find_syntax_defect(head: bytes, checked_bytes: int = 0) -> str:
     while (end := head.find(b"\n", start)) >= 0:
         line = head[start:end].removesuffix(b"\r")
         if start == 0 and not _match_status_line(line):
-            return "with an invalid status line; it must look like HTTP/1.1 200 OK"
+            return "with a status line that is not a version, one space and three digits"
         if start > 0 and line and (defect := _describe_header_line(head, start, line)):
             return defect
         start = end + 1

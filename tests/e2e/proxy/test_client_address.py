@@ -141,11 +141,12 @@ def test_each_client_on_one_connection_of_a_proxy_gets_its_own_real_ip(each):
 
     with closing(HTTPConnection(PROXY, each.port, timeout=WAIT_TIMEOUT)) as connection:
         connection.connect()
-        connection.auto_open = False
+        first_socket = connection.sock
         for headers, client in cases:
             connection.request("GET", "/", headers=headers)
             received = json.load(connection.getresponse())
             assert get_header_values(received, "X-Real-IP") == [client]
+            assert connection.sock is first_socket
 
 
 async def test_real_ip_follows_an_http3_client():
