@@ -34,6 +34,10 @@ def cancel(stream_id):
     return frame(RST, 0, stream_id, uint32(Http2ErrorCode.CANCEL))
 
 
+def has_ended(client):
+    return client.closed or client.half_closed  # The ASGI lane first closes only its sending side.
+
+
 def open_and_cancel(first_id, count):
     return b"".join(headers(number) + cancel(number) for number in range(first_id, first_id + 2 * count, 2))
 
@@ -95,7 +99,9 @@ async def test_proxy_drains_and_logs(lane, ignores_goaway):
 
         with capture_logs() as records:
             for first_id in range(3, 20 * FLOOD_BURST, 20):
-                if client.closed or (parse_frames(client.written).goaway is not None and not ignores_goaway):
+                if has_ended(client) or (
+                    parse_frames(client.written).goaway is not None and not ignores_goaway
+                ):
                     break
                 client.send(open_and_cancel(first_id, 10))
                 await proxy.settle()
@@ -104,7 +110,7 @@ async def test_proxy_drains_and_logs(lane, ignores_goaway):
             replica.send(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
             await proxy.settle()
             await proxy.settle()
-        seen, was_closed = parse_frames(client.written), client.closed
+        seen, was_closed = parse_frames(client.written), has_ended(client)
         client.disconnect()
 
     errors = [record["error"] for record in records if record["code"] == LogCode.CLIENT_CONNECTION_ENDED]
@@ -112,6 +118,26 @@ async def test_proxy_drains_and_logs(lane, ignores_goaway):
         assert (was_closed, errors) == (True, ["NO_ERROR", "ENHANCE_YOUR_CALM"])
     else:
         assert (seen.goaway, seen.data[1], errors) == (Http2ErrorCode.NO_ERROR, b"ok", ["NO_ERROR"])
+
+
+@pytest.mark.parametrize("lane", ["fast", "asgi"])
+@pytest.mark.slow
+async def test_refused_streams_count_toward_the_budget(lane):
+    async with proxy_rig(lane=lane) as proxy:
+        proxy.add_idle_connection()
+        client = proxy.connect_client()
+        client.send(PREFACE + frame(SETTINGS) + headers(1))
+        await proxy.settle()
+        client.protocol.drain()
+
+        for first_id in range(3, 4 * FLOOD_BURST, 20):
+            if has_ended(client):
+                break
+            client.send(b"".join(headers(number) for number in range(first_id, first_id + 20, 2)))
+            await proxy.settle()
+        client.disconnect()
+
+    assert parse_frames(client.written).goaway == Http2ErrorCode.ENHANCE_YOUR_CALM
 
 
 def make_state_that_forgot_stream_1():
@@ -139,4 +165,16 @@ def test_late_response_of_a_replica_is_ignored():
 def test_response_on_a_stream_that_never_existed_ends_the_connection(stream_id):
     state = make_state_that_forgot_stream_1()
     state.receive(headers(stream_id, OK))
+    assert state.is_closed
+
+
+def test_response_after_the_end_of_a_recent_stream_ends_the_connection():
+    state = make_client_state()
+    stream = state.open_stream(REQUEST)
+    stream.send(b"", b"", [])
+    http2_client.drain_output(state)
+    state.receive(headers(1, OK))
+    state.close_stream(stream)
+
+    state.receive(headers(1, OK))
     assert state.is_closed

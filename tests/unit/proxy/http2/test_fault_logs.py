@@ -13,6 +13,7 @@ from tests.support.proxy.http2_frames import DATA, GET, GOAWAY, RST, SETTINGS, f
 from tests.support.proxy.rig import CLIENT, proxy_rig
 
 CONNECTION, STREAM = LogCode.UPSTREAM_CONNECTION_ENDED, LogCode.UPSTREAM_STREAM_RESET
+SETTINGS_FRAME = frame(SETTINGS)
 
 
 async def log_client(frames, **options):
@@ -43,6 +44,11 @@ async def test_resets_are_throttled_and_do_not_hide_the_goaway():
     assert_mentions(records[0]["reason"], "X-1")
 
 
+async def test_reason_names_the_authority():
+    [record] = await log_client(headers(1, [*GET[:3], (b":authority", b"x ")]))
+    assert_mentions(record["reason"], ":authority")
+
+
 async def test_head_that_never_ends_is_logged():
     async with proxy_rig() as proxy:
         client = proxy.connect_client()
@@ -56,15 +62,15 @@ async def test_head_that_never_ends_is_logged():
 
 
 @asynccontextmanager
-async def pending_request():
-    """Yield the proxy, a client, and a replica that has the client's request as stream 1."""
+async def pending_request(greeting=SETTINGS_FRAME):
+    """Yield the proxy, a client with a request for stream 1, and a replica that has sent `greeting`."""
     async with proxy_rig(upstream_protocol="h2c") as proxy:
         proxy.use_fake_http2_transports()
         client = proxy.connect_client()
         client.send(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx")
         await proxy.settle()
         [replica] = proxy.upstream_transports
-        replica.send(frame(SETTINGS))
+        replica.send(greeting)
         await proxy.settle()
         yield proxy, client, replica
         client.disconnect()
@@ -104,3 +110,11 @@ async def test_error_of_a_replica_is_logged(frames, logged, in_response):
     assert all(fault["replica"] == "S1" for fault in faults)
     assert_mentions(client.written.decode(), "502", in_response)
     assert "secret" not in f"{records}{client.written}"
+
+
+async def test_replica_that_speaks_http1_is_not_said_to_violate_http2():
+    async with pending_request(greeting=b"") as (proxy, _, replica):
+        with capture_logs() as records:
+            replica.send(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+            await proxy.settle()
+    assert [record["code"] for record in records] == [LogCode.REQUEST_FAILED]
