@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, PlainSerializer
 
-from loadbalancer.config.values.route_paths import list_guarded_entries
+from loadbalancer.config.values.route_paths import list_guarded_entries, list_page_aliases
 
 Routes = dict[str, dict[str, Any]]
 
@@ -103,16 +103,16 @@ def hide_routes(options: dict[str, Any]) -> dict[str, Any]:
     """Return the options with the path of each protected route added to `private`.
 
     Release 1.12 and earlier ones ignore `route`. After a downgrade or as a standby, they would serve such a
-    path to everybody. With these entries, they serve it to nobody.
+    path to everybody. With these entries, they serve it to nobody. `private` cannot name the root.
     """
     private = options.get("private", ())
-    hidden = [
+    entries = (
         entry
         for path, table in get_routes(options).items()
         if table.get("allow") or table.get("basic_auth")
-        for entry in list_guarded_entries(path)
-        if entry not in private
-    ]
+        for entry in (*list_guarded_entries(path), *list_page_aliases(path))
+    )
+    hidden = [entry for entry in dict.fromkeys(entries) if entry not in private and entry != "/"]
     return options | {"private": [*private, *hidden], HIDDEN_OPTION: hidden} if hidden else options
 
 

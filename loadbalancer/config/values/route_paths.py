@@ -28,6 +28,21 @@ def list_guarded_entries(route: str) -> list[str]:
     return [route, f"{route}.*"]
 
 
+def list_page_aliases(route: str) -> list[str]:
+    """Return the other paths at which file servers serve the page that a route names. Its controls apply to
+    these paths too, but not to those below them.
+    """
+    directory, _, name = route.rpartition("/")
+    stem, _, extension = name.lower().rpartition(".")
+
+    aliases = []
+    if stem == "index" and extension in ("html", "htm", "php"):
+        aliases.append(directory or "/")
+    if stem.strip(".") and extension in ("html", "htm"):
+        aliases.append(route.rpartition(".")[0])
+    return aliases
+
+
 def may_cover(route: str, path: str) -> bool:
     """Return whether the controls of a route apply to a path of the configuration, such as another route."""
     return is_below(path.lower(), route.lower()) or path.lower().startswith(f"{route.lower()}.")

@@ -38,16 +38,19 @@ class PathMatcher:
         prefixes: Paths that match on segment boundaries: `/cluster` matches `/cluster` and
             `/cluster/members`, but not `/clusters`. They may be patterns (see `config.values.path_patterns`).
         strip_prefix: The prefix that is removed before forwarding, or None.
+        pages: Paths that match only themselves, and nothing below them.
     """
 
-    def __init__(self, prefixes: Sequence[str], strip_prefix: StripPrefix | None = None) -> None:
+    def __init__(
+        self, prefixes: Sequence[str], strip_prefix: StripPrefix | None = None, pages: Sequence[str] = ()
+    ) -> None:
         self._strip_prefix = strip_prefix
-        self._client_entries = self._replica_entries = _Entries(prefixes)
+        self._client_entries = self._replica_entries = _Entries(prefixes, pages)
 
         # The replica knows `/api/internal` as `/internal`, and an entry may use either name.
         if strip_prefix is not None:
             shortened = [prefix.removeprefix(f"{strip_prefix.path.decode()}/") for prefix in prefixes]
-            self._replica_entries = _Entries([*prefixes, *shortened], strip_prefix.path)
+            self._replica_entries = _Entries([*prefixes, *shortened], pages, strip_prefix.path)
 
     def covers(self, target: bytes) -> bool:
         """Return whether a request target, which is a path with an optional query, matches."""
@@ -70,13 +73,14 @@ class PathMatcher:
 class _Entries:
     """Matches one form of a path. `mount_path` is a prefix that has been removed from that form."""
 
-    def __init__(self, entries: Sequence[str], mount_path: bytes = b"") -> None:
+    def __init__(self, entries: Sequence[str], pages: Sequence[str], mount_path: bytes = b"") -> None:
         self._prefixes = [split_path(entry.encode().lower()) for entry in entries]
         alternatives = b"|".join(b"/" + re.escape(b"/".join(prefix)) for prefix in self._prefixes)
         self._plain_prefixes = re.compile(rb"(?:%b)(?:/|$)" % alternatives, re.IGNORECASE)
 
         patterns = [entry for entry in entries if is_pattern(entry)]
         self._patterns = PatternMatcher(patterns) if patterns else None
+        self._pages = [split_path(page.encode().lower()) for page in pages]
         self._mount_path = mount_path
 
     def match(self, path: bytes) -> bool:
@@ -84,6 +88,9 @@ class _Entries:
             if self._plain_prefixes.match(path):
                 return True
         elif any(map(_normalize_path(path).to_lowercase().may_be_under, self._prefixes)):
+            return True
+
+        if self._pages and any(map(_normalize_path(path).to_lowercase().may_equal, self._pages)):
             return True
 
         if self._patterns is None:

@@ -22,7 +22,7 @@ from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.secret_paths import list_secret_paths
 from loadbalancer.config.services import FileSource
 from loadbalancer.config.settings import Settings
-from loadbalancer.config.stored_routes import HIDDEN_OPTION, merge_route_edits, reveal_routes
+from loadbalancer.config.stored_routes import HIDDEN_OPTION, hide_routes, merge_route_edits, reveal_routes
 from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.state.version_settings import VersionSettings
 from loadbalancer.workers.messages import ServiceMessage
@@ -275,6 +275,11 @@ def test_an_earlier_release_finds_each_protected_route_in_private(private):
         received = ServiceMessage.model_validate_json(message.model_dump_json()).to_service(lambda same: same)
         assert received.settings.route == service.settings.route
         assert received.settings.private == service.settings.private
+
+
+def test_the_other_names_of_a_page_are_hidden_in_entries_that_private_accepts():
+    hidden = hide_routes({"route": dict.fromkeys(("/index.html", "/a/index.php", "/..html"), ANN)})["private"]
+    assert {"/index", "/a"} <= {*Settings.model_validate({"private": hidden}).private}
 
 
 def test_a_path_stays_private_if_an_earlier_release_has_lost_its_route():

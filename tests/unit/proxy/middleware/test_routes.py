@@ -17,7 +17,7 @@ from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
 from tests.support.middleware_rig import ANN_CREDENTIALS, ANN_ENTRY, make_basic_auth_header, make_user_entry
 from tests.support.proxy.path_readers import ENCODED, READERS
 from tests.support.proxy.rig import CLIENT, proxy_rig
-from tests.support.proxy.static_rig import FILES, static_rig
+from tests.support.proxy.static_rig import FILES, HTML, static_rig
 
 PASSWORD = {"basic_auth": [ANN_ENTRY]}
 CLOSED = {"allow": ["10.0.0.1"]}
@@ -58,9 +58,27 @@ def test_a_control_covers_every_reading_of_its_path(path):
             assert RouteScope(f"/api{route}", ("/api",)).covers(b"/api" + path), route
 
 
+@pytest.mark.parametrize(
+    ("route", "covered", "public"),
+    [
+        ("/a/index.html", "/a /A/ //a/. /a/index /a/b/..", "/ /a/b /a//b /ab"),
+        ("/index.php", "/ // /a/..", "/a /index"),
+        ("/a.html", "/a /a/", "/ /a/b /a.css"),
+        ("/a.sql", "/a.sql.gz", "/a"),
+    ],
+)
+def test_a_control_covers_the_other_names_of_a_page(route, covered, public):
+    paths = f"{covered} {public}".split()
+    assert [path for path in paths if RouteScope(route, ()).covers(path.encode())] == covered.split()
+
+
 def test_a_route_that_a_rollback_has_kept_covers_each_stripped_prefix():
     scope = RouteScope("/v1/admin", ("/v1", "/latest"))
-    assert [scope.covers(path) for path in (b"/v1/admin", b"/latest/admin", b"/latest/a")] == [True, True, False]
+    assert [scope.covers(path) for path in (b"/v1/admin", b"/latest/admin", b"/latest/a")] == [
+        True,
+        True,
+        False,
+    ]
 
 
 async def test_a_control_applies_to_its_path_only(tmp_path):
@@ -71,7 +89,9 @@ async def test_a_control_applies_to_its_path_only(tmp_path):
         assert proxy.rig.service.accounting.metrics.counters.rejections == {'route."/admin".allow': 9}
 
 
-@pytest.mark.parametrize(("control", "status"), [({"route": {"/api/adm": CLOSED}}, 403), ({"private": "/api/adm"}, 404)])
+@pytest.mark.parametrize(
+    ("control", "status"), [({"route": {"/api/adm": CLOSED}}, 403), ({"private": "/api/adm"}, 404)]
+)
 async def test_a_script_name_avoids_no_control(tmp_path, control, status):
     options = {"address": ServiceRoute("", "/api"), "strip_path": True, "trusted_proxies": CLIENT, **control}
     async with echo_rig(tmp_path, **options) as proxy:
@@ -176,14 +196,20 @@ async def test_no_shared_cache_may_store_a_protected_response(tmp_path, options)
 
 
 async def test_no_other_name_of_a_static_file_avoids_its_route(tmp_path):
-    files = {**FILES, "/report.html": b"report", "/a.txt.gz": b"packed"}
+    files = {**FILES, "/report.html": b"report", "/docs/a.txt": b"a"}
     routes = dict.fromkeys(("/docs/index.html", "/report.html", "/admin"), PASSWORD)
     async with static_rig(tmp_path, files, route=routes) as proxy:
-        assert await list_statuses(proxy, "/docs /docs/ /report /admin/x / /a.txt") == [404, 404, 404, 401, 200, 200]
+        assert await list_statuses(proxy, "/docs /docs/ /report /admin/x") == [401] * 4
+        assert await list_statuses(proxy, "/ /docs/a.txt") == [200, 200]
 
         for target in ("/docs/index.html", "/admin/x"):
             response = await proxy.get(target, ANN_CREDENTIALS)
             assert (response.body, response.headers["Cache-Control"][:7]) == (files[target], "private")
+
+
+async def test_a_page_gives_404_under_a_name_that_its_route_does_not_cover(tmp_path):
+    async with static_rig(tmp_path, spa=True, route={"/index.html": PASSWORD}) as proxy:
+        assert await list_statuses(proxy, "/ /dashboard /a.txt", HTML) == [401, 404, 200]
 
 
 async def test_another_service_gets_no_spelling_of_a_protected_route():
