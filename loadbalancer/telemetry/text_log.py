@@ -236,7 +236,8 @@ def _describe_up(record: Record) -> str:
 
 def _describe_down(record: Record) -> str:
     repeats = f" ({record['in_a_row']} times in a row)" if "in_a_row" in record else ""
-    version = f" in version {record['version']}" if record["version"] > 1 else ""
+    has_several_versions = record["version"] > 1 or "successor_version" in record
+    version = f" in version {record['version']}" if has_several_versions else ""
     state = "keeps crashing" if record.get("crash_loop") else "is down"
     return f"{record['replica']} {state}{version}{repeats}"
 

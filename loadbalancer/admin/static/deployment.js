@@ -68,7 +68,7 @@ function summarize(deployment, records) {
   return hasNewCommit(record, records) ? record.commit_subject : record.changes.join(", ");
 }
 
-/** Say what is happening or has happened, and which version visitors get. */
+/** Say what is happening or has happened, and which version the service has. */
 function describe({ state, cause, from, to, checks, waiting, lacks_route: lacksRoute }, summary) {
   const detail = summary ?? imageName(to.image);
   const subject = `Version ${to.version}${detail ? ` (${detail})` : ""}`;
@@ -87,8 +87,9 @@ function describe({ state, cause, from, to, checks, waiting, lacks_route: lacksR
   if (wasRejected) outcome = "was not deployed";
 
   if (lacksRoute) return `${subject} ${outcome}. The service has no route, so no version is serving.`;
-  const serving = from ? ` Version ${from.version} is ${cause === "manual" ? "serving again" : "still serving"}.` : "";
-  return `${subject} ${outcome}.${serving}`;
+  // Only the status knows whether that version serves, because its replicas may have gone down meanwhile.
+  const kept = from ? ` The service ${cause === "manual" ? "is back" : "stays"} at version ${from.version}.` : "";
+  return `${subject} ${outcome}.${kept}`;
 }
 
 /** List the stages of a deployment that is rolling forward. A rollback has only one. */

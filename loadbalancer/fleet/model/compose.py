@@ -22,7 +22,7 @@ def is_waiting_for_user(replica: Replica) -> bool:
 def will_resume(replica: Replica, stopping: Instance) -> bool:
     """Return whether the next instance will reuse the container of a `stopping` one."""
     is_waiting = not any(
-        instance.version.shares_replicas_with(replica.target) for instance in replica.live_instances
+        instance.version.shares_replicas_with(stopping.version) for instance in replica.live_instances
     )
     return is_waiting and stopping.phase is InstancePhase.STOPPING and may_resume(replica, stopping, None)
 
@@ -41,7 +41,7 @@ def may_resume(replica: Replica, stopped: Instance, rollback_version: ServiceVer
     if any(instance.id and shares_replicas(instance.version) for instance in replica.live_instances):
         return False
 
-    return shares_replicas(replica.target) or bool(rollback_version and shares_replicas(rollback_version))
+    return any(map(shares_replicas, filter(None, (replica.target, replica.version, rollback_version))))
 
 
 def awaits_healthcheck(replica: Replica) -> bool:

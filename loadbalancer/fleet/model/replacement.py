@@ -2,7 +2,7 @@
 
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.fleet.model.update_order import list_writable_volumes
+from loadbalancer.fleet.model.update_order import UpdateOrders, list_writable_volumes
 
 
 def has_temporary_replacement(replica: Replica) -> bool:
@@ -10,6 +10,23 @@ def has_temporary_replacement(replica: Replica) -> bool:
     unreachable.
     """
     return sum(instance.revision == replica.revision for instance in replica.live_instances) > 1
+
+
+def may_overlap(replica: Replica, lost: Instance, orders: UpdateOrders, *, inherits_volumes: bool) -> bool:
+    """Whether the revision of a replica's `lost` instance may start again beside the successor.
+
+    Args:
+        inherits_volumes: Whether a new instance would take over the replica's anonymous volumes.
+    """
+    if orders.stops_first(replica):
+        return False
+    if lost.is_resumable:
+        return not lost.version.shares_replicas_with(replica.target)  # Both would need the same container.
+
+    # A successor with anonymous volumes of its own has made them those of the replica. Another start would
+    # not get the data of the lost instance, and would make the replica forget that of the successor.
+    shares_volumes = inherits_volumes and all(one.inherits_volumes for one in replica.live_instances)
+    return shares_volumes or not lost.anonymous_volumes
 
 
 def has_volume(instance: Instance) -> bool:

@@ -333,9 +333,9 @@ class StatusMonitor:
         failure says nothing about this start.
         """
         failed = replica.failed_version
-        if failed is None or not replica.down_count or failed.shares_replicas_with(replica.target):
+        if failed is None or not replica.down_count or failed.shares_replicas_with(replica.version):
             return False
-        return replica.target.number == self._service.desired.current
+        return replica.version.number == self._service.desired.current
 
     def _build_problem(self, replica: Replica, reason: str) -> ReplicaProblem:
         is_out = not replica.is_in_rotation and replica.load is not ReportedLoad.BUSY
@@ -378,7 +378,7 @@ def _is_only_restarting(replica: Replica) -> bool:
     """Return whether a replica is restarting, and waits for nothing else, such as a volume or a network."""
     return replica.is_restarting and not any(
         not instance.id or Reason.from_source(instance.problem).code is ReasonCode.NODE_UNREACHABLE
-        for instance in replica.live_instances
+        for instance in replica.own_instances
         if instance.problem
     )
 

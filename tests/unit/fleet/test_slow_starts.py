@@ -48,8 +48,7 @@ async def test_deployment_start_timeout_persists() -> None:
         await service.deployer.deploy(QUICK_DEPLOYMENT)
         await wait_for_stage(service, "rolled-back")
         reason = str(service.deployer.describe().reason)
-        # The old instance stops responding too, so the failed start leaves the replica down.
-        assert service.deployer.describe().cause == RollbackCause.REPLICA_DOWN
+        assert service.deployer.describe().cause == RollbackCause.START_FAILED
         assert "30 s" in reason
         assert "--start-timeout" in reason
         await service.deployer.deploy(QUICK_DEPLOYMENT.model_copy(update={"start_timeout": 120.0}))

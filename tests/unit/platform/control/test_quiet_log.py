@@ -79,6 +79,9 @@ async def test_start_of_another_version_is_no_plain_restart(world):
     assert replica.is_restarting
 
     replica.set_target(replica.target.model_copy(update={"number": 2}))
+    assert replica.is_restarting  # Its own version still starts, beside the other one.
+
+    replica.give_up_lost_instance()
     assert not replica.is_restarting
 
 
