@@ -17,6 +17,7 @@ from itertools import groupby
 
 from loadbalancer.config.values.path_patterns import ANY_DEPTH, is_pattern, parse_pattern
 from loadbalancer.proxy.message.path_normalization import (
+    NormalizedPath,
     get_script_names,
     is_plain_path,
     list_wildcard_paths,
@@ -27,8 +28,12 @@ from loadbalancer.proxy.message.path_normalization import (
 from loadbalancer.proxy.message.strip_prefix import StripPrefix
 
 # Each route of a service asks about the same path in turn, and an ambiguous path is slow to read.
-_normalize_path = lru_cache(maxsize=4)(normalize_path)
 _list_wildcard_paths = lru_cache(maxsize=4)(list_wildcard_paths)
+
+
+@lru_cache(maxsize=4)
+def _read_in_lowercase(path: bytes) -> NormalizedPath:
+    return normalize_path(path).to_lowercase()
 
 
 class PathMatcher:
@@ -64,10 +69,12 @@ class PathMatcher:
 
         Only a trusted proxy can send that header, but it may have passed it on from its own client.
         """
-        if self._strip_prefix is not None:
-            target = self._strip_prefix.strip(target)
-        paths = (remove_script_name(target, name) for name in get_script_names(head))
-        return any(path is not None and self._replica_entries.match(path) for path in paths)
+        for name in get_script_names(head):
+            forwarded = target if self._strip_prefix is None else self._strip_prefix.strip(target)
+            path = remove_script_name(forwarded, name)
+            if path is not None and self._replica_entries.match(path):
+                return True
+        return False
 
 
 class _Entries:
@@ -87,10 +94,10 @@ class _Entries:
         if is_plain_path(path):
             if self._plain_prefixes.match(path):
                 return True
-        elif any(map(_normalize_path(path).to_lowercase().may_be_under, self._prefixes)):
+        elif any(map(_read_in_lowercase(path).may_be_under, self._prefixes)):
             return True
 
-        if self._pages and any(map(_normalize_path(path).to_lowercase().may_equal, self._pages)):
+        if self._pages and any(map(_read_in_lowercase(path).may_equal, self._pages)):
             return True
 
         if self._patterns is None:
@@ -125,7 +132,7 @@ class PatternMatcher:
         if readings is None:
             return True
 
-        expression = self._with_gaps if _normalize_path(path).has_traversal else self._exact
+        expression = self._with_gaps if _read_in_lowercase(path).has_traversal else self._exact
         return any(expression.match(mount_path + reading) for reading in readings)
 
 

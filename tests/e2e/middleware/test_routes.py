@@ -97,7 +97,9 @@ def test_a_user_deleted_from_the_servers_file_does_not_return(tmp_path: Path, ho
             assert_succeeds(run_cli(lb, "apply", str(file)))
         lb.wait_for(LogCode.REPLICA_UP)
         (tmp_path / "next.toml").write_text(f"{table}route.'/other'.allow = '::2'")
-        assert_succeeds(run_cli(lb, "apply", str(tmp_path / "next.toml")))
+        applied = run_cli(lb, "apply", str(tmp_path / "next.toml"))
+        assert_succeeds(applied)
+        assert_mentions(applied.stdout, 'route."/other".allow')
         assert [get_status({}), get_status(EVE_CREDENTIALS)] == [401, 200]
 
         users.write_text(ANN_ENTRY)
@@ -107,6 +109,25 @@ def test_a_user_deleted_from_the_servers_file_does_not_return(tmp_path: Path, ho
 
         assert_succeeds(run_cli(lb, "rollback", "1", "--restore-access", "--service", "shop"))
         assert [get_status(ANN_CREDENTIALS), get_status(EVE_CREDENTIALS)] == [200, 401]
+
+
+def test_no_file_of_an_old_version_loses_the_password_of_its_route(tmp_path: Path) -> None:
+    def up(lines: str) -> None:
+        table = '[service.shop]\nstatic = "public"\nasset-path = "/admin"\nbake = 0\n'
+        write_files(tmp_path, {"lb.toml": table + lines})
+        assert_succeeds(run_cli(lb, "up", "--config", str(tmp_path / "lb.toml")))
+
+    write_files(tmp_path, {"public/index.html": "", "public/admin/old.js": "secret", ".htpasswd": ANN_ENTRY})
+    with start_server() as lb:
+        up(ADMIN)
+        assert list_statuses(lb, "/admin/old.js") == {401}
+
+        (tmp_path / "public/admin/old.js").rename(tmp_path / "public/admin/new.js")
+        up(ADMIN)
+        assert list_statuses(lb, "/admin/old.js", ANN_CREDENTIALS) == {200}
+
+        up("")
+        assert [list_statuses(lb, f"/admin/{name}.js") for name in ("old", "new")] == [{404}, {200}]
 
 
 def test_a_route_protects_a_path_of_an_external_server(tmp_path: Path) -> None:

@@ -60,6 +60,7 @@ _VALUES: dict[str, list[Any]] = {
     "release_command": ["0", "0.5"],
     "renamed_from": ["former"],
     "replicas": [1, 2],
+    "route": [{"/a/in": {"allow": [network]}} for network in ("10.0.0.1/32", "10.0.0.2/32")],
     "shared_volume": [["shared"]],
     "static": ["/public"],
     "strip_path": [True],
@@ -244,4 +245,4 @@ def name_upload(build: int) -> str:
 def _format_value(value: Any) -> str:
     if not isinstance(value, dict):
         return json.dumps(value)
-    return "{" + ", ".join(f"{key} = {_format_value(one)}" for key, one in value.items()) + "}"
+    return "{" + ", ".join(f"{json.dumps(key)} = {_format_value(one)}" for key, one in value.items()) + "}"

@@ -223,8 +223,9 @@ def _keep_stricter_access(present: Table, earlier: Table) -> Table:
         admitted, admitted_earlier = _collect_entries(present, keys), _collect_entries(earlier, keys)
         if admitted and not (admitted_earlier and admitted_earlier <= admitted):
             kept += keys
-    if present.get("forward_auth") not in (None, earlier.get("forward_auth")):
-        kept.append("forward_auth")
+
+    # The values of `route` have one path, and admit different clients.
+    kept += [key for key in ("forward_auth", "route") if present.get(key) not in (None, earlier.get(key))]
     table = _copy_keys(_restore(present, earlier), present, kept)
 
     # A list of what is refused gets the entries of both.

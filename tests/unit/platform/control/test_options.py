@@ -35,6 +35,7 @@ TESTED_SEPARATELY |= {"code", "error_page_contents"}  # See `tests/e2e/deploy/te
 TESTED_SEPARATELY |= {"container_template"}  # See `test_container_templates`.
 TESTED_SEPARATELY |= {"shared_volume"}  # See `test_volume_owners`.
 TESTED_SEPARATELY |= {"persist", "disposable", "renamed_from"}  # See `tests/e2e/deploy/test_persist.py`.
+TESTED_SEPARATELY |= {"route"}  # See `tests/e2e/middleware/test_routes.py`.
 TESTED_SEPARATELY |= {"depends_on"}  # See `test_dependencies`.
 TESTED_SEPARATELY |= {"static", "spa", "asset_path"}  # See `test_static_files`.
 TESTED_SEPARATELY |= {"process", "web", "update_order"}  # See `test_process_types`.
