@@ -55,13 +55,13 @@ class PathMatcher:
         # The replica knows `/api/internal` as `/internal`, and an entry may use either name.
         if strip_prefix is not None:
             shortened = [prefix.removeprefix(f"{strip_prefix.path.decode()}/") for prefix in prefixes]
-            self._replica_entries = _Entries([*prefixes, *shortened], pages, strip_prefix.path)
+            self._replica_entries = _Entries([*prefixes, *shortened], pages)
 
     def covers(self, target: bytes) -> bool:
         """Return whether a request target, which is a path with an optional query, matches."""
         path = target.partition(b"?")[0]
         return self._client_entries.match(path) or (
-            self._strip_prefix is not None and self._replica_entries.match(self._strip_prefix.strip(path))
+            self._strip_prefix is not None and self._covers_at_replica(self._strip_prefix.strip(path))
         )
 
     def covers_without_script_name(self, target: bytes, head: bytes) -> bool:
@@ -72,23 +72,30 @@ class PathMatcher:
         for name in get_script_names(head):
             forwarded = target if self._strip_prefix is None else self._strip_prefix.strip(target)
             path = remove_script_name(forwarded, name)
-            if path is not None and self._replica_entries.match(path):
+            if path is not None and self._covers_at_replica(path):
                 return True
         return False
 
+    def _covers_at_replica(self, path: bytes) -> bool:
+        if self._replica_entries.match(path):
+            return True
+
+        # A wildcard may stand for the stripped prefix, so the patterns are also tried with it put back.
+        patterns, strip_prefix = self._client_entries.patterns, self._strip_prefix
+        return patterns is not None and strip_prefix is not None and patterns.covers(path, strip_prefix.path)
+
 
 class _Entries:
-    """Matches one form of a path. `mount_path` is a prefix that has been removed from that form."""
+    """Matches one form of a path."""
 
-    def __init__(self, entries: Sequence[str], pages: Sequence[str], mount_path: bytes = b"") -> None:
+    def __init__(self, entries: Sequence[str], pages: Sequence[str]) -> None:
         self._prefixes = [split_path(entry.encode().lower()) for entry in entries]
         alternatives = b"|".join(b"/" + re.escape(b"/".join(prefix)) for prefix in self._prefixes)
         self._plain_prefixes = re.compile(rb"(?:%b)(?:/|$)" % alternatives, re.IGNORECASE)
 
         patterns = [entry for entry in entries if is_pattern(entry)]
-        self._patterns = PatternMatcher(patterns) if patterns else None
+        self.patterns = PatternMatcher(patterns) if patterns else None
         self._pages = [split_path(page.encode().lower()) for page in pages]
-        self._mount_path = mount_path
 
     def match(self, path: bytes) -> bool:
         if is_plain_path(path):
@@ -100,13 +107,7 @@ class _Entries:
         if self._pages and any(map(_read_in_lowercase(path).may_equal, self._pages)):
             return True
 
-        if self._patterns is None:
-            return False
-
-        # A wildcard may stand for the removed prefix, so the path is also tried with that prefix put back.
-        return self._patterns.covers(path) or (
-            bool(self._mount_path) and self._patterns.covers(path, self._mount_path)
-        )
+        return self.patterns is not None and self.patterns.covers(path)
 
 
 class PatternMatcher:

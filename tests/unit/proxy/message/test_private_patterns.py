@@ -59,6 +59,12 @@ def test_a_star_may_stand_for_the_stripped_prefix():
     assert not private.covers(b"/api/public")
 
 
+def test_a_star_below_the_stripped_prefix_does_not_stand_for_it():
+    private = PrivatePaths(["/api/*/export"], StripPrefix("/api"))
+    assert private.covers(b"/api/7/export")
+    assert not private.covers(b"/api/export")
+
+
 def test_a_long_path_with_too_many_readings_is_blocked():
     private, start = PrivatePaths(["/*.sql"]), b"//a\\b/%252541;c/d%23e"
     assert private.covers(start + b"/x" * 8000)
