@@ -23,7 +23,8 @@ from tests.support.grid.wires import GrpcConnection, Http1Reply
 TUNABLE_OPTIONS = ("eject-after", "eject-time", "hedge-after", "max-concurrency", "queue-timeout", "retry-on")
 """The options that reach the proxy or the fleet here. Any other might silently have no effect."""
 
-HEARTBEAT_TIMEOUT_SECONDS = 1
+HEARTBEAT_TIMEOUT_SECONDS = 1.001
+"""A real timeout fires a little late. The next heartbeat then misses its slot, which leaves a gap."""
 
 
 class Product:
