@@ -251,8 +251,9 @@ def short_queue(monkeypatch, tmp_path):
     monkeypatch.setattr("analysis.requests_per_replica._QUEUE_LIMIT_FILE", tmp_path / "somaxconn")
 
 
+@pytest.mark.usefixtures("short_queue")
 @pytest.mark.parametrize("docker", ["absent", "other port", "this port"])
-def test_docker_is_suspected_only_if_it_publishes_the_port(tmp_path, short_queue, docker):
+def test_docker_is_suspected_only_if_it_publishes_the_port(tmp_path, docker):
     with responding_with(b"") as port:
         if docker != "absent":
             published = port if docker == "this port" else 1
@@ -270,14 +271,13 @@ def test_docker_is_suspected_only_if_it_publishes_the_port(tmp_path, short_queue
     assert "docker" not in alone
 
 
+@pytest.mark.usefixtures("short_queue")
 @pytest.mark.parametrize(
     ("response", "clients"),
     [(b"", 135), (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut", 150), (b"not HTTP\r\n\r\n", 150)],
     ids=["the queue has room", "cut body", "not HTTP"],
 )
-def test_the_listen_queue_is_not_suspected_if_it_cannot_be_the_cause(
-    tmp_path, short_queue, response, clients
-):
+def test_the_listen_queue_is_not_suspected_if_it_cannot_be_the_cause(tmp_path, response, clients):
     with responding_with(response) as port:
         output = run_burst(port, clients, tmp_path)
 
