@@ -4,8 +4,8 @@ import { RECENT_MS, element, milliseconds, number, setChildren, setText, time } 
 
 const MAX_LINES = 8;
 
-/** The number of samples that a rate covers, as in the rows of the replicas. */
-const RATE_SAMPLES = 10;
+/** The time that a rate covers, as in the rows of the replicas. */
+const RATE_SECONDS = 10;
 
 const list = document.getElementById("failures");
 
@@ -19,7 +19,8 @@ let samples = [];
 
 /** Show the response rates, given the cumulative counts for the status classes 1xx to 5xx at the Unix time `at`. */
 export function showResponses(counts, at) {
-  samples = [...samples.slice(-RATE_SAMPLES), { at, counts }];
+  samples = [...samples.filter((sample) => sample.at < at), { at, counts }];
+  while (samples.length > 1 && at - samples[1].at >= RATE_SECONDS) samples.shift();
   const [first] = samples;
 
   for (const cell of document.querySelectorAll("[data-class]")) {

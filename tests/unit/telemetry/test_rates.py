@@ -123,3 +123,17 @@ def test_errors_are_counted_for_five_minutes_or_until_cleared():
     rates.clear(401, make_totals(40_100))
     rates.record(401, make_totals(40_107), {}, 0)
     assert rates.count_errors() == rates.get_traffic().errors == 7
+
+
+def test_recent_figures_leave_out_late_samples_that_are_older_than_their_window():
+    rates = RateTracker(0.0)
+    metrics = ServiceMetrics()
+    for now in (20.0, 40.0):
+        metrics.record_request("a", 500, 9.0)
+        rates.record(now, metrics.get_totals(), {"a": 0}, 0)
+
+    rates.record(45.0, metrics.get_totals(), {"a": 0}, 0)
+    assert rates.get_recent().rate == 1 / 25
+
+    rates.record(50.0, metrics.get_totals(), {"a": 0}, 0)
+    assert (rates.get_recent().rate, rates.get_recent().p99) == (0, None)
