@@ -1,8 +1,10 @@
 """The controls, redirects and headers of routes, in the in-memory proxy."""
 
 import asyncio
+import random
 import re
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 from hypothesis import given, seed
@@ -13,7 +15,9 @@ from loadbalancer.config.settings import Settings
 from loadbalancer.proxy.message.raw_head import get_header_values
 from loadbalancer.proxy.middleware.chain import build_middleware_chain
 from loadbalancer.proxy.middleware.routes import RouteScope
+from loadbalancer.proxy.services.registry import RegisteredService
 from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
+from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.middleware_rig import ANN_CREDENTIALS, ANN_ENTRY, make_basic_auth_header, make_user_entry
 from tests.support.proxy.path_readers import ENCODED, READERS
 from tests.support.proxy.rig import CLIENT, proxy_rig
@@ -228,3 +232,13 @@ async def test_a_chain_is_rebuilt_if_a_route_or_its_stripped_prefix_changes():
     assert build(chain, CLOSED) is chain
     assert build(chain, PASSWORD) is not chain
     assert build(chain, CLOSED, strip_path=True) is not chain
+
+
+async def test_a_route_follows_an_edit_of_only_strip_path():
+    settings = Settings.model_validate({"route": {"/api/a": CLOSED}})
+    service = ServiceSettings("shop", settings, (), ("/api",))
+    registered = RegisteredService(service, ServiceMetrics(), random.Random(1))
+    registered.update_settings(replace(service, strip_path=True))
+
+    (scope,) = registered.get_proxied("/api", None).middleware.route_scopes
+    assert scope.covers(b"/api//host/a")
