@@ -1,6 +1,5 @@
 """The volumes that an image declares outlive a replica's containers."""
 
-import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,6 +9,7 @@ from analysis.harness.docker_cli import docker, remove_fleet_state
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from tests.support.docker.anonymous_volumes import list_markers, remove_anonymous_volumes
 from tests.support.docker.backend import open_backend
 from tests.support.docker.engine import SERVER_IMAGE
 from tests.support.harness import LoadBalancer, loadbalancer
@@ -21,17 +21,9 @@ def image(fleet: str, images: None) -> Iterator[str]:
     docker("build", "--tag", fleet, "-", stdin=f"FROM {SERVER_IMAGE}\nUSER root\nVOLUME /data/\n")
     yield fleet
     for name in (fleet, f"{fleet}.{fleet}"):
-        for marker in list_markers(name):
-            mounts = docker(
-                "volume", "inspect", "-f", '{{index .Labels "loadbalancer.volume.mounts"}}', marker
-            )
-            docker("volume", "rm", "--force", marker, *json.loads(mounts).values())
+        remove_anonymous_volumes(name)
     remove_fleet_state(f"{fleet}.{fleet}")
     docker("rmi", "--force", fleet)
-
-
-def list_markers(fleet: str) -> list[str]:
-    return docker("volume", "ls", "--quiet", "--filter", f"label=loadbalancer.volume.fleet={fleet}").split()
 
 
 def get_volume(container: str) -> str:

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from analysis.harness.docker_cli import remove_fleet_state
+from tests.support.docker.anonymous_volumes import remove_anonymous_volumes
 from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.user_project import BASE_IMAGE, DOCKERFILE, UserProject
 from tests.support.faulty_versions import check_all_faults
@@ -28,6 +29,7 @@ def test_crashed_container_returns_with_its_anonymous_volume(fleet: str, tmp_pat
     with DockerBalancer(fleet, "--image", BASE_IMAGE, replicas=0) as lb:
         site = ProjectSite(lb, tmp_path, "python", image=BASE_IMAGE)
         check_repair_during_deployment(site, "/data", volume=["/data"])
+    remove_anonymous_volumes(f"{fleet}.shop")
     remove_fleet_state(f"{fleet}.shop")
 
 

@@ -23,10 +23,9 @@ def may_overlap(replica: Replica, lost: Instance, orders: UpdateOrders, *, inher
     if lost.is_resumable:
         return not lost.version.shares_replicas_with(replica.target)  # Both would need the same container.
 
-    # A successor with anonymous volumes of its own has made them those of the replica. Another start would
-    # not get the data of the lost instance, and would make the replica forget that of the successor.
-    shares_volumes = inherits_volumes and all(one.inherits_volumes for one in replica.live_instances)
-    return shares_volumes or not lost.anonymous_volumes
+    # A container that starts beside another gets new anonymous volumes, unless it inherits them. It would
+    # then serve without the data of the lost instance, and the replica would forget that data.
+    return inherits_volumes or not lost.anonymous_volumes
 
 
 def has_volume(instance: Instance) -> bool:

@@ -285,15 +285,6 @@ async def test_old_version_does_not_return_after_the_writers_were_stopped():
         assert backend.list_versions() == [2]
 
 
-async def test_old_version_does_not_start_on_the_volumes_of_its_successor():
-    backend = BootingBackend(anonymous_volumes=("/data",))
-    async with deploying(backend, replicas=2) as service:
-        await service.fleet.remove(1, ["Server-2"])
-        kill(backend, 1)
-        await advance_time(3)
-        assert backend.list_versions() == [2]
-
-
 @pytest.mark.parametrize(("old", "new"), [("stop-first", "start-first"), ("start-first", "stop-first")])
 async def test_either_version_may_demand_stop_first(old, new):
     backend = BootingBackend()

@@ -5,7 +5,7 @@ fault in that phase. The repair may take longer only in these cases, which `test
 
 - With `stop-first`, or for a single worker with data, two instances must never write at once.
 - A cold start's old version must not touch data that the operator may have moved.
-- One of several replicas has anonymous volumes of its own, which the successor has replaced by then.
+- One of several replicas has anonymous volumes, which a container beside the successor would not get.
 - While a backup has stopped the writers, nothing may run.
 - The version has failed to start again before its replacement began, so it would only hinder that.
 """
