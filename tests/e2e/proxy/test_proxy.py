@@ -91,7 +91,7 @@ def test_strips_hop_by_hop_request_headers(lb: LoadBalancer) -> None:
         "Connection": "X-Secret-Hop",
         "X-Secret-Hop": "1",
         "Keep-Alive": "timeout=9",
-        "TE": "trailers",
+        "TE": "gzip",
         "HTTP2-Settings": "AAM",
         "Proxy-Authorization": "Basic eA==",
         "X-Kept": "2",
