@@ -22,7 +22,7 @@ from tests.support.readme import find_examples
 def test_sites_of_the_guide(tmp_path: Path) -> None:
     plain = free_port()
     server = f'tls-local = true\nhttp-port = {plain}\nadmin-listen = "127.0.0.1:{free_port()}"\n'
-    services = "".join(find_examples("toml", "docs/guides/middleware.md")[:3])
+    services = "".join(find_examples("toml", "docs/guides/middleware.md")[:4])
     program = f"command = {json.dumps(replica_command('shop'))}\ncompress = true"
     text = server + services.replace('build = "."', program)
     (tmp_path / "lb.toml").write_text(text)
