@@ -1,7 +1,9 @@
 """Finds the settings of other tools among labels and variables. No message quotes a value."""
 
+import os
 import re
 
+from loadbalancer.config.values.masked_names import is_colon_entry
 from loadbalancer.config.values.validators import get_entry_name
 
 _PROXY_LABEL = re.compile(
@@ -14,9 +16,6 @@ _ACCESS_LABELS = {
     "allow": re.compile(r"\.(?:(?:ip)?(?:white|allow)list|remote_ip|client_ip)\b"),
 }
 """Maps each of our access controls to its names in the labels of Traefik and caddy-docker-proxy."""
-
-_COLON_ENTRY = re.compile(r"[^=:\s]*:(?:[^=\s]*(?:==)?|[A-Za-z0-9]{27,}=|[^=\s/@+]*[/@+].*)")
-"""Matches `NAME:VALUE` if the value has no equals sign, or only that of padded Base64 or of a URL."""
 
 _SECRET_NAMES = re.compile(r"secret=[A-Z]+_[A-Z_, ]+")
 
@@ -35,7 +34,8 @@ def describe_access_label(assignment: str) -> str:
 
 def describe_colon_entry(assignment: str) -> str:
     """Check for `NAME:VALUE`, as in Kamal's `--env`. It is no error, because .NET has colons in names."""
-    if not _COLON_ENTRY.fullmatch(assignment):
+    # A name alone, such as `Jwt:Key`, takes its value from the environment.
+    if not is_colon_entry(assignment) or assignment in os.environ:
         return ""
     name = get_entry_name(assignment) or "NAME"
     return f"{name} is not set, because the colon after it counts as a part of the name; write {name}=VALUE"

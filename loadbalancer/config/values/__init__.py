@@ -14,6 +14,7 @@ The modules, in reading order:
 - `htpasswd`: parses and generates htpasswd entries for basic auth.
 - `validators`: validates values in the syntax of `docker run`.
 - `ulimits`: parses the values of `--ulimit`.
+- `masked_names`: masks the names of variables that may be a piece of a secret.
 - `env_file`: parses environment files as Docker Compose does.
 - `text_file`: decodes user-supplied text files.
 """

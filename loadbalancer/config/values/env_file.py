@@ -9,6 +9,9 @@ Some files are written for `docker run --env-file`, which takes `pa$word` litera
 is therefore preserved if no such variable is set, whereas Compose removes it. An unset `${NAME}` is empty, as
 in Compose. Both cases produce a warning.
 
+Many files are written for python-dotenv, which knows fewer references and escapes. A value that parsing
+changes gets a warning only if that library would read another one.
+
 Text after a closing quote is an error, even where Compose drops it or takes it for another variable. Earlier
 releases dropped it, so the parser still returns their values and lets the caller decide.
 """
@@ -18,6 +21,7 @@ from collections import ChainMap
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from loadbalancer.config.values.masked_names import is_base64_line, is_full_base64_line
 from loadbalancer.config.values.validators import RESERVED_VARIABLES, is_variable_name
 
 MAX_ENV_FILE_BYTES = 2 * 1024 * 1024
@@ -36,9 +40,8 @@ _COMPOSE_NAME = re.compile(r"[\w.\[\]-]+")
 _ASSIGNMENT_LINE = re.compile(r"\n(?:export )?[A-Z_][A-Z0-9_]*=[^=\n]")
 """Matches a line of a value that looks like a variable. The padded last line of Base64 data does not."""
 
-_BASE64_LINE = re.compile(r"(?:[A-Za-z0-9+/]{4})*[A-Za-z0-9+/]{2}(?:[A-Za-z0-9+/][A-Za-z0-9+/=]|==)")
-_FULL_BASE64_LINE = re.compile(r"(?![0-9a-fA-F]{64})[A-Za-z0-9+/]{64}[^\S\n]*\n[^\S\n]*\Z")
-"""Matches the end of a line at which `openssl` or `base64` wraps its output. Hexadecimal keys do not wrap."""
+_COMMAND = re.compile(r"""("?)\$\(.*\)\1(?:\s+#.*)?""")
+"""Matches the raw text of a value that a shell would replace with the output of a command."""
 
 _NO_ASSIGNMENT = (
     "is not of the form NAME=VALUE; if it continues a value, put quotes around that whole value, and "
@@ -57,6 +60,10 @@ _REFERENCES_AND_ESCAPES = re.compile(
 )
 _ESCAPES = dict(zip("abfnrtv", "\a\b\f\n\r\t\v", strict=True))
 
+_DOTENV_COMMENT = re.compile(r"\s#.*")
+_DOTENV_ESCAPE = re.compile(r"""\\([abfnrtv\\"'])""")
+_DOTENV_REFERENCE = re.compile(r"\$\{([^{}:]*)(?::-([^{}]*))?\}")
+
 
 @dataclass
 class ParsedEnvFile:
@@ -65,8 +72,10 @@ class ParsedEnvFile:
 
     Args:
         values: The variables, in file order.
-        changed: Variables whose parsed value differs from the text in the file.
-        only_unquoted: Those of `changed` that have lost nothing but their enclosing quotes.
+        changed: Variables whose value parsing has changed, and for which python-dotenv reads another one.
+        comments: Variables whose value is nothing but what looks like a comment.
+        commands: Variables whose value is nothing but a `$(command)`.
+        base64_lines: The number of each first line that may continue a Base64 value.
         unset_lines: The numbers of the lines that have only the name of an unset variable.
         reserved: Variables that were ignored because the load balancer sets them.
         unset_braced: Variables whose value refers to an unset `${NAME}`, which was replaced with an empty
@@ -78,7 +87,9 @@ class ParsedEnvFile:
 
     values: dict[str, str] = field(default_factory=dict)
     changed: list[str] = field(default_factory=list)
-    only_unquoted: list[str] = field(default_factory=list)
+    comments: list[str] = field(default_factory=list)
+    commands: list[str] = field(default_factory=list)
+    base64_lines: list[int] = field(default_factory=list)
     unset_lines: list[int] = field(default_factory=list)
     reserved: list[str] = field(default_factory=list)
     unset_braced: list[str] = field(default_factory=list)
@@ -86,17 +97,31 @@ class ParsedEnvFile:
     enclosing: list[str] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
 
-    def list_warnings(self, file: str, *, warn_about_quotes: bool = True) -> list[str]:
-        """Return warnings about values that parsing changed, references to unset variables, and reserved
-        names. Each warning starts with `file`.
-        """
+    def list_warnings(self, file: str) -> list[str]:
+        """Return warnings about values and lines that may surprise. Each warning starts with `file`."""
         warnings = []
-        harmless = set() if warn_about_quotes else set(self.only_unquoted)
-        if changed := [name for name in self.changed if name not in harmless]:
+        if self.changed:
             warnings.append(
-                f"{file}: {', '.join(changed)}: comments (#), references ($), escapes (\\) and quotes "
-                "are interpreted as in Docker Compose; use single quotes for a literal value"
+                f"{file}: {', '.join(self.changed)}: comments (#), references ($), escapes (\\) and quotes "
+                "are interpreted as in Docker Compose, and not as in python-dotenv; use single quotes for a "
+                "literal value, and ${NAME} for a reference"
             )
+        if self.comments:
+            warnings.append(
+                f"{file}: {', '.join(self.comments)}: the value is not empty, but the text of the comment; "
+                "move the comment to a line of its own, or put quotes around a value that starts with #"
+            )
+        if self.commands:
+            warnings.append(
+                f"{file}: {', '.join(self.commands)}: a $(command) is not run, so the value is that text; "
+                "write the command's output there, or use single quotes for a literal value"
+            )
+
+        warnings += (
+            f"{file}: line {line} may continue the Base64 value above it, which is then cut short; put "
+            "quotes around that whole value, or an empty line between two variables"
+            for line in self.base64_lines
+        )
 
         # The references are not quoted, because they may be part of a password.
         if self.unset_braced:
@@ -170,8 +195,10 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
             never the value.
     """
     parsed = ParsedEnvFile()
-    variables = ChainMap(dict(environ), parsed.values)
+    reserved_values: dict[str, str] = {}
+    variables = ChainMap(dict(environ), parsed.values, reserved_values)
     scope = _Scope(variables)
+    base64_lines = range(0)
 
     line, line_position = 1, 0
     position = _skip(_IGNORED, text, 0)
@@ -190,12 +217,11 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
         except ValueError as error:
             raise ValueError(f"line {line}: the value of {name} {error}") from None
 
-        if _continues_base64(text, head.start()):
-            parsed.errors.append(
-                f"line {line} seems to continue the Base64 value above it; put quotes around that whole "
-                "value, or an empty line between two variables"
-            )
-        elif _is_stray_text(name, has_value=bool(head["sign"])):
+        if is_full_base64_line(raw) and (count := _count_base64_lines(text, position, len(raw), environ)):
+            base64_lines = range(line + 1, line + 1 + count)
+            parsed.base64_lines.append(line + 1)
+
+        if line not in base64_lines and _is_stray_text(name, has_value=bool(head["sign"])):
             parsed.errors.append(f"line {line} {_NO_ASSIGNMENT}")
         elif problem := _find_quote_problem(raw, text[head.end() + len(raw) : position], line):
             parsed.errors.append(f"line {line}: the value of {name} {problem}")
@@ -205,20 +231,15 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
         # A file that `env` has written has the HOSTNAME of its machine, which no replica must get.
         if name in RESERVED_VARIABLES or name == "HOSTNAME":
             parsed.reserved.append(name)
+            if head["sign"]:
+                reserved_values[name] = value
         elif head["sign"]:
+            _note_surprises(parsed, head, raw, value, scope)
             parsed.values.pop(name, None)
             parsed.values[name] = value
-            if value != raw:
-                parsed.changed.append(name)
-            if raw in (f'"{value}"', f"'{value}'"):
-                parsed.only_unquoted.append(name)
-            if scope.has_unset_braced:
-                parsed.unset_braced.append(name)
-            if scope.has_unset_bare:
-                parsed.unset_bare.append(name)
         elif name in environ:
             parsed.values[name] = environ[name]
-        elif name not in parsed.values:
+        elif name not in parsed.values and line not in base64_lines:
             parsed.unset_lines.append(line)
 
         position = _skip(_IGNORED, text, position)
@@ -226,19 +247,67 @@ def parse_env_file(text: str, environ: Mapping[str, str]) -> ParsedEnvFile:
     return parsed
 
 
-def _continues_base64(text: str, position: int) -> bool:
-    """Return whether the line at `position` is the rest of a wrapped Base64 value that lacks its quotes.
+def _count_base64_lines(text: str, position: int, width: int, environ: Mapping[str, str]) -> int:
+    """Return how many lines may continue a Base64 value of `width` characters that ends at `position`."""
+    count = 0
+    while True:
+        start, position = position + 1, _find_line_end(text, position + 1)
+        line = text[start:position].strip()
 
-    With its padding, such a line has the form of the empty variable `NAME=`. It must therefore look random,
-    which names such as `S3URL` and `RedisDb` do not.
+        # A name alone, such as HOME, takes its value from the environment.
+        if len(line) > width or not is_base64_line(line) or line in environ:
+            return count
+
+        count += 1
+        if len(line) < width or line.endswith("="):
+            return count
+
+
+def _note_surprises(parsed: ParsedEnvFile, head: re.Match[str], raw: str, value: str, scope: _Scope) -> None:
+    """Record in `parsed` why the value of a variable may not be what its author means.
+
+    Args:
+        head: The match of `_NAME`.
+        raw: The text of the value, with its quotes.
     """
-    line = text[position : _find_line_end(text, position)].rstrip()
-    has_both_cases = not line.isupper() and not line.islower()
-    is_random = line.endswith("==") or (has_both_cases and not line.removesuffix("=").isalpha())
-    if not (is_random and _BASE64_LINE.fullmatch(line)):
-        return False
+    name = head["name"].strip()
+    is_literal = raw in (value, f'"{value}"', f"'{value}'")
 
-    return _FULL_BASE64_LINE.search(text, max(0, position - 128), position) is not None
+    # Without any space, `#fff` and `#general` are ordinary values.
+    if raw.startswith("#") and any(map(str.isspace, head[0][-1] + value)):
+        parsed.comments.append(name)
+    elif _COMMAND.fullmatch(raw):
+        parsed.commands.append(name)
+    elif not is_literal and (head["sign"] == ":" or not _is_dotenv_value(value, raw, scope.variables)):
+        parsed.changed.append(name)
+
+    if scope.has_unset_braced:
+        parsed.unset_braced.append(name)
+    if scope.has_unset_bare:
+        parsed.unset_bare.append(name)
+
+
+def _is_dotenv_value(value: str, raw: str, variables: Mapping[str, str]) -> bool:
+    """Return whether python-dotenv also reads the text `raw` as `value`.
+
+    It expands only `${NAME}` and `${NAME:-default}`, but does so in single quotes too. It uses the default
+    only if the variable is unset.
+    """
+    if raw.startswith('"'):
+        text = _DOTENV_ESCAPE.sub(lambda match: _ESCAPES.get(match[1], match[1]), raw[1:-1])
+    elif raw.startswith("'"):
+        text = re.sub(r"\\([\\'])", r"\1", raw[1:-1])
+    else:
+        text = _DOTENV_COMMENT.sub("", raw).rstrip()
+
+    pieces, position = [], 0
+    for reference in _DOTENV_REFERENCE.finditer(text):
+        pieces += [text[position : reference.start()], variables.get(reference[1], reference[2] or "")]
+        position = reference.end()
+    pieces.append(text[position:])
+
+    # `MAX_INTERPOLATED_CHARS` has not limited these references, so their result may be too long to build.
+    return sum(map(len, pieces)) == len(value) and "".join(pieces) == value
 
 
 def _is_stray_text(name: str, *, has_value: bool) -> bool:

@@ -3,11 +3,12 @@
 A rollback restores a version's variables, including a secret that has been rotated since.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable, Mapping
 
 from loadbalancer.api.advice import format_keys
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import format_route
+from loadbalancer.platform.state.config_merge import collect_masks
 from loadbalancer.platform.state.deployment import Deployment
 from loadbalancer.platform.state.desired import DesiredFleet
 
@@ -30,8 +31,10 @@ def describe_rollback_effects(desired: DesiredFleet, record: Deployment) -> str 
     ]
     before = _collect_variables(source_spec, excluded_types=stopped_workers)
     after = _collect_variables(target_spec)
-    restored = sorted(name for name, value in after.items() if before.get(name) != value)
-    removed = sorted(before.keys() - after.keys())
+    masks = collect_masks(source_spec, target_spec)
+    restored = _list_names((key for key, value in after.items() if before.get(key) != value), masks)
+    removed = _list_names(before.keys() - after.keys(), masks)
+
     sentences = []
     if restored:
         sentences.append(f"these variables get their values of version {target} back: {', '.join(restored)}")
@@ -56,12 +59,17 @@ def describe_rollback_effects(desired: DesiredFleet, record: Deployment) -> str 
     return "; ".join(sentences) or None
 
 
-def _collect_variables(spec: ServiceSpec, excluded_types: Collection[str] = ()) -> dict[str, str]:
-    """Return a version's variables. One that belongs to a process type is named `NAME (TYPE)`."""
-    variables = spec.all_variables
+def _list_names(keys: Iterable[tuple[str, str]], masks: Mapping[str, str]) -> list[str]:
+    """Return the names to show. A variable that belongs to a process type is named `NAME (TYPE)`."""
+    return [masks.get(name, name) + (f" ({process})" if process else "") for name, process in sorted(keys)]
+
+
+def _collect_variables(spec: ServiceSpec, excluded_types: Collection[str] = ()) -> dict[tuple[str, str], str]:
+    """Return a version's variables by name and process type, which is empty for those of the service."""
+    variables = {(name, ""): value for name, value in spec.all_variables.items()}
     for process in spec.processes:
         if process.name in excluded_types:
             continue
         own = (process.container_template.env if process.container_template else {}) | dict(process.env)
-        variables.update({f"{name} ({process.name})": value for name, value in own.items()})
+        variables.update({(name, process.name): value for name, value in own.items()})
     return variables

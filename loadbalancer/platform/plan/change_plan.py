@@ -15,14 +15,14 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import Action, NoteCode, PlanNote, ServiceChange, list_keys
 from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.config.image_record import ImageRecord
-from loadbalancer.config.service_spec import WEB, ServiceSpec
+from loadbalancer.config.service_spec import WEB, ServiceSpec, get_spec
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.config.values.types import parse_weights
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan import data_notes, projects, volume_notes
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.plan.service_data import ServiceData
-from loadbalancer.platform.state.config_merge import diff_fields
+from loadbalancer.platform.state.config_merge import collect_masks, diff_fields, mask_fields
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.reconfiguration import (
     ServiceChangeRequest,
@@ -228,7 +228,7 @@ class _ServicePlanner:
             reverted = _list_reverted_keys(desired, config)
             keys = [key for key in keys if key not in reverted]
 
-        change = _describe_update(name, keys, planned)
+        change = _describe_update(name, keys, planned, get_spec(desired.expected_version))
         if change["keys"]:
             self.changes.append(change)
         if self._request.project:
@@ -343,10 +343,12 @@ def _list_reverted_keys(desired: DesiredFleet, request: ServiceChangeRequest) ->
     return set(list_keys(differed)) - set(list_keys(differs + list_operation_keys(desired, request)))
 
 
-def _describe_update(name: str, edited: Sequence[str], plan: VersionPlan | None) -> ServiceChange:
+def _describe_update(
+    name: str, edited: Sequence[str], plan: VersionPlan | None, base: ServiceSpec
+) -> ServiceChange:
     fields = []
     if plan is not None:
-        fields = [*plan.fields]
+        fields = mask_fields(plan.fields, base, plan.version.spec)
         # An uploaded image is named after its contents, so it changes together with the code.
         if plan.version.spec.code and {"code", "image"} <= {*fields}:
             fields.remove("image")
@@ -392,7 +394,9 @@ def _list_notes(
     if previous is not None and not previous.project:
         yield "changes_owner", "moves from the server's own configuration to this project"
     if kept := projects.list_kept_variables(desired, dict(spec.env)):
-        yield "keeps_variables", f"keeps the variables that deploy has set: {', '.join(kept)}"
+        masks = collect_masks(get_spec(desired.expected_version))
+        names = ", ".join(masks.get(name, name) for name in kept)
+        yield "keeps_variables", f"keeps the variables that deploy has set: {names}"
 
 
 def _edits_operation(desired: DesiredFleet, entry: ServiceEntry) -> bool:

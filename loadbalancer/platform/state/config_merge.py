@@ -8,7 +8,7 @@ An edited `folder` or a moved image tag is not a changed option, so a reboot nev
 Even `apply --force` does not follow a tag, which may point to a build that was just rolled back.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from loadbalancer.api.advice import format_keys
@@ -23,6 +23,7 @@ from loadbalancer.config.service_spec import (
     get_spec,
 )
 from loadbalancer.config.settings import FILE_ONLY_OPTIONS, VERSION_OPTIONS, to_option_name
+from loadbalancer.config.values.masked_names import find_masks
 from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
 
 OPTION_BY_FIELD = {
@@ -52,6 +53,22 @@ def diff_fields(old: ServiceSpec, new: ServiceSpec) -> list[str]:
     `env.NAME`.
     """
     return [option.removeprefix("--") + suffix for option, suffix in _diff_specs(old, new)]
+
+
+def mask_fields(fields: Iterable[str], *specs: ServiceSpec) -> list[str]:
+    """Return a result of `diff_fields` as it may be shown. `specs` have the variables that it names."""
+    masks = {f"env.{name}": f"env.{mask}" for name, mask in collect_masks(*specs).items()}
+    return [*dict.fromkeys(masks.get(field, field) for field in fields)]
+
+
+def collect_masks(*specs: ServiceSpec) -> dict[str, str]:
+    """Return the result of `find_masks` for the variables of these specs and of their process types."""
+    masks: dict[str, str] = {}
+    for spec in specs:
+        masks |= find_masks(spec.all_variables)
+        for process in spec.processes:
+            masks |= find_masks(spec.for_process(process.name).all_variables)
+    return masks
 
 
 def _diff_specs(old: ServiceSpec, new: ServiceSpec) -> Iterator[tuple[str, str]]:
@@ -169,7 +186,8 @@ def describe_version_changes(
         for version in (older, newer)
     )
     variables = _diff_entries(old_spec, new_spec, "env")
-    changes += [f"variable {name} {change}" for name, change in variables.items()]
+    masks = collect_masks(older.spec, newer.spec)
+    changes += [f"variable {masks.get(name, name)} {change}" for name, change in variables.items()]
     changes += [f"{format_keys([key])} changed" for key in keys if f"--{key}" not in options]
     if changes:
         return changes
@@ -201,9 +219,11 @@ def format_deploy_command(running: ServiceSpec, configured: ServiceSpec, service
     args = [configured.image] if configured.image != running.image else []
     if configured.command and configured.command != running.command:
         args += ["--command", "COMMAND"]  # Like variable values, the command may contain a password.
+
+    masks = collect_masks(running, configured)
     for name, change in _diff_entries(running, configured, "env").items():
         if change != "removed":  # A variable that only `deploy` has set may be a secret's only copy.
-            args += ["--env", f"{name}=VALUE"]
+            args += ["--env", f"{masks.get(name, name)}=VALUE"]
     return str(Command("deploy", args, service))
 
 

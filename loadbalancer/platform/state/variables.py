@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from loadbalancer.api.deployments import Variable
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.platform.state.config_merge import collect_masks
 
 
 def list_variables(
@@ -33,6 +34,9 @@ def list_variables(
                 source = files.get(f"{process.name}.{name}", "the configuration")
             variables.append(Variable(name=name, source=source, process=process.name))
 
+    masks = collect_masks(version.spec)
+    for variable in variables:
+        variable["name"] = masks.get(variable["name"], variable["name"])
     return variables
 
 

@@ -54,9 +54,11 @@ def test_invalid_file_deploys_nothing(tmp_path: Path, sent: list[Any], content: 
         ("Api:Url=http://api/?a=1", False),
         ("URL=http://api/", False),
         ("KEY", False),
+        ("Jwt:Key", False),
     ],
 )
-def test_warns_about_a_colon_in_place_of_the_equals_sign(sent, entry, is_warned):
+def test_warns_about_a_colon_in_place_of_the_equals_sign(sent, monkeypatch, entry, is_warned):
+    monkeypatch.setenv("Jwt:Key", "s3cret")
     result = loadbalancer("deploy", "--env", entry)
     assert len(sent) == 1
     assert ("KEY=VALUE" in result.stderr, "warning" in result.stderr.lower()) == (is_warned, is_warned)

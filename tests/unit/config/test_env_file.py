@@ -2,6 +2,7 @@
 
 import base64
 import codecs
+import random
 import textwrap
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.sources import SettingsError, load_settings
 from loadbalancer.config.values.env_file import parse_env_file
+from loadbalancer.config.values.masked_names import MASK, find_masks
 from tests.support.assertions import assert_mentions, expect_error
 
 ENVIRON = {"OURS": "from outside"}
@@ -65,16 +67,55 @@ def load_env_file(file: Path, text: str | bytes) -> tuple[dict[str, str], list[s
     return dict(one.split("=", 1) for one in settings.env), notes
 
 
-def test_warns_about_transformed_values(tmp_path: Path) -> None:
-    file = tmp_path / "shop.env"
-    values, (note,) = load_env_file(file, "A=\"a b\"\nB='$x'\nC=1#2 \n")
-    assert values == {"A": "a b", "B": "$x", "C": "1#2"}
-    assert note.startswith(f"{file}: A, B: ")
-    values, (note,) = load_env_file(file, "A=pa$$word\nB=x #1\nC=1")
-    assert values == {"A": "pa$word", "B": "x", "C": "1"}
-    assert note.startswith(f"{file}: A, B: ")
-    assert_mentions(note, "#", "$")
+@pytest.mark.parametrize(
+    "line",
+    [
+        *("A=pa$$word", "A=$B", "A=${NO-word}", "A=${B:+word}", "A=${EMPTY:-word}", "A=${NO:-$B}"),
+        *(r'A="pa\$word"', r'A="\0101word"', r"A='word\'s\\'", "A=word\t#1 #2", "A: word # note"),
+    ],
+)
+def test_warns_of_a_value_that_python_dotenv_reads_otherwise(tmp_path, line):
+    _, (note,) = load_env_file(tmp_path / "env", f"B=1\nEMPTY=\n{line}\n")
+    assert note.startswith(f"{tmp_path / 'env'}: A: ")
     assert "word" not in note
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *('A="a b"', "A='$B'", "A=1#2 ", "A=info   # or debug", 'A="a" # note', 'A="${B}"', "A=x${B}y${B}"),
+        *("A=${NO:-x}", "A=${B:-x}", "A=${EMPTY:-}", r'A="a\n\"b\\"', r"A='it\'s'", "A=${OURS}"),
+        *("A=#fff", "A=#fff # white", 'A="# a b"', 'A="" # empty', "A='$(date)'", "A=a$(b)", "A=$(b)c"),
+    ],
+)
+def test_ordinary_line_gets_no_warning(tmp_path, line):
+    assert load_env_file(tmp_path / "env", f"B=1\nEMPTY=\n{line}\n")[1] == []
+
+
+@pytest.mark.parametrize(
+    ("text", "value", "kind"),
+    [
+        (" # leave empty", "# leave empty", "comments"),
+        (" #empty", "#empty", "comments"),
+        ("#leave empty", "#leave empty", "comments"),
+        ("$(cat master.key)", "$(cat master.key)", "commands"),
+        ('"$(cat master.key)" # note', "$(cat master.key)", "commands"),
+    ],
+)
+def test_warns_of_a_value_that_is_only_a_comment_or_a_command(text, value, kind):
+    parsed = parse_env_file(f"TOKEN={text}\n", {})
+    assert (parsed.values, getattr(parsed, kind)) == ({"TOKEN": value}, ["TOKEN"])
+
+    (warning,) = parsed.list_warnings("env")
+    assert warning.startswith("env: TOKEN: ")
+    assert value not in warning
+
+
+def test_reference_sees_a_variable_that_replicas_do_not_get():
+    parsed = parse_env_file(
+        "HOSTNAME=shop.test\nPORT=3000\nSITE=http://${HOSTNAME}:${PORT}\nPORT\nB=${PORT}", {}
+    )
+    assert (parsed.values, parsed.unset_braced) == ({"SITE": "http://shop.test:3000", "B": "3000"}, [])
 
 
 @pytest.mark.parametrize("value", ["pa$word", "$2b$12$abcdefghijk", '{"a": "b$c"}', "$argon2id$v=19$m=64"])
@@ -152,31 +193,47 @@ def test_error_does_not_quote_a_line_without_a_name() -> None:
 
 
 @pytest.mark.parametrize("separator", ["\n", " \n  "])
-@pytest.mark.parametrize(("width", "size"), [(64, 49), (64, 64), (64, 72), (64, 80), (76, 80)])
-def test_wrapped_base64_needs_quotes(width, size, separator):
-    first, last = textwrap.wrap(base64.b64encode((b"secret " * 20)[:size]).decode(), width)
+@pytest.mark.parametrize("width", [60, 64, 76])
+def test_wrapped_base64_gets_one_warning_and_its_end_is_masked(width, separator):
+    generator = random.Random(1)
+    for size in range(58, 200):
+        lines = textwrap.wrap(base64.b64encode(generator.randbytes(size)).decode(), width)
 
-    (error,) = parse_env_file(f"KEY={first}{separator}{last} \nB=1\n", {}).errors
-    assert_mentions(error, "line 2", "Base64", "quotes")
-    assert last.rstrip("=") not in error
+        parsed = parse_env_file(f"KEY={separator.join(lines)} \nB=1\n", {})
+        (warning,) = parsed.list_warnings("env")
+        assert_mentions(warning, "line 2", "Base64", "quotes")
+        assert parsed.errors == []
 
-    assert parse_env_file(f'KEY="{first}\n{last}"\nB=1\n', {}).errors == []
+        ends = [lines[-1].rstrip("=")] if size % 3 else []
+        assert [*parsed.values] == ["KEY", *ends, "B"]
+        assert find_masks(parsed.values) == dict.fromkeys(ends, MASK)
+
+        assert parse_env_file(f'KEY="{separator.join(lines)}"\n', {}).list_warnings("env") == []
 
 
 @pytest.mark.parametrize(
-    ("key", "line"),
+    ("above", "line"),
     [
-        *(
-            ("Zx" * 32, line)
-            for line in ("S3A=", "s3a=", "RedisDb=", "S3Url=", "S3a=info", "S3a=''", "\nS3a=")
-        ),
-        ("0f" * 32, "S3a="),
-        ("Zx" * 16, "S3a="),
+        *(("KEY=" + "Zx" * 32, line) for line in ("Auth0Domain=", "S3URL=", "S3A=info", "S3A=''", "\nS3A=")),
+        ("KEY=" + "Zx" * 32, "HOME"),
+        ("KEY=" + "Zx" * 32, "Zx" * 33 + "A="),
+        ("KEY=" + "0f" * 32, "S3A="),
+        ("KEY=" + "Zx" * 16, "S3A="),
+        ("KEY='" + "Zx" * 32 + "'", "S3A="),
+        ("HOOK=https://chat.example/" + "Zx" * 32, "S3A="),
+        ("#" + "/" * 64, "S3A="),
     ],
 )
-def test_variable_after_a_key_is_no_base64(key, line):
-    parsed = parse_env_file(f"KEY={key}\n{line}\n", {})
-    assert (len(parsed.values), parsed.errors) == (2, [])
+def test_variable_below_a_long_line_is_no_base64(above, line):
+    parsed = parse_env_file(f"{above}\n{line}\n", {"HOME": "/root"})
+    assert line.strip().partition("=")[0] in parsed.values
+    assert (parsed.errors, parsed.list_warnings("env")) == ([], [])
+
+
+@pytest.mark.parametrize("last", ["abcd", "Zx" * 31 + "A="])
+def test_base64_ends_with_a_short_or_padded_line(last):
+    parsed = parse_env_file(f"KEY={'Zx' * 32}\n{last}\nNAME\n", {})
+    assert (parsed.base64_lines, parsed.unset_lines) == ([2], [3])
 
 
 def test_unquoted_pem_key_gets_the_advice_to_quote_it():
