@@ -16,6 +16,7 @@ The modules, in reading order:
 - `dockerfile`: reads what those rules need from a Dockerfile.
 - `data_rules`: the rules for `persist` and `volume`.
 - `ignore_file`: the `.dockerignore` that `init` writes.
+- `build_variables`: the warning about the variables that a build lacks without `.env`.
 - `file`: reads a project's file, and resolves its paths on the client.
 - `reused_marker`: the hint for a `build-command` that tests for `.reused`.
 - `destination`: keeps a destination from inheriting the secrets, data and names of production.

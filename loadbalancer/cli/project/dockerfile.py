@@ -1,4 +1,4 @@
-"""Reads from a Dockerfile what `init` needs to know about its image. What a base image sets stays unknown."""
+"""Reads from a Dockerfile what `init` and `up` need to know. What a base image sets stays unknown."""
 
 import glob
 import re
@@ -54,15 +54,38 @@ def read_image(dockerfile: Path) -> Image:
     return image
 
 
+def read_build_variables(dockerfile: Path) -> tuple[set[str], set[str]]:
+    """Return the names that any stage declares with `ARG`, and those to which the file gives a value."""
+    declared: set[str] = set()
+    assigned: set[str] = set()
+    for line in _list_lines(dockerfile):
+        instruction, *arguments = line.split() or [""]
+        instruction = instruction.upper()
+        if instruction == "ARG":
+            declared.update(argument.partition("=")[0] for argument in arguments)
+        if instruction == "ENV" and len(arguments) > 1 and "=" not in arguments[0]:
+            arguments = [f"{arguments[0]}={arguments[1]}"]
+
+        if instruction in ("ARG", "ENV", "RUN"):
+            for name, _, value in (argument.lstrip("\"'").partition("=") for argument in arguments):
+                # `ENV NAME=$NAME` only passes on a build argument.
+                if value.strip("\"'") not in ("", f"${name}", f"${{{name}}}"):
+                    assigned.add(name)
+    return declared, assigned
+
+
+def _list_lines(dockerfile: Path) -> list[str]:
+    """Return the lines without comments. A continued line is joined with the next one."""
+    text = re.sub(r"(?m)^\s*#.*\n", "", read_source(dockerfile))
+    return re.sub(r"\\[ \t]*\n", " ", text).splitlines()
+
+
 def _list_instructions(dockerfile: Path) -> list[tuple[str, list[str]]]:
     """Return the instructions of the last stage and of those that it extends, with their arguments."""
-    text = re.sub(r"(?m)^\s*#.*\n", "", read_source(dockerfile))
-    text = re.sub(r"\\[ \t]*\n", " ", text)
-
     stages: dict[str, list[tuple[str, list[str]]]] = {}
     instructions: list[tuple[str, list[str]]] = []
     variables: dict[str, str] = {}
-    for line in text.splitlines():
+    for line in _list_lines(dockerfile):
         expanded = re.sub(r"\$\{?(\w+)\}?", lambda match: variables.get(match[1], match[0]), line)
         words = re.sub(r"""["'\[\],]""", " ", re.sub(r"""=["']""", "=", expanded)).split()
         if len(words) < 2:
