@@ -82,7 +82,10 @@ def _list_decisions(plan: Plan, web: WebPlan) -> Iterator[str]:
     name = web.web.service
     service = plan.model["services"][name]
     if len(plan.model["services"]) > 1 and (hostname := service.get("hostname")):
-        yield f"calls to the hostname {hostname} will bypass the load balancer; call {name} instead"
+        advice = f"call {name} or a network alias instead"
+        if hostname == name:
+            advice = f"give {name} a network alias, such as {name}-http, and call that instead"
+        yield f"calls to the hostname {hostname} can bypass the load balancer; {advice}"
 
     has_known_clients = definitions.is_behind_proxy(plan, web) or web.settings.uses_https
     if not has_known_clients and "trusted_proxies" not in web.settings.own:

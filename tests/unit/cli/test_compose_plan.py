@@ -277,6 +277,11 @@ def test_requests_wait_as_long_as_a_start_may_take_and_heartbeats_use_the_host()
         ({"expose": ["81", "9000"]}, {"replica-port": 81}, None, 81),
         ({}, None, ImageDefaults(("82/tcp",)), 82),
         ({}, None, None, None),
+        ({"ports": publish(81), "expose": ["80"]}, {"heartbeat-port": 81}, ImageDefaults(()), 80),
+        ({"ports": [*publish(80), *publish(81)]}, {"heartbeat-port": 81}, None, 80),
+        ({"ports": publish(81)}, {"heartbeat-port": 81}, ImageDefaults(("80/tcp",)), 80),
+        ({"ports": publish(81)}, {"heartbeat-port": 81}, None, None),
+        ({"ports": publish(81)}, {"heartbeat-port": 81}, ImageDefaults(("22/tcp", "5432/tcp")), 81),
     ],
 )
 def test_the_port(keys: Service, settings: object, image: ImageDefaults | None, port: int | None) -> None:
@@ -545,3 +550,10 @@ def test_load_balancer_has_its_own_security_options() -> None:
     model = make_model(web=make_web(security_opt=["no-new-privileges:true"]))
 
     assert define_own(model)["security_opt"] == ["label=disable"]
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(("hostname", "is_name_advised"), [("web", False), ("shop", True)])
+def test_hostname_gets_the_advice_of_a_network_alias(hostname, is_name_advised):
+    text = describe(plan_for(make_model(web=make_web(hostname=hostname), caller={"image": "caller"})))
+    assert ("network alias" in text, "call web " in text) == (True, is_name_advised)

@@ -44,6 +44,14 @@ def choose_http_port(
 
     routed = _read_label_ports(service, _TRAEFIK_PORT_LABEL)
     sources = [*declared.items(), ("labels", routed), ("expose", _parse_tcp_ports(image_ports or ()))]
+
+    # A management port is the site's port only if the service has no other.
+    management = _parse_tcp_ports([str(settings.raw.heartbeat_port)]) - routed
+    if image_ports is None or any(
+        ports - management - _NOT_PLAIN_HTTP - _DATABASE_PORTS for _, ports in sources
+    ):
+        sources = [(key, ports - management) for key, ports in sources]
+
     for key, ports in sources:
         candidates = ports & routed or ports - _NOT_PLAIN_HTTP
         if candidates and candidates <= _DATABASE_PORTS:
