@@ -338,7 +338,16 @@ def _explain_outage(diagnosis: Diagnosis, inputs: DiagnosisInputs) -> Diagnosis:
             hint, "all replicas fail, so look for a shared cause: only one is replaced until that helps"
         )
     if inputs.may_fail_open and not inputs.fail_open and not inputs.up:
-        hint = Remedies(hint, "to keep serving the pages that still work, set --fail-open")
+        # `fail-open` ends when the replicas are restarted, because a new one must first pass a heartbeat.
+        codes = {Reason.from_source(problem.reason).code for problem in inputs.replica_problems}
+        if ReasonCode.HEALTH_CHECK_BAD_STATUS in codes:
+            hint = Remedies(
+                hint,
+                "to serve the pages that still work, or the application's own maintenance page, set "
+                '--heartbeat-status to "200-503"',
+            )
+        else:
+            hint = Remedies(hint, "to keep serving until the replicas are restarted, set --fail-open")
     return replace(diagnosis, hint=hint)
 
 
