@@ -5,7 +5,7 @@ import asyncio
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.fleet.rules.reason_codes import Reason
+from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 
 RETRY_SECONDS = 0.5
 
@@ -27,11 +27,15 @@ async def wait_for_readiness_check(instance: Instance, timeout: float) -> None:
                 instance.report_problem(Reason.from_source(failure).wrap("not ready yet: "))
                 await asyncio.sleep(RETRY_SECONDS)
     except TimeoutError:
+        reason = Reason.from_source(failure)
+
+        # Until the timeout, a closed port is no sign of a wrong address.
+        advice = "; if it needs longer to start, increase start-timeout"
+        if reason.code is ReasonCode.PORT_UNREACHABLE:
+            advice += "; otherwise it must listen on all addresses (0.0.0.0)"
+
         raise BackendError(
-            Reason.from_source(failure).wrap(
-                f"{instance.identity.hostname} was not ready within {timeout:g} s: ",
-                "; if it needs longer to start, increase start-timeout",
-            ),
+            reason.wrap(f"{instance.identity.hostname} was not ready within {timeout:g} s: ", advice),
             code=ErrorCode.START_TIMEOUT,
         ) from None
     instance.report_problem("")

@@ -45,8 +45,7 @@ class TemplateReadinessCheck:
         except TimeoutError:
             return Reason(f"it does not respond on port {port}", ReasonCode.HEALTH_CHECK_TIMEOUT)
         except OSError:
-            message = f"it accepts no connection on port {port}; it must listen on all addresses (0.0.0.0)"
-            return Reason(message, ReasonCode.PORT_UNREACHABLE)
+            return Reason(f"it accepts no connection on port {port}", ReasonCode.PORT_UNREACHABLE)
 
         # Waiting does not help a server that speaks another known protocol, so its start fails at once.
         problem = f"does not speak plain HTTP on port {port}"

@@ -14,6 +14,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.freeze import freeze
+from loadbalancer.fleet.health.probe.prober import make_refused_miss
 from loadbalancer.fleet.model.dependencies import DependencyState
 from loadbalancer.fleet.model.inspector import Healthcheck
 from loadbalancer.fleet.model.instance import ReplicaIdentity
@@ -115,8 +116,12 @@ DIAGNOSES = {
         ErrorCode.START_TIMEOUT,
         {OUTPUT},
     ),
-    "loading": (Program(STATUS_503, output=[OUTPUT]), ReasonCode.HEALTH_CHECK_BAD_STATUS, {MORE_TIME}),
-    "slow": (Program(TIMED_OUT, output=[OUTPUT]), ReasonCode.HEALTH_CHECK_TIMEOUT, {MORE_TIME}),
+    "loading": (
+        Program(STATUS_503, output=[OUTPUT]),
+        ReasonCode.HEALTH_CHECK_BAD_STATUS,
+        {MORE_TIME, OUTPUT},
+    ),
+    "slow": (Program(TIMED_OUT, output=[OUTPUT]), ReasonCode.HEALTH_CHECK_TIMEOUT, {MORE_TIME, OUTPUT}),
 }
 
 
@@ -439,6 +444,36 @@ async def test_slow_start_is_reported_once_after_five_seconds(program, is_restar
 
     assert ("not ready yet" in get_status(service.fleet)["reason"]) == is_reported
     await service.close()
+
+
+CLOSED_PORT = {"check_ready": returning(Reason("its port is closed", ReasonCode.PORT_UNREACHABLE))}
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"heartbeat": make_refused_miss("172.17.0.2", 80)}, {"inspector": CLOSED_PORT}],
+    ids=["image", "Compose"],
+)
+@pytest.mark.usefixtures("no_tracebacks")
+@pytest.mark.virtual_time
+async def test_closed_port_gets_its_advice_and_the_output_only_at_the_timeout(options):
+    backend = ProgramBackend()
+    async with running_fleet(backend, replicas=1, start=10.0) as (fleet, _):
+        backend.next_program = Program(**options, output=[OUTPUT])
+        adding = asyncio.create_task(fleet.add(1))
+
+        await advance_time(9)
+        (starting,) = fleet.replica_set.replicas[-1].instances
+        assert "not ready yet" in starting.problem
+        assert "0.0.0.0" not in starting.problem
+
+        await advance_time(1.1)
+        with pytest.raises(BackendError) as raised:
+            adding.result()
+
+    reason = Reason.from_source(raised.value)
+    assert (raised.value.code, reason.output) == (ErrorCode.START_TIMEOUT, OUTPUT)
+    assert "0.0.0.0" in reason.summary
 
 
 @pytest.mark.parametrize("addresses", [[], ["0.0.0.0:1"]])
