@@ -51,5 +51,5 @@ jobs:
         if: matrix.set == 'long'
         run: |
           sudo env "PATH=$PATH" tools/ci/install
-          sudo apt-get install --yes clang haproxy nodejs php-cli podman puma python3-waitress
+          sudo apt-get install --yes clang haproxy nodejs php-cli podman puma python3-waitress ruby-railties
           sudo env "PATH=$PATH" tools/ci/with-services make long
