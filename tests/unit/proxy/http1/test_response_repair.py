@@ -119,3 +119,15 @@ async def test_response_header_option_removes_trailers_of_its_names(is_one_packe
         await rig.settle()
 
     assert client.written.endswith(b"\r\n\r\n0\r\nx-sum: 1\r\n\r\n")
+
+
+@pytest.mark.parametrize("status", [b"200", b"404"])
+async def test_response_header_of_a_route_removes_trailers_of_its_names(status):
+    async with proxy_rig(route={"/a": {"answer_header": ["X-Debug:"]}}) as rig:
+        replica, client = rig.add_idle_connection(), rig.connect_client()
+        client.send(b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n")
+        await rig.settle()
+        replica.send(CHUNKED.replace(b"200", status) + b"\r\n0\r\nX-Debug: 1\r\nX-Sum: 1\r\n\r\n")
+        await rig.settle()
+
+    assert client.written.endswith(b"\r\n\r\n0\r\nx-sum: 1\r\n\r\n")
