@@ -31,7 +31,7 @@ from loadbalancer.fleet.replica_manager import ReplicaManager
 from loadbalancer.fleet.rules.autoscale_policy import AutoscalePolicy
 from loadbalancer.fleet.rules.timing import RestartBackoff
 from loadbalancer.fleet.state.store import StateStore
-from loadbalancer.proxy.core import attempt
+from loadbalancer.proxy.core import forwarding
 from loadbalancer.routing.policies import ConsistentHash
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher
@@ -83,7 +83,7 @@ def leave_dead_replicas_in_rotation(patch: Patch) -> None:
 
 
 def retry_every_request(patch: Patch) -> None:
-    patch.setattr(attempt, "can_retry", lambda *_, **__: True)
+    patch.setattr(forwarding, "can_retry", lambda *_, **__: True)
 
 
 def leak_old_instances(patch: Patch) -> None:
