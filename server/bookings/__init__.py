@@ -10,6 +10,7 @@ The modules, in reading order:
 - `cache_journal`: the latest reads, writes and invalidations, for the page.
 - `retry_schedule`: the retry policy for outbox messages.
 - `database`: runs transactions with timeouts and retries on SQLite or PostgreSQL.
+- `postgresql_url`: turns a provider's URL into the arguments of a connection.
 - `sqlite_file`: detects a removed or replaced SQLite file.
 - `schema`: table definitions and dialect-specific SQL functions.
 - `migration`: creates the schema and checks its version at startup.
