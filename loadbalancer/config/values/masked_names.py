@@ -26,7 +26,15 @@ _BASE64_LINE = re.compile(
 leaves few characters for that place (RFC 4648, section 3.5).
 """
 
-_COLON_ENTRY = re.compile(r"[^=:\s]*:(?:[^=\s]*(?:==)?|[A-Za-z0-9]{27,}=|[^=\s/@+]*[/@+].*)")
+_COLON_ENTRY = re.compile(
+    r"""[^=:\s]*:(?:
+        [^=\s]*(?:==)?
+        | (?:base64:)?[A-Za-z0-9]{27,}=  # Laravel's keys have this prefix.
+        | [A-Za-z0-9_-]{43}=             # URL-safe Base64 of 32 bytes, such as a Fernet key.
+        | [^=\s/@+]*[/@+].*
+    )""",
+    re.VERBOSE,
+)
 """Matches `NAME:VALUE` if the value has no equals sign, or only that of padded Base64 or of a URL."""
 
 
