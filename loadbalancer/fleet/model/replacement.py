@@ -12,6 +12,15 @@ def has_temporary_replacement(replica: Replica) -> bool:
     return sum(instance.revision == replica.revision for instance in replica.live_instances) > 1
 
 
+def is_replacement_taken(replica: Replica) -> bool:
+    """Whether a temporary replacement has yet to complete a request, and already has some to come."""
+    if replica.upstream is None or replica.upstream.successes or not has_temporary_replacement(replica):
+        return False
+
+    # One request stays on the busy instance. The others have moved to the replacement, or are about to.
+    return sum(one.upstream.in_flight for one in replica.live_instances if one.upstream) > 1
+
+
 def may_overlap(replica: Replica, lost: Instance, orders: UpdateOrders, *, inherits_volumes: bool) -> bool:
     """Whether the revision of a replica's `lost` instance may start again beside the successor.
 

@@ -46,11 +46,12 @@ async def test_reads_move_unless_the_other_replica_has_a_long_queue_too(other_wo
         reads = send_reads(busy, 3)
         send_reads(other, 0 if other_work == "none" else 9)
 
-        # The other replica completes requests, so it stays in rotation even with late heartbeats.
+        # A replica with a queue completes requests, so it stays in rotation even with late heartbeats.
         for _ in range(20):
             if busy not in service.fleet.snapshot.upstreams:
                 break
-            other.record_answer(200)
+            if "queue" in other_work:
+                other.record_answer(200)
             if other_work == "short queue":
                 end_reads(other)
                 send_reads(other, 9)
@@ -60,6 +61,39 @@ async def test_reads_move_unless_the_other_replica_has_a_long_queue_too(other_wo
         assert [read.move.called for read in reads] == [False, do_reads_move, do_reads_move]
         end_reads(busy)
         end_reads(other)
+
+
+@pytest.mark.parametrize(
+    ("own_reads", "has_completed_one", "do_other_reads_move"),
+    [(3, False, False), (3, True, True), (1, False, True)],
+)
+async def test_temporary_replacement_takes_the_reads_of_its_own_replica_first(
+    own_reads, has_completed_one, do_other_reads_move
+):
+    backend = FakeBackend()
+    async with running_service(backend, replicas=2) as (service, _):
+        first, second = service.fleet.snapshot.upstreams
+
+        async def probe(_host, port):
+            if port in (first.port, second.port):
+                await advance_time(1)
+                return HeartbeatMiss("timed out", timed_out=True)
+            return None
+
+        backend.engine.probe = probe
+        own, others = send_reads(first, own_reads), send_reads(second, 3)
+        await advance_time(15)
+
+        (replacement,) = service.fleet.snapshot.upstreams
+        assert replacement.hostname == first.hostname
+        if has_completed_one:
+            replacement.record_answer(200)
+        await advance_time(3)
+
+        assert all(read.move.called for read in own[1:])
+        assert [read.move.called for read in others] == [False, do_other_reads_move, do_other_reads_move]
+        end_reads(first)
+        end_reads(second)
 
 
 async def test_proxy_process_moves_reads_only_when_the_control_plane_says_so():
