@@ -66,6 +66,8 @@ def test_repairs_a_value(sent, value, packet_bytes):
         (OK + b"Content-Length: secret", "Content-Length that is not a valid number"),
         (OK + b"Content-Length: 1\r\nContent-Length: 2", "different values of Content-Length"),
         (OK + b"Content-Length: 2\x01", "control character in the header Content-Length"),
+        (OK + b"Content-Length: 2\r\r\nContent-Length: 2", "carriage return in the header Content-Length"),
+        (CHUNKED + b"Content-Length: 2\rX-A: secret", "carriage return in the header Content-Length"),
         (OK + b"Content-Length:\r\n 2", "Content-Length on more than one line"),
         (CHUNKED + b"X-A: 1\r\nContent-Length: 2\r\n secret", "Content-Length on more than one line"),
         (OK + b"Transfer-Encoding: \x0bchunked", "control character in the header Transfer-Encoding"),
