@@ -7,8 +7,11 @@ from urllib.parse import unquote_to_bytes
 import pytest
 
 from loadbalancer.errors import LoadBalancerError
+from loadbalancer.proxy.http2.frames import PREFACE
 from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
 from tests.support.fuzzing import FUZZ_FACTOR
+from tests.support.middleware_rig import ANN_ENTRY
+from tests.support.proxy import http2_frames as frames
 from tests.support.proxy.path_readers import READERS
 from tests.support.proxy.rig import parse_request, proxy_rig
 from tests.support.proxy.services import make_service
@@ -17,8 +20,8 @@ from tests.support.raw import parse_statuses
 NO_CONTENT = b"HTTP/1.1 204 No Content\r\n\r\n"
 
 
-async def send(rig, request_line, *, headers=b"", response=NO_CONTENT, packet_bytes=100_000):
-    """Send a request, and return its status and the heads that reached replicas.
+async def exchange(rig, data, response, packet_bytes):
+    """Send bytes on a new connection. Return the bytes received, and the heads that reached replicas.
 
     With an empty `response`, each replica closes its connection instead of responding.
     """
@@ -32,7 +35,6 @@ async def send(rig, request_line, *, headers=b"", response=NO_CONTENT, packet_by
     rig.on_open = lambda replica: setattr(replica, "on_write", lambda data: respond(replica, data))
 
     client = rig.connect_client()
-    data = b"%b HTTP/1.1\r\nHost: x\r\n%b\r\n" % (request_line, headers)
     for start in range(0, len(data), packet_bytes):
         if client.open:
             client.send(data[start : start + packet_bytes])
@@ -46,8 +48,27 @@ async def send(rig, request_line, *, headers=b"", response=NO_CONTENT, packet_by
         await rig.settle()
 
     client.disconnect()
-    (status,) = parse_statuses(client.written)
+    return bytes(client.written), heads
+
+
+async def send(rig, request_line, *, headers=b"", response=NO_CONTENT, packet_bytes=100_000):
+    """Send an HTTP/1.1 request, and return its status and the heads that reached replicas."""
+    data = b"%b HTTP/1.1\r\nHost: x\r\n%b\r\n" % (request_line, headers)
+    received, heads = await exchange(rig, data, response, packet_bytes)
+
+    (status,) = parse_statuses(received)
     return status, heads
+
+
+async def send_over_http2(rig, request_line, packet_bytes):
+    """Like `send`, but in HTTP/2. The status is None if the stream is reset."""
+    method, _, path = request_line.partition(b" ")
+    fields = [(b":method", method), (b":scheme", b"http"), (b":path", path), (b":authority", b"x")]
+    data = PREFACE + frames.frame(frames.SETTINGS) + frames.headers(1, fields)
+    received, heads = await exchange(rig, data, NO_CONTENT, packet_bytes)
+
+    seen = frames.parse_frames(received)
+    return None if 1 in seen.reset else int(dict(seen.heads[1][0])[b":status"]), heads
 
 
 @pytest.mark.parametrize("packet_bytes", [1, 100_000])
@@ -97,6 +118,14 @@ async def test_rejects_request(line, headers, expected, packet_bytes):
 def test_rejects_the_method_of_the_http2_preface(head):
     with pytest.raises(LoadBalancerError):
         parse_request(head)
+
+
+@pytest.mark.parametrize("head", [b"GET /a\nX:secret", b"GET /a\nX:secret\xe9", b"CONNECT \r\nX:secret"])
+def test_rejects_an_incomplete_request_line(head):
+    with pytest.raises(LoadBalancerError) as raised:
+        parse_request(head + b"\r\n\r\n")
+
+    assert "secret" not in str(raised.value)
 
 
 @pytest.mark.parametrize("headers", [b"", b"Idempotency-Key: 1\r\n"])
@@ -163,13 +192,21 @@ def is_protected(target):
     return any((path + b"/").startswith(b"/admin/") for path in paths)
 
 
+CONTROLS = {
+    "private": {"private": ["/admin"]},
+    "route": {"route": {"/admin": {"basic_auth": [ANN_ENTRY]}}},
+    "service": {},
+}
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("control", ["private", "service"])
-async def test_no_request_line_reaches_a_protected_path(control):
+@pytest.mark.parametrize("control", CONTROLS)
+@pytest.mark.parametrize("version", ["1.1", "2"])
+async def test_no_request_line_reaches_a_protected_path(version, control):
     rng = random.Random(1)
     encoded = blocked = 0
 
-    async with proxy_rig(private=["/admin"] if control == "private" else []) as rig:
+    async with proxy_rig(**CONTROLS[control]) as rig:
         if control == "service":
             locked = make_service("locked", allow=["203.0.113.0/24"])
             rig.server.route_table = RouteTable(
@@ -177,9 +214,13 @@ async def test_no_request_line_reaches_a_protected_path(control):
             )
 
         for _ in range(1000 * FUZZ_FACTOR):
-            line = make_request_line(rng)
-            status, heads = await send(rig, line, packet_bytes=rng.choice([3, 100_000]))
-            blocked += status in (403, 404)
+            line, packet_bytes = make_request_line(rng), rng.choice([3, 100_000])
+            if version == "2":
+                status, heads = await send_over_http2(rig, line, packet_bytes)
+            else:
+                status, heads = await send(rig, line, packet_bytes=packet_bytes)
+
+            blocked += status in (401, 403, 404)
             for head in heads:
                 match = re.match(rb"[A-Z-]+ (/[!-~]*) HTTP/1\.1\r\n", head)
                 assert match is not None, line
