@@ -226,6 +226,12 @@ def _describe_starting(record: Record) -> str:
     return f"{record['replica']} is starting{' again' if record.get('restarts') else ''}"
 
 
+def _describe_not_ready(record: Record) -> str:
+    # During a deployment, the replica may well be up in its other version.
+    version = f" in version {record['version']}" if record.get("has_other_version") else ""
+    return f"{record['replica']} is not ready yet{version}"
+
+
 def _describe_up(record: Record) -> str:
     again = " again" if record.get("restarts") else ""
     if "stable_seconds" in record:
@@ -282,7 +288,7 @@ _SENTENCES: dict[str, Callable[[Record], str]] = {
     LogCode.LEADERSHIP_ACQUIRED: "Managing the fleet {fleet}".format_map,
     LogCode.REPLICA_ADOPTED: "{replica} is taken over from the last run".format_map,
     LogCode.REPLICA_STARTING: _describe_starting,
-    LogCode.REPLICA_NOT_READY: "{replica} is not ready yet".format_map,
+    LogCode.REPLICA_NOT_READY: _describe_not_ready,
     LogCode.REPLICA_UP: _describe_up,
     LogCode.REPLICA_REPLACED: "{replica} was replaced, and runs version {version}".format_map,
     LogCode.HEALTH_CHECK_FAILED: "{replica} missed a heartbeat".format_map,

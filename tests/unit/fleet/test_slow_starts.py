@@ -6,6 +6,7 @@ from structlog.testing import capture_logs
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from loadbalancer.platform.state.deployment import RollbackCause
+from loadbalancer.telemetry.text_log import TextStyle, format_record
 from tests.support.assertions import get_reason_code
 from tests.support.fleet.deployments import QUICK_DEPLOYMENT, wait_for_stage
 from tests.support.fleet.fakes import (
@@ -67,6 +68,20 @@ async def test_abandoned_successor_gets_stop_timeout() -> None:
         await service.deployer.deploy(QUICK_DEPLOYMENT)
         await wait_for_stage(service, "rolled-back")
         assert [grace for _, _, grace in backend.stops] == [5.0]
+
+
+@pytest.mark.virtual_time
+async def test_log_names_the_version_that_is_not_ready_beside_another() -> None:
+    backend = FakeBackend()
+    async with running_service(backend, replicas=1, start=10.0) as (service, _):
+        backend.engine.never_ready = lambda container: container.version.number == 2
+        with capture_logs() as logs:
+            await service.deployer.deploy(QUICK_DEPLOYMENT)
+            await wait_for_stage(service, "rolled-back")
+
+    (record,) = [record for record in logs if record.get("code") == LogCode.REPLICA_NOT_READY]
+    line = format_record(record | {"level": "info", "timestamp": "2026-01-31T12:00:00Z"}, TextStyle())
+    assert "Server-1 is not ready yet in version 2: " in line
 
 
 @pytest.mark.virtual_time
