@@ -9,7 +9,7 @@ FRAMING_HEADERS: Final = frozenset({b"content-length", b"transfer-encoding", b"c
 _REPLACEABLE_CONTROL: Final = re.compile(rb"[\x01-\x08\x0b\x0c\x0e-\x1f\x7f]")
 """A control character other than a tab, which is valid, and NUL, CR and LF, which can split a header."""
 
-_HEADER: Final = re.compile(rb"(?<=\n)([^:\s]++):([^\r]*+(?:\r\n[ \t][^\r]*+)*+)")
+_HEADER: Final = re.compile(rb"(?<=\n)([^:\s]++):([^\r]*+(?>\r\n[ \t][^\r]*+)*+)")
 """A header with the lines on which it continues. It captures the name and the value."""
 
 _LINE_FOLD: Final = re.compile(rb"\r\n[ \t]++")
