@@ -103,7 +103,8 @@ def hide_routes(options: dict[str, Any]) -> dict[str, Any]:
     """Return the options with the path of each protected route added to `private`.
 
     Release 1.12 and earlier ones ignore `route`. After a downgrade or as a standby, they would serve such a
-    path to everybody. With these entries, they serve it to nobody. `private` cannot name the root.
+    path to everybody. With these entries, they serve it to nobody. `private` cannot name the root, so the
+    loader refuses a protected route for the home page.
     """
     private = options.get("private", ())
     entries = (

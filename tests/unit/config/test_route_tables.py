@@ -64,6 +64,8 @@ def routes(**tables):
         ('route."/%61".allow = "::1"', ErrorCode.INVALID_OPTION, "/%61"),
         ('route."/lb/x".allow = "::1"', ErrorCode.RESERVED_PATH, "/lb/x"),
         ('route."/".allow = "::1"', ErrorCode.MISPLACED_OPTION, '"/"'),
+        ('route."/index.html".allow = "::1"', ErrorCode.MISPLACED_OPTION, "/index.html"),
+        (f'route."/Index.php".basic-auth = "{ANN_ENTRY}"', ErrorCode.MISPLACED_OPTION, "/Index.php"),
         ('route."/a".allow = "::1"\nroute."/a/".allow = "::2"', ErrorCode.DUPLICATE_OPTION, "/a"),
         ('path = "/api"\nroute."/a".allow = "::1"', ErrorCode.CONFLICTING_OPTIONS, "/api"),
         (
@@ -93,6 +95,13 @@ def test_refuses_a_route_that_cannot_work(text, code, named):
     with pytest.raises(SettingsError) as raised:
         load(text)
     assert (raised.value.code, named in str(raised.value)) == (code, True), raised.value
+
+
+@pytest.mark.parametrize(
+    "text", ['route."/index.php".rate-limit = "1/s"', 'route."/docs/index.html".allow = "::1"']
+)
+def test_accepts_a_route_for_an_index_page_unless_it_protects_the_home_page(text):
+    assert load(text).services[-1].settings.route
 
 
 def test_no_error_quotes_a_password():
