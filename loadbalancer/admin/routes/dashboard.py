@@ -69,8 +69,6 @@ def load_assets() -> dict[str, StaticAsset]:
             content = file.read_bytes()
             if file.name.endswith((".js", ".css")):
                 content = strip_comments(content)
-            if file.name.endswith(".css"):
-                content = b"".join(line.lstrip(b" ") for line in content.splitlines(keepends=True))
 
             headers = {
                 "Content-Type": content_type,
