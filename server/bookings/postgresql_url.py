@@ -30,6 +30,8 @@ _LIBPQ_PARAMETERS = frozenset(
 _IGNORED_PARAMETERS = frozenset({"application_name", "connect_timeout", "channel_binding", "supa"})
 """A node sets the first two itself. asyncpg has no channel binding, and `supa` is a label of Supabase."""
 
+_MODE_BY_SSL_FLAG = {"true": "require", "false": "disable"}
+
 
 def check_parameters(url: URL) -> None:
     """Raise `ValueError` if the URL has a parameter with which no connection could be made."""
@@ -48,6 +50,12 @@ def split_url(url: URL) -> tuple[URL, dict[str, str]]:
         libpq.setdefault("sslmode", "verify-full")
 
     engine_url = url.difference_update_query(_LIBPQ_PARAMETERS | _IGNORED_PARAMETERS)
+
+    # asyncpg takes only the name of a mode in `ssl`. As in libpq, `true` stands for `require`.
+    if mode := _MODE_BY_SSL_FLAG.get(url.normalized_query.get("ssl", ("",))[-1]):
+        engine_url = engine_url.difference_update_query(["ssl"])
+        libpq.setdefault("sslmode", mode)
+
     return engine_url, {"dsn": f"postgresql://?{urlencode(libpq)}"} if libpq else {}
 
 

@@ -55,6 +55,7 @@ async def run_failing_node(url):
         "sslmode=disable&supa=base-pooler.x&application_name=shop",
         "options=-c%20work_mem%3D8MB",
         "ssl=prefer&prepared_statement_cache_size=0",
+        "ssl=false",
     ],
 )
 async def test_node_books_and_listens_with_parameters_in_its_url(postgresql, owner, query):
@@ -73,6 +74,7 @@ async def test_node_books_and_listens_with_parameters_in_its_url(postgresql, own
     ("query", "kind", "detail"),
     [
         ("sslmode=require", DatabaseErrorKind.UNREACHABLE, "SSL"),  # The test's server has no certificate.
+        ("ssl=true", DatabaseErrorKind.UNREACHABLE, "SSL"),
         ("sslmode=always", DatabaseErrorKind.MISCONFIGURED, "sslmode"),
         ("password=wrong", DatabaseErrorKind.MISCONFIGURED, "password"),
         ("database=absent", DatabaseErrorKind.MISCONFIGURED, "absent"),
@@ -141,3 +143,20 @@ def test_root_certificates_of_the_system_imply_a_full_check():
 
     assert parameters["sslmode"] == ["verify-full"]
     assert parameters["sslrootcert"][0] in ssl.get_default_verify_paths()
+
+
+@pytest.mark.parametrize(
+    ("query", "mode"),
+    [
+        ("ssl=true", "require"),
+        ("ssl=true&sslmode=verify-ca", "verify-ca"),
+        ("ssl=true&sslrootcert=system", "verify-full"),
+    ],
+)
+def test_ssl_flag_requires_tls_and_weakens_no_check(query, mode):
+    settings = load_settings({"DATABASE_URL": f"postgres://shop@127.0.0.1/shop?{query}"})
+
+    arguments = build_driver_arguments(settings.url)
+
+    assert "ssl" not in arguments
+    assert parse_qs(urlsplit(arguments["dsn"]).query)["sslmode"] == [mode]
