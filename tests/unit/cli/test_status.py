@@ -34,6 +34,11 @@ def test_cells_show_the_load_and_the_rate() -> None:
     assert cells == ("one", "up (overloaded)", "2", "shop:2", "3", "7", "2.5", "1", "0", "")
 
 
+def test_load_that_equals_the_state_is_shown_once() -> None:
+    (cells,) = build_replica_rows([make_row("one", 7) | {"state": "draining", "load": "draining"}], {})
+    assert cells[1] == "draining"
+
+
 def test_piped_status_lists_every_service_of_the_project(monkeypatch: pytest.MonkeyPatch) -> None:
     names = ["db", "shop"]
     scope = mock.Mock(services=names, project=mock.Mock(services=names), is_server_empty=False)
