@@ -65,12 +65,14 @@ async def respond_to_error(error: Exception) -> Response:
         local_response = failure_response(error.status, message, error.headers, code=error.code)
 
     if local_response.status == 500:
+        # A replica that does not start in time is no fault of this program, so a traceback explains nothing.
+        is_start_timeout = isinstance(error, LoadBalancerError) and error.code is ErrorCode.START_TIMEOUT
         log.error(
             "request failed",
             code=LogCode.REQUEST_FAILED,
             path=request.path,
             reason=str(error),
-            exc_info=error,
+            **({} if is_start_timeout else {"exc_info": error}),
         )
 
     response = to_quart_response(local_response)
