@@ -54,6 +54,8 @@ class InstanceHealth:
     """The ejections so far, or None until the instance is monitored."""
     slow_start_factor: float = 1.0
     """The fraction of its normal traffic that slow start last gave the instance."""
+    has_inherited_ejection: bool = False
+    """Whether the instance's external server was ejected when the instance took it over."""
     _inherited: ServerHistory | None = field(default=None, repr=False)
 
     @property
@@ -94,6 +96,7 @@ class InstanceHealth:
     def inherit(self, history: ServerHistory) -> None:
         """Keep the history of the instance's external server for the monitor that is about to start."""
         self._inherited = history
+        self.has_inherited_ejection = history.ejections.current is not None
         self.ejections, self.slow_start_factor = history.ejections, history.slow_start_factor
 
     def take_inherited(self) -> ServerHistory | None:

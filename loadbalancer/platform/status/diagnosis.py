@@ -154,6 +154,7 @@ class DiagnosisInputs:
         may_fail_open: Whether a replica is not ready, but could serve requests under that option.
         status_retries: The retries due to `retry-on` in the last minute, or 0 if they have stopped.
         routing_failure: A recent mistake in the ring file or the policy file, or None.
+        is_unready_after_restart: Whether a replica that has served reports "not ready" since its restart.
     """
 
     service: str = ""
@@ -184,6 +185,7 @@ class DiagnosisInputs:
     may_fail_open: bool = False
     status_retries: int = 0
     routing_failure: RoutingFailure | None = None
+    is_unready_after_restart: bool = False
 
     def suggest(self, goal: str, name: str, *arguments: str) -> Remedy:
         """Return the remedy that runs a command on this service."""
@@ -337,17 +339,20 @@ def _explain_outage(diagnosis: Diagnosis, inputs: DiagnosisInputs) -> Diagnosis:
         hint = Remedies(
             hint, "all replicas fail, so look for a shared cause: only one is replaced until that helps"
         )
-    if inputs.may_fail_open and not inputs.fail_open and not inputs.up:
-        # `fail-open` ends when the replicas are restarted, because a new one must first pass a heartbeat.
-        codes = {Reason.from_source(problem.reason).code for problem in inputs.replica_problems}
-        if ReasonCode.HEALTH_CHECK_BAD_STATUS in codes:
-            hint = Remedies(
-                hint,
-                "to serve the pages that still work, or the application's own maintenance page, set "
-                '--heartbeat-status to "200-503"',
-            )
-        else:
-            hint = Remedies(hint, "to keep serving until the replicas are restarted, set --fail-open")
+    if inputs.up:
+        return replace(diagnosis, hint=hint)
+
+    # `fail-open` ends when the replicas are restarted, because a new one must first pass a heartbeat.
+    could_fail_open = inputs.may_fail_open and not inputs.fail_open
+    codes = {Reason.from_source(problem.reason).code for problem in inputs.replica_problems}
+    if ReasonCode.HEALTH_CHECK_BAD_STATUS in codes and (could_fail_open or inputs.is_unready_after_restart):
+        hint = Remedies(
+            hint,
+            "to serve the pages that still work, or the application's own maintenance page, set "
+            '--heartbeat-status to "200-503"',
+        )
+    elif could_fail_open:
+        hint = Remedies(hint, "to keep serving until the replicas are restarted, set --fail-open")
     return replace(diagnosis, hint=hint)
 
 

@@ -15,6 +15,7 @@ from loadbalancer.fleet.model.replica_health import (
     find_condition,
     get_display_reason,
     is_loading,
+    is_unready_after_restart,
     may_fail_open,
 )
 from loadbalancer.fleet.model.replica_load import ReportedLoad
@@ -296,6 +297,9 @@ class StatusMonitor:
             is_shared_outage=not spec.upstream and _is_shared_outage(members),
             fail_open=fleet.replica_set.options.fail_open,
             may_fail_open=any(may_fail_open(replica) for replica in members),
+            is_unready_after_restart=any(
+                is_unready_after_restart(replica, replica.instance) for replica in members
+            ),
         )
 
     def _may_rollback_help(self, members: Sequence[Replica]) -> bool:
@@ -311,13 +315,15 @@ class StatusMonitor:
         ):
             return False
 
-        # An external server stays down if the earlier version sends it the same heartbeats.
+        # An external server stays down if the earlier version sends it the same heartbeats. So does one that
+        # was ejected before the change, but a further ejection may be due to a shorter list.
+        failing = [replica for replica in members if replica.serving_instance is None]
+        ejected = [replica for replica in members if replica.is_ejected]
+        if all(_has_inherited_ejection(replica) for replica in ejected):
+            failing += ejected
+
         spec = self._fleet.running_spec
-        down = [
-            origin.url
-            for replica in members
-            if replica.serving_instance is None and (origin := spec.get_origin(replica.number))
-        ]
+        down = [origin.url for replica in failing if (origin := spec.get_origin(replica.number))]
         earlier = next((version.spec for version in desired.versions if version.number == target), None)
         if not down or earlier is None or any(url not in earlier.upstream for url in down):
             return True
@@ -406,6 +412,11 @@ def _list_failing_healthchecks(replicas: Iterable[Replica]) -> list[ReplicaProbl
         for replica in replicas
         if get_healthcheck_failure(replica)
     ]
+
+
+def _has_inherited_ejection(replica: Replica) -> bool:
+    instance = replica.serving_instance
+    return instance is not None and instance.health.has_inherited_ejection
 
 
 def _list_suspects(members: Iterable[Replica]) -> list[ReplicaProblem]:

@@ -142,6 +142,7 @@ async def test_openapi_uses_wire_field_names() -> None:
         "keeps_replicas",
         "data_notes",
         "lacks_route",
+        "is_external",
         "failure",
         "problem",
         "checks",

@@ -258,3 +258,25 @@ async def test_shorter_heartbeat_interval_applies_at_once(world, is_up):
         await advance_time(10)
 
         assert 9 <= network.heartbeats[B] <= 11
+
+
+async def is_rollback_advised(world):
+    (problem,) = (await world.call("GET", "/shop/status"))["problems"]
+    return "rollback" in problem["remedy"]
+
+
+@pytest.mark.parametrize("hosts", LISTS.values(), ids=LISTS)
+async def test_rollback_is_not_advised_for_an_ejection_before_the_change(world, hosts):
+    async with running_shop(world, OPTIONS.replace("60", "300")) as shop:
+        await shop.eject(A)
+        assert await shop.change(hosts, OPTIONS.replace("60", "300")) == "done"
+        await advance_time(70)
+        assert not await is_rollback_advised(world)
+
+
+async def test_rollback_is_advised_for_a_server_that_was_healthy_before(world):
+    async with running_shop(world) as shop:
+        assert await shop.change([A, B, C]) == "done"
+        await shop.eject(A)
+        await advance_time(2)
+        assert await is_rollback_advised(world)

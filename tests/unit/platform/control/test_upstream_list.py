@@ -2,6 +2,7 @@
 
 import pytest
 
+from loadbalancer.cli.follow.deploy_progress import describe_failure
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.external import assign_ring_numbers
 from tests.support.control.external_servers import A, B, C, apply, roll_back, simulate_network, table
@@ -203,3 +204,16 @@ async def test_weight_that_passes_to_another_server_is_reported(world):
 
         assert await change([B, A, C], "shop-1=3") == ""
         assert await change([A, B, C], "shop-2=3") == ""
+
+
+@pytest.mark.virtual_time
+async def test_refused_list_suggests_no_logs(world):
+    with simulate_network(world):
+        await world.start(table(A, B))
+        await world.settle()
+        await world.apply(table(A, D))
+        assert await finish_deployment(world) == "rolled-back"
+
+        (problem,) = (await world.call("GET", "/shop/status"))["problems"]
+        assert "logs" not in problem["remedy"]
+        assert "logs" not in describe_failure(await world.call("GET", "/shop/deploy"), is_rollback=False)
