@@ -58,6 +58,8 @@ def routes(**tables):
         ('route."/a" = {}', ErrorCode.MISSING_OPTION, "/a"),
         ('route = "/a"', ErrorCode.INVALID_OPTION, "route"),
         ('route."/a/*".allow = "::1"', ErrorCode.INVALID_OPTION, "/a/*"),
+        ('route."/a/*.php".allow = "::1"', ErrorCode.INVALID_OPTION, "such as /a,"),
+        ('route."/*.php".allow = "::1"', ErrorCode.INVALID_OPTION, "`private`"),
         ('route.admin.allow = "::1"', ErrorCode.INVALID_OPTION, "admin"),
         ('route."".allow = "::1"', ErrorCode.INVALID_OPTION, "route"),
         ('route."/a/../b".allow = "::1"', ErrorCode.INVALID_OPTION, "/a/../b"),
