@@ -39,6 +39,22 @@ def renamed_argument(old: str, new: str) -> Callable[[FunctionT], FunctionT]:
     return decorate
 
 
+def removed_argument(old: str) -> Callable[[FunctionT], FunctionT]:
+    """Let the decorated function accept and ignore the keyword argument `old`."""
+
+    def decorate(function: FunctionT) -> FunctionT:
+        @functools.wraps(function)
+        def call(*args: Any, **kwargs: Any) -> Any:
+            if old in kwargs:
+                warn_deprecated(f"{function.__qualname__}({old}=…)", "it without that argument", stacklevel=3)
+                del kwargs[old]
+            return function(*args, **kwargs)
+
+        return cast(FunctionT, call)
+
+    return decorate
+
+
 def renamed_attribute(old: str, new: str) -> Callable[[ClassT], ClassT]:
     """Give the attribute or method `new` of the decorated class's instances its `old` name too."""
 

@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 
 from loadbalancer.config.values.masked_names import is_base64_line, is_full_base64_line
 from loadbalancer.config.values.validators import RESERVED_VARIABLES, is_variable_name
+from loadbalancer.util.deprecation import removed_argument
 
 MAX_ENV_FILE_BYTES = 2 * 1024 * 1024
 """By default, Linux cannot start a program with a larger environment. Parsing a file takes many times its
@@ -73,9 +74,7 @@ class ParsedEnvFile:
     Args:
         values: The variables, in file order.
         changed: Variables whose value parsing has changed, and for which python-dotenv reads another one.
-        comments: Variables whose value is nothing but what looks like a comment.
-        commands: Variables whose value is nothing but a `$(command)`.
-        base64_lines: The number of each first line that may continue a Base64 value.
+        only_unquoted: Deprecated and empty, because a loss of quotes alone does not count as `changed`.
         unset_lines: The numbers of the lines that have only the name of an unset variable.
         reserved: Variables that were ignored because the load balancer sets them.
         unset_braced: Variables whose value refers to an unset `${NAME}`, which was replaced with an empty
@@ -83,20 +82,25 @@ class ParsedEnvFile:
         unset_bare: Variables whose value refers to an unset `$NAME`, which was kept as text.
         enclosing: Variables whose quoted value has a line that looks like another variable.
         errors: A message for each line of which a part was dropped or misread. It never has a value.
+        comments: Variables whose value is nothing but what looks like a comment.
+        commands: Variables whose value is nothing but a `$(command)`.
+        base64_lines: The number of each first line that may continue a Base64 value.
     """
 
     values: dict[str, str] = field(default_factory=dict)
     changed: list[str] = field(default_factory=list)
-    comments: list[str] = field(default_factory=list)
-    commands: list[str] = field(default_factory=list)
-    base64_lines: list[int] = field(default_factory=list)
+    only_unquoted: list[str] = field(default_factory=list)
     unset_lines: list[int] = field(default_factory=list)
     reserved: list[str] = field(default_factory=list)
     unset_braced: list[str] = field(default_factory=list)
     unset_bare: list[str] = field(default_factory=list)
     enclosing: list[str] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
+    comments: list[str] = field(default_factory=list)
+    commands: list[str] = field(default_factory=list)
+    base64_lines: list[int] = field(default_factory=list)
 
+    @removed_argument("warn_about_quotes")
     def list_warnings(self, file: str) -> list[str]:
         """Return warnings about values and lines that may surprise. Each warning starts with `file`."""
         warnings = []

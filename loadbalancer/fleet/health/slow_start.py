@@ -24,10 +24,14 @@ class SlowStart:
     """Ramps up an instance that has joined a serving fleet, and again after each ejection."""
 
     def __init__(
-        self, replica: Replica, upstream: Upstream, replica_set: ReplicaSet, health: InstanceHealth
+        self,
+        replica: Replica,
+        upstream: Upstream,
+        replica_set: ReplicaSet,
+        health: InstanceHealth | None = None,
     ) -> None:
         self._replica = replica
-        self._health = health
+        self._health = health or InstanceHealth()
         self._upstream = upstream
         self._replica_set = replica_set
         self._is_due = asyncio.Event()

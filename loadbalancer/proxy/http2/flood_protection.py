@@ -39,6 +39,8 @@ class FloodKind(Enum):
     HANDSHAKES = "handshakes"
     PINGS = "pings"
     REFUSED_STREAMS = "refused streams"
+    CANCELLED_REQUESTS = "cancelled requests"
+    """Deprecated; use `CANCELLED_STREAMS`."""
 
 
 DRAIN_REASON: Final = (
