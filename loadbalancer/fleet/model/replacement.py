@@ -17,8 +17,10 @@ def is_replacement_taken(replica: Replica) -> bool:
     if replica.upstream is None or replica.upstream.successes or not has_temporary_replacement(replica):
         return False
 
-    # One request stays on the busy instance. The others have moved to the replacement, or are about to.
-    return sum(one.upstream.in_flight for one in replica.live_instances if one.upstream) > 1
+    # The busy instance hands over its reads at its next missed heartbeat. What it holds after that, such as a
+    # write, never moves.
+    upstreams = [instance.upstream for instance in replica.live_instances if instance.upstream]
+    return replica.upstream.in_flight > 0 or any(upstream.work.keeps_reads for upstream in upstreams)
 
 
 def may_overlap(replica: Replica, lost: Instance, orders: UpdateOrders, *, inherits_volumes: bool) -> bool:

@@ -1,5 +1,6 @@
 """The reads that wait for a busy replica move only if another replica can serve them sooner."""
 
+from functools import partial
 from unittest import mock
 
 import pytest
@@ -19,6 +20,12 @@ def send_reads(upstream, count):
         upstream.work.held[read] = now()
         upstream.acquire()
     return reads
+
+
+def move_read(read, source, fleet):
+    del source.work.held[read]
+    source.release()
+    send_reads(fleet.snapshot.upstreams[0], 1)
 
 
 def end_reads(upstream):
@@ -64,11 +71,11 @@ async def test_reads_move_unless_the_other_replica_has_a_long_queue_too(other_wo
 
 
 @pytest.mark.parametrize(
-    ("own_reads", "has_completed_one", "do_other_reads_move"),
-    [(3, False, False), (3, True, True), (1, False, True)],
+    ("own_reads", "can_move", "has_completed_one", "do_other_reads_move"),
+    [(3, True, False, False), (3, True, True, True), (1, True, False, True), (3, False, False, True)],
 )
 async def test_temporary_replacement_takes_the_reads_of_its_own_replica_first(
-    own_reads, has_completed_one, do_other_reads_move
+    own_reads, can_move, has_completed_one, do_other_reads_move
 ):
     backend = FakeBackend()
     async with running_service(backend, replicas=2) as (service, _):
@@ -82,6 +89,9 @@ async def test_temporary_replacement_takes_the_reads_of_its_own_replica_first(
 
         backend.engine.probe = probe
         own, others = send_reads(first, own_reads), send_reads(second, 3)
+        if can_move:
+            for read in own:
+                read.move.side_effect = partial(move_read, read, first, service.fleet)
         await advance_time(15)
 
         (replacement,) = service.fleet.snapshot.upstreams
@@ -92,6 +102,7 @@ async def test_temporary_replacement_takes_the_reads_of_its_own_replica_first(
 
         assert all(read.move.called for read in own[1:])
         assert [read.move.called for read in others] == [False, do_other_reads_move, do_other_reads_move]
+        end_reads(replacement)
         end_reads(first)
         end_reads(second)
 
