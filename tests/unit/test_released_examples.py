@@ -20,6 +20,7 @@ from analysis.simulation.command import simulate
 from loadbalancer.cli.commands.root import commands
 from loadbalancer.routing import policies
 from loadbalancer.routing.upstream import Upstream
+from tests.support.fleet.fakes import run
 from tests.support.harness import loadbalancer
 from tests.support.manual import list_released_examples, read_released_manual
 from tests.support.proxy.middleware import admission_status
@@ -49,9 +50,10 @@ def test_minimal_backends_run_a_fleet(tmp_path: Path) -> None:
     for number, source in enumerate(sources):
         # The virtual clock and the event recorder are no part of the example, so today's take their place.
         source = source.replace("tests.unit.fleet.fakes", "tests.support.fleet.fakes")
+        source = re.sub(r"(?m)^@scenario\n| scenario,", "", source)
         example = run_program(tmp_path / f"backend_{number}.py", source)
-        example["test_minimal_backend_runs_fleet"]()
-        example["test_failed_start_includes_late_output"]()
+        run(example["test_minimal_backend_runs_fleet"]())
+        run(example["test_failed_start_includes_late_output"]())
 
 
 async def test_model_middleware_rejects_requests(tmp_path: Path) -> None:
