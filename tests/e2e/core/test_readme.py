@@ -273,7 +273,11 @@ def test_the_sentences_about_the_chart_match_its_data() -> None:
 
 
 def test_the_table_of_figures_matches_the_benchmark_results() -> None:
-    rows = re.findall(r"\| (\d+) \| (\d+) \| (\d+) \|$", (ROOT / "README.md").read_text(), re.MULTILINE)
+    readme = (ROOT / "README.md").read_text()
+    rows = re.findall(r"\| (\d+) \| (\d+) \| (\d+) \| (\d*) ?\| (\d*) ?\|$", readme, re.MULTILINE)
     results = (ROOT / "analysis/results/bench/README.md").read_text()
     assert rows
-    assert [row for row in rows if f"| {', '.join(row)} |" not in results] == []
+    assert [row for row in rows if f"| {', '.join(row[:3])} |" not in results] == []
+
+    peers = re.findall(r"\| (?:Caddy|Traefik) \|[^|]+\|[^|]+\| (\d+) \|", results)
+    assert sorted(peers) == sorted(figure for row in rows for figure in row[3:] if figure)
