@@ -9,6 +9,7 @@ from typing import Annotated, Any
 
 from pydantic import AfterValidator, PlainSerializer
 
+from loadbalancer.api.advice import format_keys
 from loadbalancer.config.values.route_paths import list_guarded_entries, list_page_aliases
 
 Routes = dict[str, dict[str, Any]]
@@ -44,7 +45,7 @@ def with_routes(options: Mapping[str, Any], routes: Routes) -> dict[str, Any]:
 
 def format_route_key(path: str, field: str) -> str:
     """Return a key of a route as a user writes it, such as `route."/admin".basic-auth`."""
-    key = field.replace("_", "-").replace("answer-header", "response-header")
+    key = format_keys([field.replace("_", "-")])
     return f'{ROUTE_OPTION}."{path}".{key}'
 
 
