@@ -143,7 +143,8 @@ async def test_unknown_method_is_repeated_only_where_post_is(headers, response):
 @pytest.mark.parametrize(
     ("method", "status", "is_failure"),
     [
-        *((b"BAN", status, False) for status in (501, 500, None)),
+        *((b"BAN", status, False) for status in (501, None)),
+        *((b"PURGE", status, True) for status in (500, 503)),
         (b"PROPFIND", 501, False),
         (b"PROPFIND", 500, True),
         (b"PROPFIND", None, True),
