@@ -19,7 +19,7 @@ from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead, for
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.proxy.server import ProxyServer
 from loadbalancer.proxy.services.accounting import RequestAccounting
-from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable
+from loadbalancer.proxy.services.router import ProxiedService, Router
 from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
 from loadbalancer.routing.upstream import Upstream
 
@@ -55,7 +55,7 @@ class SimulatedProxyContext(ProxyServer):
         engine: SimulatedEngine,
         attempted: AttemptCallback,
     ) -> None:
-        super().__init__(RouteTable.from_settings(dispatcher, SETTINGS, accounting), SETTINGS, accounting, "")
+        super().__init__(Router.from_settings(dispatcher, SETTINGS, accounting), SETTINGS, accounting, "")
         self.dispatcher = dispatcher
         self.engine = engine
         self.attempted = attempted

@@ -27,7 +27,7 @@ from loadbalancer.proxy.server import ProxyServer
 from loadbalancer.proxy.services.accounting import RequestAccounting
 from loadbalancer.proxy.services.registry import ServiceRegistry
 from loadbalancer.proxy.services.request_recorder import RequestRecorder
-from loadbalancer.proxy.services.route_table import RouteTable
+from loadbalancer.proxy.services.router import Router
 from loadbalancer.proxy.tls.context import CertificateSelector
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.shutdown import ShutdownController
@@ -105,7 +105,7 @@ class Frontend:
             yield
             return
         settings = Settings.model_construct(trusted_proxies=self.settings.trusted_proxies)
-        async with ProxyServer(RouteTable(()), settings, self._create_accounting(), admin) as server:
+        async with ProxyServer(Router(()), settings, self._create_accounting(), admin) as server:
 
             async def drain() -> None:
                 # Close together with the client port, so that health checks stop reporting success.
@@ -125,9 +125,9 @@ class Frontend:
         shutdown: ShutdownController,
     ) -> None:
         async with ProxyServer(
-            self._build_route_table(), self.settings, self._create_accounting(), admin
+            self._build_router(), self.settings, self._create_accounting(), admin
         ) as server:
-            self.registry.on_change.append(lambda: server.set_route_table(self._build_route_table()))
+            self.registry.on_change.append(lambda: server.set_router(self._build_router()))
             connection = HypercornConnection if self.settings.lane == "asgi" else Http1DownstreamConnection
             tls = self.certificate.context if self.certificate else None
             for listener in listeners:
@@ -196,8 +196,8 @@ class Frontend:
                     drained.set()
                     await self._stop_server(server, shutdown)
 
-    def _build_route_table(self) -> RouteTable:
-        return self.registry.build_route_table(self.recorder)
+    def _build_router(self) -> Router:
+        return self.registry.build_router(self.recorder)
 
     def _create_accounting(self) -> RequestAccounting:
         """Create the object that records metrics and log entries for requests that match no service."""

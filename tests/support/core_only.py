@@ -57,7 +57,7 @@ async def serve(command: str, folder: str) -> None:
     registry.services[DEFAULT_SERVICE].switch.select(fleet.publisher)
     admin_path = f"{folder}/admin"
     accounting = RequestAccounting(registry.metrics)
-    proxy = ProxyServer(registry.build_route_table(None), settings, accounting, admin_path)
+    proxy = ProxyServer(registry.build_router(None), settings, accounting, admin_path)
 
     # The proxy forwards `/rep`, `/add` and `/rm` to the admin application, which calls the fleet.
     app = create_admin_app(AdminAuth(None, TrustedProxies(()).identify_for_admin), registry.collect_metrics)

@@ -12,7 +12,7 @@ from loadbalancer.cli.project.code import BuildTable, FolderTable
 from loadbalancer.config.options.cron import CronOptions
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.config.options.process import ProcessOptions
-from loadbalancer.config.options.route_tables import RouteOptions
+from loadbalancer.config.options.route_tables import RouteTableOptions
 from loadbalancer.config.options.routes import ROUTE_FIELDS
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.settings import (
@@ -47,7 +47,7 @@ BUILD = Table(BuildTable.model_fields, "[service.shop.build]", "build.")
 FOLDER = Table(FolderTable.model_fields, "[service.shop.folder]", "folder.")
 PROCESS = Table(ProcessOptions.model_fields, "[service.shop.process.mail]", "process.TYPE.")
 CRON = Table(CronOptions.model_fields, "[service.shop.cron.nightly]", "cron.JOB.")
-ROUTE_TABLE = Table(RouteOptions.model_fields, '[service.shop.route."/admin"]', "route.PATH.")
+ROUTE_TABLE = Table(RouteTableOptions.model_fields, '[service.shop.route."/admin"]', "route.PATH.")
 GLOBAL = Table(GlobalOptions.model_fields, "# server.toml")
 
 TABLES = (ROUTES, SERVICE, BUILD, FOLDER, PROCESS, CRON, ROUTE_TABLE, GLOBAL)

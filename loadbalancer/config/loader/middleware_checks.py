@@ -11,7 +11,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.access_controls import ACCESS_CONTROLS
 from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError
 from loadbalancer.config.options.middleware import SERVICE_URL_SCHEME
-from loadbalancer.config.options.route_tables import RouteOptions
+from loadbalancer.config.options.route_tables import RouteTableOptions
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.config.values.htpasswd import read_htpasswd
@@ -44,7 +44,7 @@ def resolve_middleware_options(
 
 
 def check_empty_controls(
-    options: Settings | RouteOptions, provided: Collection[str], origin: DescribeOrigin
+    options: Settings | RouteTableOptions, provided: Collection[str], origin: DescribeOrigin
 ) -> None:
     """Raise `SettingsError` if an access control among the options `provided` is empty, and must not be."""
     for name, rule in ACCESS_CONTROLS.items():
@@ -55,7 +55,7 @@ def check_empty_controls(
             )
 
 
-def load_users(settings: Settings | RouteOptions, origin: DescribeOrigin) -> tuple[str, ...]:
+def load_users(settings: Settings | RouteTableOptions, origin: DescribeOrigin) -> tuple[str, ...]:
     """Return the users of `basic-auth` and `basic-auth-file`, or raise `SettingsError`."""
     users, source = settings.basic_auth, "basic_auth_file" if settings.basic_auth_file else "basic_auth"
     if settings.basic_auth_file:

@@ -31,7 +31,7 @@ from loadbalancer.proxy.message.grpc import GrpcCall
 from loadbalancer.proxy.message.raw_head import get_header_values
 from loadbalancer.proxy.message.response import ResponseChunk, ResponseHead
 from loadbalancer.proxy.services.request_recorder import RequestStats
-from loadbalancer.proxy.services.route_table import ProxiedService
+from loadbalancer.proxy.services.router import ProxiedService
 from loadbalancer.proxy.transport.spool import RESPONSE_READ_BYTES
 from loadbalancer.proxy.upstream.channel import HandlerSteps, UpstreamChannel
 from loadbalancer.proxy.upstream.connector import UpstreamConnector

@@ -127,7 +127,7 @@ class DownstreamStream(DownstreamSession):
     def reject(self, error: LoadBalancerError, rejected: RejectedRequest) -> None:
         """Send an error response for a request that was rejected before it reached the request handler."""
         self.context.record_rejection(error, rejected)
-        response = self.context.route_table.build_rejection(error, self.context.scheme, rejected)
+        response = self.context.router.build_rejection(error, self.context.scheme, rejected)
         self.send_response(to_response_chunk(response, rejected.is_head))
 
     def cancel(self) -> None:

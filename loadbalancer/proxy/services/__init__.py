@@ -1,8 +1,8 @@
-"""The data plane's service registry, with its route table and request accounting.
+"""The data plane's service registry, with its router and request accounting.
 
 The modules, in reading order:
 
-- `route_table`: matches a request's host and path to a service.
+- `router`: matches a request's host and path to a service.
 - `registry`: the services of this process, with their snapshots and metrics.
 - `slow_policy`: names a slow policy file in the log.
 - `accounting`: updates the request metrics.

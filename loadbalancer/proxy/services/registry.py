@@ -19,7 +19,7 @@ from loadbalancer.proxy.message.strip_prefix import StripPrefix
 from loadbalancer.proxy.middleware.chain import build_middleware_chain
 from loadbalancer.proxy.services.accounting import HttpVersionAccounting, RequestAccounting
 from loadbalancer.proxy.services.request_recorder import RequestRecorder
-from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable, ServiceRoute
+from loadbalancer.proxy.services.router import ProxiedService, Router, ServiceRoute
 from loadbalancer.proxy.services.slow_policy import TimedPolicyFile
 from loadbalancer.proxy.static.site_loader import SiteLoader
 from loadbalancer.routing.policy_file import PolicyFile
@@ -27,6 +27,7 @@ from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher, SnapshotSwitch
 from loadbalancer.telemetry.metrics import MetricFamilies, ServiceMetrics, collect_all
+from loadbalancer.util.deprecation import renamed_attribute
 
 SERVICES_PER_ITERATION = 10
 """Number of services that `set_services_gradually` prepares before it yields to the event loop."""
@@ -115,8 +116,9 @@ class RegisteredService:
         return self._proxied[stripped]
 
 
+@renamed_attribute("build_route_table", "build_router")
 class ServiceRegistry:
-    """The services that this process proxies, from which it builds its route table.
+    """The services that this process proxies, from which it builds its router.
 
     Args:
         services: The settings of each service, with `default` first.
@@ -196,7 +198,7 @@ class ServiceRegistry:
         """Like `set_services`, but yield to the event loop regularly, so that preparing many services does
         not delay requests.
 
-        The `ProxiedService` objects are built in advance, which makes the next `build_route_table` fast. The
+        The `ProxiedService` objects are built in advance, which makes the next `build_router` fast. The
         new services take effect together at the end.
         """
         prepared = []
@@ -208,7 +210,7 @@ class ServiceRegistry:
         self.set_services(prepared)
 
     def prepare(self, service: ServiceSettings) -> None:
-        """Build what the next route table needs for a service. Requests still use the present table."""
+        """Build what the next router needs for a service. Requests still use the present one."""
         registered = self.get_or_create(service)
         registered.update_settings(service)
 
@@ -216,11 +218,11 @@ class ServiceRegistry:
             for _, path in service.routes:
                 registered.get_proxied(path, self.recorder)
 
-    def build_route_table(self, recorder: RequestRecorder | None) -> RouteTable:
-        """Build the route table for the current services. `recorder` is None if both the access log and
+    def build_router(self, recorder: RequestRecorder | None) -> Router:
+        """Build the router for the current services. `recorder` is None if both the access log and
         tracing are disabled.
         """
-        return RouteTable(
+        return Router(
             (ServiceRoute(host, path or "/"), registered.get_proxied(path, recorder))
             for registered in self.services.values()
             for host, path in registered.service.routes

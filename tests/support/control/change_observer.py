@@ -56,7 +56,7 @@ def diff_facts(seen: Facts, expected: Facts) -> list[str]:
 
 
 class Observer:
-    """Checks each snapshot and route table that a load balancer publishes, and the state between changes."""
+    """Checks each snapshot and router that a load balancer publishes, and the state between changes."""
 
     def __init__(self, world: ControlPlaneRig, writer: TableWriter) -> None:
         self._world = world
@@ -121,7 +121,7 @@ class Observer:
             self._violations.append(f"{hostname} works in the stopped version {version}")
 
     def _watch(self, lb: SimulatedLoadBalancer) -> None:
-        # The proxy builds its route table in `on_change`. The registry may already hold the next settings.
+        # The proxy builds its router in `on_change`. The registry may already hold the next settings.
         published: dict[str, ServiceSettings] = {}
         watched: set[str] = set()
 
@@ -129,7 +129,7 @@ class Observer:
         def check_soon() -> None:
             asyncio.get_running_loop().call_soon(self._check_publication, lb, published)
 
-        def follow_route_table() -> None:
+        def follow_router() -> None:
             published.clear()
             for name, registered in lb.directory.services.items():
                 published[name] = registered.service
@@ -138,7 +138,7 @@ class Observer:
                     registered.switch.on_change.append(check_soon)
             check_soon()
 
-        lb.directory.on_change.append(follow_route_table)
+        lb.directory.on_change.append(follow_router)
 
     def _check_publication(self, lb: SimulatedLoadBalancer, published: dict[str, ServiceSettings]) -> None:
         if lb.killed or not self._permitted or lb is not self._world.lb:

@@ -27,7 +27,7 @@ from loadbalancer.proxy.message.strip_prefix import StripPrefix
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.proxy.server import ProxyServer
 from loadbalancer.proxy.services.accounting import RequestAccounting
-from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable, ServiceRoute
+from loadbalancer.proxy.services.router import ProxiedService, Router, ServiceRoute
 from loadbalancer.proxy.upstream.http1 import Http1UpstreamConnection
 from loadbalancer.proxy.upstream.http1_pool import Http1Pool
 from loadbalancer.proxy.upstream.http2 import Http2UpstreamConnection
@@ -146,7 +146,7 @@ class ProxyRig:
 
     def __init__(self, lane: ProxyServer, upstreams: Sequence[Upstream], source: SnapshotPublisher) -> None:
         self.server = lane
-        (self.service,) = lane.route_table.services
+        (self.service,) = lane.router.services
         self.upstreams = upstreams
         self.source = source
         self.upstream_transports: list[FakeTransport] = []
@@ -247,15 +247,15 @@ async def unchecked_proxy_rig(
         upstream.record_server_kind(server_kind)
     source = SnapshotPublisher(make_snapshot(upstreams), lambda: bool(replicas))
     accounting = RequestAccounting(ServiceMetrics())
-    address, router = (
+    address, dispatcher = (
         address or ServiceRoute(),
         Dispatcher.from_settings(source, settings, accounting.metrics),
     )
     service = ProxiedService.from_settings(
-        router, settings, accounting, strip_prefix=StripPrefix(address.path) if strip_path else None
+        dispatcher, settings, accounting, strip_prefix=StripPrefix(address.path) if strip_path else None
     )
     async with ProxyServer(
-        RouteTable([(address, service)]),
+        Router([(address, service)]),
         settings,
         accounting,
         "/nowhere",

@@ -5,7 +5,7 @@ from typing import Any
 from loadbalancer.config.settings import Settings
 from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
 from loadbalancer.proxy.services.accounting import RequestAccounting
-from loadbalancer.proxy.services.route_table import ProxiedService
+from loadbalancer.proxy.services.router import ProxiedService
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.fleet.fakes import make_snapshot
@@ -15,7 +15,7 @@ LOCKED = {"allow": ["192.0.2.0/24"]}
 
 def make_service(name: str, **options: Any) -> ProxiedService:
     settings = Settings.model_validate({"queue_timeout": 0, **options})
-    router = Dispatcher.from_settings(
+    dispatcher = Dispatcher.from_settings(
         SnapshotPublisher(make_snapshot([]), lambda: False), settings, ServiceMetrics()
     )
-    return ProxiedService.from_settings(router, settings, RequestAccounting(ServiceMetrics()), name)
+    return ProxiedService.from_settings(dispatcher, settings, RequestAccounting(ServiceMetrics()), name)

@@ -97,9 +97,7 @@ class HypercornConnection(asyncio.StreamReaderProtocol):
             self.context.admit(self)
         except LoadBalancerError as error:
             self.context.accounting.count_rejected(error.status)
-            rejection = encode_closing_response(
-                self.context.route_table.build_rejection(error, self.peer.scheme)
-            )
+            rejection = encode_closing_response(self.context.router.build_rejection(error, self.peer.scheme))
             self.write(
                 encode_goaway(0, Http2ErrorCode.ENHANCE_YOUR_CALM, str(error)) if is_http2 else rejection
             )

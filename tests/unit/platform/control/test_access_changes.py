@@ -23,7 +23,7 @@ TIGHTENED: dict[str, tuple[dict[str, Any], Any]] = {
 
 
 def find_service(world: ControlPlaneRig, path: str) -> str | None:
-    service = world.lb.directory.build_route_table(None).find(b"shop", path.encode())
+    service = world.lb.directory.build_router(None).find(b"shop", path.encode())
     return service.name if service else None
 
 

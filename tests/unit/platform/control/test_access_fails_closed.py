@@ -84,7 +84,7 @@ def test_locked_entry_is_valid_and_rejects_passwords() -> None:
 
 
 def is_private(world: ControlPlaneRig, path: bytes) -> bool:
-    service = world.lb.directory.build_route_table(None).find(b"shop", b"/")
+    service = world.lb.directory.build_router(None).find(b"shop", b"/")
     assert service is not None
     return service.private_paths is not None and service.private_paths.covers(path)
 

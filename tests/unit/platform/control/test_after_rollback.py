@@ -9,7 +9,7 @@ from tests.support.middleware_rig import ANN_ENTRY
 
 
 def list_middleware(world: ControlPlaneRig) -> list[str]:
-    chain = world.lb.directory.build_route_table(None).services[0].middleware
+    chain = world.lb.directory.build_router(None).services[0].middleware
     return [rule.name for rule in chain.request_middleware] if chain else []
 
 

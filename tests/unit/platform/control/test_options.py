@@ -62,7 +62,7 @@ async def apply_options(world: ControlPlaneRig, by: str, **options: Any) -> None
 
 
 async def get_components(world: ControlPlaneRig) -> SimpleNamespace:
-    controller, service = world.controllers["shop"], world.lb.directory.build_route_table(None).services[0]
+    controller, service = world.controllers["shop"], world.lb.directory.build_router(None).services[0]
     options, snapshot = controller.fleet.replica_set.options, service.dispatcher.source.snapshot
     return SimpleNamespace(
         container=world.lb.backends["shop"].container("shop-1").version.spec,

@@ -79,7 +79,7 @@ def flatten(value: Any, path: str, ancestors: tuple[int, ...] = ()) -> dict[str,
 
 
 def capture_state(world: ControlPlaneRig) -> dict[str, Any]:
-    controller, services = world.controllers["shop"], world.lb.directory.build_route_table(None)
+    controller, services = world.controllers["shop"], world.lb.directory.build_router(None)
     snapshot = controller.fleet.snapshot
     container = world.lb.backends["shop"].container("shop-1")
     state = {

@@ -7,7 +7,7 @@ import pytest
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.proxy.middleware.chain import build_middleware_chain
-from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
+from loadbalancer.proxy.services.router import Router, ServiceRoute
 from tests.support.proxy.rig import CLIENT, proxy_rig
 from tests.support.proxy.skew import respond, response, send_in_rollout
 
@@ -18,7 +18,7 @@ async def test_skew_retry_passes_an_added_access_control(allowed: str, status: i
         client = await send_in_rollout(rig)
         settings = ServiceSettings(rig.service.name, Settings.model_validate({"allow": allowed}))
         guarded = replace(rig.service, middleware=build_middleware_chain(settings))
-        rig.server.route_table = RouteTable([(ServiceRoute(), guarded)])
+        rig.server.router = Router([(ServiceRoute(), guarded)])
         await respond(rig, response(404, b"first"))
         assert len(rig.upstream_transports) == attempts
         if attempts > 1:

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
+from loadbalancer.proxy.services.router import Router, ServiceRoute
 from loadbalancer.proxy.transport import burst_queue
 from loadbalancer.proxy.transport.burst_queue import BURST_REQUESTS, MIN_STARTS_PER_ITERATION
 from loadbalancer.telemetry.counters import HELD_IN_BURST, Counters
@@ -131,7 +131,7 @@ async def test_proxy_process_reports_held_requests():
 async def test_held_request_counts_for_its_own_service(packet, is_for_shop):
     async with proxy_rig() as proxy:
         shop = make_service("shop", **LOCKED)
-        proxy.server.route_table = RouteTable([(ServiceRoute(host="shop.test", path="/shop"), shop)])
+        proxy.server.router = Router([(ServiceRoute(host="shop.test", path="/shop"), shop)])
         clients = send_together(proxy, BURST_REQUESTS + 1)
 
         client = proxy.connect_client()

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.proxy.message.raw_head import Header
-from loadbalancer.proxy.services.route_table import ServiceRoute
+from loadbalancer.proxy.services.router import ServiceRoute
 from tests.support.proxy.exchange import exchange
 from tests.support.proxy.rig import CLIENT, proxy_rig
 

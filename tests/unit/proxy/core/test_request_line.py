@@ -8,7 +8,7 @@ import pytest
 
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.http2.frames import PREFACE
-from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
+from loadbalancer.proxy.services.router import Router, ServiceRoute
 from tests.support.fuzzing import FUZZ_FACTOR
 from tests.support.middleware_rig import ANN_ENTRY
 from tests.support.proxy import http2_frames as frames
@@ -210,9 +210,7 @@ async def test_no_request_line_reaches_a_protected_path(version, control):
     async with proxy_rig(**CONTROLS[control]) as rig:
         if control == "service":
             locked = make_service("locked", allow=["203.0.113.0/24"])
-            rig.server.route_table = RouteTable(
-                [(ServiceRoute(), rig.service), (ServiceRoute("", "/admin"), locked)]
-            )
+            rig.server.router = Router([(ServiceRoute(), rig.service), (ServiceRoute("", "/admin"), locked)])
 
         for _ in range(1000 * FUZZ_FACTOR):
             line, packet_bytes = make_request_line(rng), rng.choice([3, 100_000])

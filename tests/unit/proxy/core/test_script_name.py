@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
+from loadbalancer.proxy.services.router import Router, ServiceRoute
 from tests.support.proxy.exchange import exchange
 from tests.support.proxy.rig import CLIENT, proxy_rig
 from tests.support.proxy.services import LOCKED, make_service
@@ -63,7 +63,7 @@ async def test_script_name_cannot_reach_a_stricter_service(
 ) -> None:
     async with proxy_rig(trusted_proxies=[CLIENT]) as proxy:
         other = make_service("other", **other_options)
-        proxy.server.route_table = RouteTable(
+        proxy.server.router = Router(
             [(ServiceRoute(path=own_path), proxy.service), (ServiceRoute(path=other_path), other)]
         )
         request, response = await exchange(proxy, "", http2, target, [(b"SCRIPT_NAME", b"/x")])
@@ -74,7 +74,7 @@ async def test_waiting_request_with_script_name_is_checked_against_new_services(
     async with proxy_rig(trusted_proxies=[CLIENT]) as proxy:
         client = proxy.connect_client()
         client.send(b"POST /x/admin HTTP/1.1\r\nHost: a\r\nSCRIPT_NAME: /x\r\nContent-Length: 1\r\n\r\n")
-        proxy.server.route_table = RouteTable(
+        proxy.server.router = Router(
             [(ServiceRoute(), proxy.service), (ServiceRoute(path="/admin"), make_service("admin", **LOCKED))]
         )
         client.send(b"x")

@@ -16,7 +16,7 @@ from loadbalancer.proxy.message.raw_head import get_header_values
 from loadbalancer.proxy.middleware.chain import build_middleware_chain
 from loadbalancer.proxy.middleware.routes import RouteScope
 from loadbalancer.proxy.services.registry import RegisteredService
-from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
+from loadbalancer.proxy.services.router import Router, ServiceRoute
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.middleware_rig import ANN_CREDENTIALS, ANN_ENTRY, make_basic_auth_header, make_user_entry
 from tests.support.proxy.path_readers import ENCODED, READERS
@@ -218,7 +218,7 @@ async def test_a_page_gives_404_under_a_name_that_its_route_does_not_cover(tmp_p
 
 async def test_another_service_gets_no_spelling_of_a_protected_route():
     async with proxy_rig() as site, proxy_rig(route={"/shop/admin": CLOSED, "/shop/a": CACHED}) as shop:
-        table = RouteTable([(ServiceRoute(), site.service), (ServiceRoute("", "/shop"), shop.service)])
+        table = Router([(ServiceRoute(), site.service), (ServiceRoute("", "/shop"), shop.service)])
         assert table.find(b"a", b"/SHOP/admin") is None
         assert table.find(b"a", b"/SHOP/a") is site.service
 

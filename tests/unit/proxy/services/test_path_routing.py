@@ -11,7 +11,7 @@ from loadbalancer.config.settings import Settings
 from loadbalancer.proxy.downstream.http1 import Http1DownstreamConnection
 from loadbalancer.proxy.server import ProxyServer
 from loadbalancer.proxy.services.accounting import RequestAccounting
-from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
+from loadbalancer.proxy.services.router import Router, ServiceRoute
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.harness import WAIT_TIMEOUT
 from tests.support.proxy.path_readers import ENCODED, READERS
@@ -19,13 +19,13 @@ from tests.support.proxy.rig import FakeTransport, proxy_rig
 from tests.support.proxy.services import LOCKED, make_service
 
 
-def make_table(options_by_path: dict[str, dict[str, Any]]) -> RouteTable:
-    return RouteTable(
+def make_table(options_by_path: dict[str, dict[str, Any]]) -> Router:
+    return Router(
         (ServiceRoute(path=path), make_service(path, **one)) for path, one in options_by_path.items()
     )
 
 
-def route(services: RouteTable, target: bytes) -> str | None:
+def route(services: Router, target: bytes) -> str | None:
     service = services.find(b"host", target)
     return None if service is None else service.name
 
@@ -141,7 +141,7 @@ async def test_waiting_request_is_checked_against_new_services(target: bytes, st
         client = made.connect_client()
         client.send(b"POST %b HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n" % target)
         root = make_service(made.service.name, private=["/inner"])
-        made.server.route_table = RouteTable(
+        made.server.router = Router(
             [(ServiceRoute(), root), (ServiceRoute(path="/api"), make_service("api", **LOCKED))]
         )
         client.send(b"x")

@@ -8,7 +8,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import ScopeSpans
 
 from loadbalancer.proxy.message.strip_prefix import StripPrefix
 from loadbalancer.proxy.services.request_recorder import RequestRecorder
-from loadbalancer.proxy.services.route_table import RouteTable, ServiceRoute
+from loadbalancer.proxy.services.router import Router, ServiceRoute
 from loadbalancer.telemetry.request_record import RequestRecord
 from loadbalancer.telemetry.spans import SpanBuilder
 from tests.support.proxy.rig import CLIENT, ProxyRig, proxy_rig
@@ -95,7 +95,7 @@ async def test_every_attempt_is_recorded(parts: list[bytes]) -> None:
 async def test_attempt_span_has_upstream_url(prefix: StripPrefix | None, asked: str) -> None:
     async with proxy_rig() as proxy:
         kept = capture_records(proxy)
-        proxy.server.route_table = RouteTable([(ServiceRoute(), replace(proxy.service, strip_prefix=prefix))])
+        proxy.server.router = Router([(ServiceRoute(), replace(proxy.service, strip_prefix=prefix))])
         replica, client = proxy.add_idle_connection(), proxy.connect_client()
         client.send(GET.replace(b"/a", b"/api/a?b=1"))
         replica.send(RESPONSE)

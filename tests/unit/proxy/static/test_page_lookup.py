@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.config.settings import Settings
-from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable, ServiceRoute
+from loadbalancer.proxy.services.router import ProxiedService, Router, ServiceRoute
 from tests.support.harness import HttpResponse
 from tests.support.proxy.static_rig import FILES, HTML, static_rig
 
@@ -97,9 +97,7 @@ async def test_clean_url_of_a_stricter_service(tmp_path: Path, has_files: bool, 
             "locked",
             static=public.static if has_files else None,
         )
-        site.rig.server.route_table = RouteTable(
-            [(ServiceRoute(), public), (ServiceRoute("", "/about"), locked)]
-        )
+        site.rig.server.router = Router([(ServiceRoute(), public), (ServiceRoute("", "/about"), locked)])
         assert await site.fetch("/about.html") == expected
 
 

@@ -12,7 +12,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.settings import Settings
 from loadbalancer.proxy.core.file_channel import BLOCK_BYTES
 from loadbalancer.proxy.message.path_normalization import normalize_path, resolve_file_path, split_path
-from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable, ServiceRoute
+from loadbalancer.proxy.services.router import ProxiedService, Router, ServiceRoute
 from loadbalancer.proxy.static.content_cache import ContentCache
 from loadbalancer.proxy.static.file_types import has_content_hash
 from loadbalancer.routing.static_plan import StaticVersion
@@ -189,7 +189,7 @@ async def test_waiting_request_is_checked_against_new_access_controls(
         locked = ProxiedService.from_settings(
             old.dispatcher, Settings.model_validate(options), old.accounting, static=old.static
         )
-        site.rig.server.route_table = RouteTable([(ServiceRoute(), locked)])
+        site.rig.server.router = Router([(ServiceRoute(), locked)])
         site.add("v2", {"/new.js": b"new"})
         assert (await site.receive(waiting)).status == status
 
@@ -235,7 +235,7 @@ async def test_access_controls_of_another_service_cover_other_names_of_a_file(tm
         public, settings = site.rig.service, Settings.model_validate({"allow": ["198.51.100.1"]})
         locked = ProxiedService.from_settings(public.dispatcher, settings, public.accounting, "locked")
         routes = [(ServiceRoute("", path), locked) for path in ("/a.txt", "/docs/index.html")]
-        site.rig.server.route_table = RouteTable([(ServiceRoute(), public), *routes])
+        site.rig.server.router = Router([(ServiceRoute(), public), *routes])
         for _ in ("looked up", "cached"):
             expected = {"/a.txt": 403, "/a.txt.gz": 404, "/docs/": 404, "/b.txt.gz": b"public", "/": b"home"}
             assert {target: await site.fetch(target) for target in expected} == expected

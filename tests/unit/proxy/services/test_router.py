@@ -1,4 +1,4 @@
-"""The route table: which service handles a request."""
+"""The router: which service handles a request."""
 
 import asyncio
 
@@ -10,7 +10,7 @@ from loadbalancer.proxy.downstream.http1 import Http1DownstreamConnection
 from loadbalancer.proxy.message.strip_prefix import StripPrefix
 from loadbalancer.proxy.server import ProxyServer
 from loadbalancer.proxy.services.accounting import RequestAccounting
-from loadbalancer.proxy.services.route_table import ProxiedService, RouteTable, ServiceRoute
+from loadbalancer.proxy.services.router import ProxiedService, Router, ServiceRoute
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.fleet.fakes import make_snapshot
@@ -33,7 +33,7 @@ def make_service(name: str) -> ProxiedService:
 
 async def test_most_specific_route_wins() -> None:
     shop, api, wild, rest = (make_service(name) for name in ("shop", "api", "wild", "rest"))
-    services = RouteTable(
+    services = Router(
         [
             (ServiceRoute("shop.example.com"), shop),
             (ServiceRoute("shop.example.com", "/api"), api),
@@ -59,17 +59,19 @@ async def test_most_specific_route_wins() -> None:
 
 
 async def test_single_catch_all_service_skips_lookup() -> None:
-    router = Dispatcher.from_settings(SnapshotPublisher(make_snapshot([]), bool), SETTINGS, ServiceMetrics())
-    services = RouteTable.from_settings(router, SETTINGS, RequestAccounting(ServiceMetrics()))
+    dispatcher = Dispatcher.from_settings(
+        SnapshotPublisher(make_snapshot([]), bool), SETTINGS, ServiceMetrics()
+    )
+    services = Router.from_settings(dispatcher, SETTINGS, RequestAccounting(ServiceMetrics()))
     assert services.only_service is services.find(b"any", b"/path")
     assert services.only_service is not None
     assert services.only_service.name == "default"
-    assert RouteTable([(ServiceRoute(path="/a"), services.only_service)]).find(b"any", b"/b") is None
+    assert Router([(ServiceRoute(path="/a"), services.only_service)]).find(b"any", b"/b") is None
 
 
 async def test_rejects_duplicate_route() -> None:
     with pytest.raises(ValueError, match=r"EXAMPLE\.com/"):
-        RouteTable(
+        Router(
             [
                 (ServiceRoute("example.com", "/"), make_service("a")),
                 (ServiceRoute("EXAMPLE.com"), make_service("b")),
@@ -79,7 +81,7 @@ async def test_rejects_duplicate_route() -> None:
 
 @pytest.mark.parametrize("version", [b"1.1", b"1.0"])
 async def test_unmatched_request_gets_404(version: bytes) -> None:
-    services = RouteTable([(ServiceRoute("known.example.com"), make_service("known"))])
+    services = Router([(ServiceRoute("known.example.com"), make_service("known"))])
     async with ProxyServer(services, SETTINGS, RequestAccounting(ServiceMetrics()), "/nowhere") as lane:
         for host, status in [(b"other.example.com", b"404"), (b"known.example.com", b"503")]:
             client, answered = FakeTransport(), asyncio.Event()
@@ -107,3 +109,18 @@ def test_strips_path_prefix(target: bytes, asked: bytes) -> None:
     head = b"GET %b HTTP/1.1\r\nHost: a\r\nX-Forwarded-Prefix: /mine\r\nA: b\r\n\r\n"
     told = b"GET %b HTTP/1.1\r\nx-forwarded-prefix: /api\r\nHost: a\r\nA: b\r\n\r\n"
     assert prefix.rewrite_head(head % target, forwarded=True) == told % asked
+
+
+async def test_the_earlier_names_of_the_router_still_work() -> None:
+    first, second = Router(()), Router(())
+    accounting = RequestAccounting(ServiceMetrics())
+    async with ProxyServer(
+        route_table=first, settings=SETTINGS, accounting=accounting, admin_socket=""
+    ) as server:
+        with pytest.warns(DeprecationWarning, match="set_router"):
+            server.set_route_table(route_table=second)
+        with pytest.warns(DeprecationWarning, match="router"):
+            assert server.route_table is second
+        with pytest.warns(DeprecationWarning, match="router"):
+            server.route_table = first
+        assert server.router is first
