@@ -1,4 +1,4 @@
-"""Measures HTTP/3 for `docs/reference/feature-benchmarks.md`.
+"""Measures HTTP/3 for `results/bench/features.md`.
 
 Run it as `python -m analysis.bench.http3 cpu|idle|page`.
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from tests.support.peers.cases import EXCEPTIONS
 
-MANUAL = Path(__file__).parents[2] / "docs/reference/proxy.md"
+MANUAL = Path(__file__).parents[2] / "analysis/results/bench/protocols.md"
 
 
 def test_manual_has_a_row_for_each_rule():

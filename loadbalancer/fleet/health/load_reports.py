@@ -1,4 +1,8 @@
-"""Applies what heartbeats say beyond being alive: that a replica is not ready, overloaded or draining."""
+"""Applies what heartbeats say beyond being alive: that a replica is not ready, overloaded or draining.
+
+The reported load applies from the first heartbeat on. After a heartbeat has timed out, the last report still
+applies.
+"""
 
 import asyncio
 

@@ -1,6 +1,8 @@
 """Filters heartbeat log lines out of a replica's output.
 
 Many servers log every request. At one heartbeat per second, those lines would bury all others.
+
+A line is recognized by `heartbeat-path`, or by the user agent if that path is `/`.
 """
 
 import re

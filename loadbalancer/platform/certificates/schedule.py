@@ -3,6 +3,10 @@
 CAs rate-limit orders, especially failed ones: Let's Encrypt allows five failures per host and hour. Each
 failure therefore increases the backoff, and failures are persisted across restarts. An attempt that never
 reached the CA does not count toward its limits and is retried soon.
+
+An unreachable CA is tried again after 1, 2, 4 and so on seconds, and then every minute. A failed order is
+repeated at once with the next type of challenge, and then after a wait that grows from 5 minutes to 6 hours.
+After 20 failures in a row, one order a day keeps the CA from blocking the host.
 """
 
 from collections.abc import Collection

@@ -3,6 +3,13 @@
 The control plane probes a replica before it enters the rotation, so that even its first upload is buffered if
 it needs that. But the heartbeat path may behave unlike the other paths, and the program behind the address of
 an external server can change.
+
+A server is known to keep connections open once it has responded twice on the same one, to heartbeats or to
+requests. gunicorn and Django's development server need no such proof.
+
+Whatever the server, a connection is not reused after a 5xx, after which some servers close it without notice.
+Nor is it reused after a 3xx or 4xx to a request with a body, which the replica may have left unread, or after
+a response that began before the replica had received the whole request.
 """
 
 from typing import Final
