@@ -3,7 +3,8 @@
 The modules, in reading order:
 
 - `replica`: a stable identity and its instances.
-- `replacement`: how far the replacement of a replica's instance has come.
+- `replacement_state`: the instances of a replacement, and its states.
+- `replacement`: temporary replacements, which instances may overlap, and what is left of replaced ones.
 - `compose`: what only a replica of a Compose service needs.
 - `identity`: the hostname and number of a replica or a job.
 - `instance`: one container or process, with its phase.
@@ -31,5 +32,5 @@ The modules, in reading order:
 - `shared_secret`: the secret shared by the replicas and the load balancer.
 - `container_data`: the files that a container has written outside its named volumes.
 - `backup_driver`: how a backup reaches the images and volumes of a backend.
-- `deprecated`: members that `Backend` and `Instance` had in earlier releases.
+- `deprecated`: members that `Backend`, `Instance` and `Replica` had in earlier releases.
 """

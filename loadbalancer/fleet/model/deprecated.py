@@ -1,4 +1,4 @@
-"""Members that a backend's interfaces had in earlier releases, and that a user's program may still call.
+"""Members that the model's classes had in earlier releases, and that a user's program may still call.
 
 They are added at run time, so type checkers do not see them and new code cannot rely on them.
 `fleet.adapters` covers the other direction: the old methods that such a backend implements.
@@ -152,6 +152,24 @@ def _is_stuck(instance: Any) -> bool:
 
 def _forward_to_health(name: str) -> property:
     return property(attrgetter(f"health.{name}"), lambda self, value: setattr(self.health, name, value))
+
+
+def add_old_replica_members(replica_class: ClassT) -> ClassT:
+    """Give `Replica` the properties that it had in 1.13.0."""
+
+    def list_own_instances(replica: Any) -> Any:
+        warn_deprecated("Replica.own_instances", "Replica.is_successor", stacklevel=3)
+        is_down = replica.lost_instance is not None
+        return [one for one in replica.live_instances if not (is_down and replica.is_successor(one))]
+
+    def get_outdated_lost_instance(replica: Any) -> Any:
+        warn_deprecated("Replica.outdated_lost_instance", "Replica.replacement", stacklevel=3)
+        return replica.lost_instance if replica.replacement is not None else None
+
+    patched: Any = replica_class
+    patched.own_instances = property(list_own_instances)
+    patched.outdated_lost_instance = property(get_outdated_lost_instance)
+    return replica_class
 
 
 def add_select_files(data_class: ClassT) -> ClassT:

@@ -1,4 +1,4 @@
-"""How far the replacement of a replica's instance has come, as a deployment or a removal needs to know."""
+"""Temporary replacements, which instances may overlap, and what is left of the replaced ones."""
 
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica

@@ -384,8 +384,8 @@ def _is_only_restarting(replica: Replica) -> bool:
     """Return whether a replica is restarting, and waits for nothing else, such as a volume or a network."""
     return replica.is_restarting and not any(
         not instance.id or Reason.from_source(instance.problem).code is ReasonCode.NODE_UNREACHABLE
-        for instance in replica.own_instances
-        if instance.problem
+        for instance in replica.live_instances
+        if instance.problem and not replica.is_successor(instance)
     )
 
 
