@@ -32,6 +32,12 @@ from loadbalancer.platform.state.reconfiguration import (
 from loadbalancer.platform.state.shared_replicas import restarts_replicas
 from loadbalancer.platform.state.version_plan import VersionPlan
 
+_COMMAND_OCCASIONS = {
+    "build_command": "the next version that has new code",
+    "release_command": "the next version that replaces the replicas",
+}
+"""When each command of a deployment runs. An edit of the command alone creates no such version."""
+
 
 @dataclass(frozen=True, slots=True)
 class ProjectChangeRequest:
@@ -231,6 +237,8 @@ class _ServicePlanner:
         change = _describe_update(name, keys, planned, get_spec(desired.expected_version))
         if change["keys"]:
             self.changes.append(change)
+        if name not in self.replaced:
+            self.notes += _check_postponed_commands(entry, keys)
         if self._request.project:
             found = _list_notes(change, entry, spec, self._previous.get(name), desired, service.image)
             self.notes += [PlanNote(service=name, code=code, message=message) for code, message in found]
@@ -376,6 +384,15 @@ def _describe_switch(plan: VersionPlan) -> str:
     if plan.version.spec.update_order == "stop-first":
         return f"{problem}, and requests wait meanwhile"
     return f"{problem}, and twice as many run meanwhile"
+
+
+def _check_postponed_commands(entry: ServiceEntry, edited: Collection[str]) -> Iterator[PlanNote]:
+    """Yield a note for each edited command of a deployment, given that the change replaces no replica."""
+    for field_name, occasion in _COMMAND_OCCASIONS.items():
+        key = field_name.replace("_", "-")
+        if key in edited and entry.options.get(field_name):
+            message = f"this change does not run {key}; it first runs with {occasion}"
+            yield PlanNote(service=entry.name, code="notice", message=message)
 
 
 def _list_notes(
