@@ -43,6 +43,7 @@ from loadbalancer.platform.routes.serializers import (
 from loadbalancer.platform.routes.services import has_service_prefix
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.deployment import Deployment
+from loadbalancer.platform.state.rollback import list_unconfirmed_controls
 from loadbalancer.platform.status.cron_problems import list_cron_problems
 from loadbalancer.platform.status.diagnosis import Diagnosis, ServiceStatus
 from loadbalancer.platform.status.problems import (
@@ -316,7 +317,7 @@ def _find_service_warnings(
 
     if failed := desired.failed_rollback:
         yield describe_failed_rollback(name, service.name, failed)
-    if held := desired.list_kept_controls():
+    if held := list_unconfirmed_controls(desired):
         yield describe_held_controls(name, service.name, held, desired.current or 0)
     if reverted := find_reverted_rollback(desired):
         yield describe_reverted_rollback(name, service.name, reverted)

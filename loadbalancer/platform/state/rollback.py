@@ -13,10 +13,13 @@ from loadbalancer.api.advice import format_keys
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.defaults import DEFAULT_BATCH_SIZE, DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.access_controls import list_stricter_controls
+from loadbalancer.config.options.middleware import to_key
 from loadbalancer.config.services import RouteKey, format_route
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
 from loadbalancer.platform.state import config_merge
+from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.deployment import (
     MANUAL_ROLLBACK_REASON,
     Deployment,
@@ -162,6 +165,21 @@ def find_default_target(desired: DesiredFleet) -> int | None:
     if find_last_change(desired).result in (ChangeResult.FAILED, ChangeResult.OPERATION_ONLY):
         return None
     return desired.rollback_target
+
+
+def list_unconfirmed_controls(desired: DesiredFleet) -> list[str]:
+    """Return the access controls that a rollback has kept, unless a later change has asked for them too."""
+    kept = desired.list_kept_controls()
+    change = desired.change
+    rollback = desired.find_deployment(lambda record: record.is_manual_rollback)
+    if not kept or rollback is None or change is None or change.started_at is None or change.config is None:
+        return kept
+    if change.stage is not ChangeStage.DONE or change.started_at < rollback.since:
+        return kept
+
+    present = desired.get_settings(desired.current)
+    unrequested = set(map(to_key, list_stricter_controls(present.options, change.config.settings.options)))
+    return [key for key in kept if key in unrequested]
 
 
 def start_rollback(
