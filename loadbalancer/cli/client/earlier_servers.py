@@ -99,16 +99,19 @@ def explain_missing_exec(client: AdminClient) -> Iterator[None]:
 
 
 @contextmanager
-def explain_newer_keys(tables: Iterable[Mapping[str, Any]]) -> Iterator[None]:
+def explain_newer_keys(tables: Iterable[Mapping[str, Any]], top_level: Iterable[str] = ()) -> Iterator[None]:
     """Raise a `CommandError` that asks for an upgrade, if the server rejects a key that this release knows.
 
     Args:
         tables: The options that the block sends, with one table for each service.
+        top_level: The keys that it sends outside the table of a named service.
     """
     try:
         yield
     except CommandError as error:
         if error.code is not ErrorCode.UNKNOWN_OPTION or any(map(_has_unknown_key, tables)):
+            raise
+        if any(map(_needs_service_table, top_level)):
             raise
 
         # The server's guess at a typing error would only mislead.
@@ -117,6 +120,14 @@ def explain_newer_keys(tables: Iterable[Mapping[str, Any]]) -> Iterator[None]:
             f"{refusal}\nthe load balancer is too old for that key; upgrade the server, or remove the key",
             code=ErrorCode.UNSUPPORTED_BY_SERVER,
         ) from None
+
+
+def _needs_service_table(key: str) -> bool:
+    """Return whether no release takes a key at the top level. Those up to 1.13.0 call it unknown there."""
+    from loadbalancer.config.loader.sources import SERVICE_TABLE_KEYS
+    from loadbalancer.config.settings import resolve_field
+
+    return resolve_field(key) in SERVICE_TABLE_KEYS
 
 
 def _has_unknown_key(table: Mapping[str, Any]) -> bool:

@@ -3,12 +3,13 @@ error messages can say where to fix it.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.settings import RENAMED_OPTIONS, resolve_field
+from loadbalancer.config.values.lists import to_list
 from loadbalancer.errors import BadRequestError
 
 DescribeOrigin = Callable[[str], str]
@@ -56,6 +57,26 @@ def normalize_keys(table: Mapping[str, Any], location: str) -> dict[str, Any]:
             code=ErrorCode.DUPLICATE_OPTION,
         )
     return dict(zip(names, table.values(), strict=True))
+
+
+def find_overridden(sources: Sequence[OptionSource]) -> dict[str, tuple[str, Any]]:
+    """Return the options of the last source, the file, that lose to another value of an earlier source.
+    The result maps the flag or the variable that wins to the field name and the value in the file.
+    """
+    *earlier, (_, file) = sources
+    overridden = {}
+    for name, value in file.items():
+        describe, values = next((source for source in earlier if name in source[1]), (None, {}))
+        if describe is not None and _to_words(values[name]) != _to_words(value):
+            overridden[describe(name)] = name, value
+    return overridden
+
+
+def _to_words(value: Any) -> list[str]:
+    """Return a value as a flag or a variable would spell it."""
+    if isinstance(value, dict):
+        return [f"{name}={entry}" for name, entry in value.items()]
+    return [str(entry).lower() if isinstance(entry, bool) else str(entry) for entry in to_list(value)]
 
 
 def suggest_name(name: str, known: Iterable[str]) -> str:

@@ -107,7 +107,20 @@ def resolve_process_options(
     if has_other_work and "web" not in provided and not _names_web_process(settings, provided, is_named):
         has_web = False
 
-    for field in ("host", "path", "command", "static"):
+    # At the top level, `host` is the address to listen on. It does not need a web process, but it shows that
+    # the user expects requests, so the tables alone must not take the web process away.
+    if not (has_web or is_named) and "host" in provided and "web" not in provided:
+        kind, name = (
+            ("cron", next(iter(settings.cron))) if settings.cron else ("process", next(iter(resolved)))
+        )
+        raise SettingsError(
+            f"{TableLocation(kind, name, origin(kind)).describe()}: without a `command` beside this table, "
+            "nothing would respond to requests; above the table, write web = true to run the sample too, or "
+            "web = false to run only the tables",
+            code=ErrorCode.CONFLICTING_OPTIONS,
+        )
+
+    for field in (*(("host", "path") if is_named else ()), "command", "static"):
         if not has_web and field in provided:
             hint = "remove web = false" if "web" in provided else "add a command"
             raise SettingsError(

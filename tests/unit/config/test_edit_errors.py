@@ -1,0 +1,61 @@
+"""An error or a notice about a pasted line names its true cause."""
+
+import tomllib
+
+import pytest
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.cli.client.earlier_servers import explain_newer_keys
+from loadbalancer.cli.errors import CommandError
+from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.config.values.command_line import SPECIAL_SPACE_PROBLEM, format_program_hint
+
+TABLES = {
+    "cron.nightly": '[cron.nightly]\nschedule = "0 3 * * *"\ncommand = "true"\n',
+    "process.mail": '[process.mail]\ncommand = "true"\n',
+}
+
+
+def load(text, **flags):
+    return load_configuration(flags, None, {}, table=tomllib.loads(text))
+
+
+@pytest.mark.parametrize("name", TABLES)
+def test_listen_address_is_not_taken_for_a_route(name):
+    with pytest.raises(SettingsError, match=f"^{name} in the file: .*web = true.*web = false"):
+        load(TABLES[name], host="127.0.0.1")
+
+    assert load("web = true\n" + TABLES[name], host="127.0.0.1").settings.web
+    assert not load("web = false\n" + TABLES[name], host="127.0.0.1").settings.web
+    assert not load(TABLES[name]).settings.web
+
+
+@pytest.mark.parametrize(
+    ("key", "code"), [("path", ErrorCode.UNKNOWN_OPTION), ("compress", ErrorCode.UNSUPPORTED_BY_SERVER)]
+)
+def test_earlier_server_is_not_blamed_for_a_top_level_path(key, code):
+    table = {key: "/api" if key == "path" else True}
+    with pytest.raises(CommandError) as caught, explain_newer_keys([table], table):
+        raise CommandError(f"{key} in the file: unknown option", code=ErrorCode.UNKNOWN_OPTION)
+    assert caught.value.code is code
+
+
+@pytest.mark.parametrize(
+    ("command", "has_notice"),
+    [
+        ("python3\u00a0app.py", True),
+        ("python3 app.py\u2009--quiet", True),
+        ("sh -c 'make && python3\u00a0app.py'", True),
+        ("python3 app.py --title 'A\u00a0B'", False),
+        ("python3\tapp.py \n --quiet", False),
+    ],
+)
+def test_special_space_in_a_command_gets_a_notice(command, has_notice):
+    notices = load_configuration({"command": command}, None, {}).notices
+    assert (SPECIAL_SPACE_PROBLEM in str(notices)) is has_notice
+
+
+def test_missing_program_with_a_special_space_is_explained():
+    assert SPECIAL_SPACE_PROBLEM in format_program_hint("python3\u00a0app.py")
+    assert "assignment" in format_program_hint("TITLE=A\u00a0B")
+    assert not format_program_hint("python3")
