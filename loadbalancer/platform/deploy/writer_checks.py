@@ -1,20 +1,15 @@
-"""Refuses or warns when a command gives several replicas to a version that may need to run alone. No I/O."""
+"""Refuses or warns when a rollback gives several replicas to a version that may need to run alone. No I/O."""
 
-from collections.abc import Iterable
-
-from loadbalancer.api.commands import Command
-from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import PlanNote, make_data_note
 from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.config.service_spec import WEB, ServiceVersion, get_spec
 from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.model.update_order import UpdateOrders, demands_stop_first
+from loadbalancer.fleet.model.update_order import demands_stop_first
 from loadbalancer.fleet.replica_count import compute_replica_count
+from loadbalancer.fleet.single_writers import IF_SINGLE_WRITER, make_scale_command
 from loadbalancer.platform.state.desired import DesiredFleet
-
-_IF_SINGLE = "if only one may write to its data"
 
 
 def refuse_multiplied_writers(replica_set: ReplicaSet, desired: DesiredFleet, target: ServiceVersion) -> None:
@@ -29,7 +24,7 @@ def refuse_multiplied_writers(replica_set: ReplicaSet, desired: DesiredFleet, ta
     problem = Problem(
         f"nothing was rolled back: version {target.number} ran alone with stop-first, and could lose writes "
         f"with the {replicas} that a rollback keeps",
-        Remedy("before you roll back, run", _make_scale_command(replica_set, names)),
+        Remedy("before you roll back, run", make_scale_command(replica_set, names)),
     )
     raise ConflictError(problem, code=ErrorCode.SINGLE_WRITER)
 
@@ -45,28 +40,14 @@ def check_rollback_writers(
 
         if name == WEB and replica_set.options.scaling is not None:
             cause = "autoscaling can give it"
-            remedy = Remedy(f"{_IF_SINGLE}, set max-replicas to 1")
+            remedy = Remedy(f"{IF_SINGLE_WRITER}, set max-replicas to 1")
         else:
             cause = "the rollback gives it"
-            remedy = Remedy(f"{_IF_SINGLE}, run", _make_scale_command(replica_set, [name]))
+            remedy = Remedy(f"{IF_SINGLE_WRITER}, run", make_scale_command(replica_set, [name]))
 
         summary = f"version {target.number} has stop-first, but {cause} {count} {name} replicas at once"
         notes.append(make_data_note("", "shares_data", Problem(summary, remedy), is_edited=True))
     return notes
-
-
-def check_scaled_writers(replica_set: ReplicaSet, process: str, count: int) -> list[PlanNote]:
-    """Return a warning if scaling a process type to `count` multiplies its only `stop-first` replica."""
-    members = [replica for replica in replica_set.select(process) if replica.is_member]
-    orders = UpdateOrders(members, replica_set.options.start_first)
-    if count <= 1 or len(members) != 1 or not orders.is_stop_first_chosen(members[0]):
-        return []
-
-    problem = Problem(
-        f"{members[0].hostname} ran alone with stop-first, but {count} replicas now run at once",
-        Remedy(f"{_IF_SINGLE}, run", _make_scale_command(replica_set, [process])),
-    )
-    return [make_data_note("", "shares_data", problem, is_edited=True)]
 
 
 def _count_multiplied(
@@ -102,8 +83,3 @@ def _can_scale(replica_set: ReplicaSet, desired: DesiredFleet, process: str) -> 
     if process == WEB and (spec.upstream or replica_set.options.scaling is not None):
         return False
     return process in spec.process_types
-
-
-def _make_scale_command(replica_set: ReplicaSet, processes: Iterable[str]) -> Command:
-    service = replica_set.name or DEFAULT_SERVICE
-    return Command("scale", [f"{service}.{process}=1" for process in processes])

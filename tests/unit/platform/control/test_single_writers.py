@@ -179,3 +179,49 @@ async def test_unedited_count_marks_nothing(world, process):
     await deploy(world, shop(2, 3, process))
     await scale(world, process, 3)
     assert await roll_back(world) == 1
+
+
+@pytest.mark.virtual_time
+async def test_add_warns_once(world):
+    await start(world, single())
+    assert len((await world.call("POST", "/shop/add", {"n": 1}))["notes"]) == 1
+    assert "notes" not in await world.call("POST", "/shop/add", {"n": 1})
+
+
+@PROCESSES
+@pytest.mark.parametrize(
+    ("replicas", "order", "warns"),
+    [(1, "stop-first", True), (2, "stop-first", False), (1, "start-first", False)],
+)
+@pytest.mark.virtual_time
+async def test_scaling_up_from_zero_warns_about_a_single_writer(world, process, replicas, order, warns):
+    await start(world, shop(1, replicas, process, update_order=order))
+    await scale(world, process, 0)
+    assert "notes" not in await scale(world, process, 1)
+    await scale(world, process, 0)
+    assert ("notes" in await scale(world, process, 2)) == warns
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "warnings"),
+    [
+        (single(), shop(1, 2, update_order="stop-first"), 1),
+        (single(1, "worker"), shop(1, 2, "worker", update_order="stop-first"), 1),
+        (single(), single(target_concurrency=5), 1),
+        (single(target_concurrency=5, max_replicas=1), single(target_concurrency=5), 1),
+        (shop(1, 1, target_concurrency=5), single(target_concurrency=5), 1),
+        (service_table("blog"), single(target_concurrency=5), 1),
+        (single(), single(2), 0),
+        (single(), shop(2, 2), 0),
+        (single(), single(target_concurrency=5, max_replicas=1), 0),
+        (single(target_concurrency=5), single(2, target_concurrency=9), 0),
+        (shop(1, 2, update_order="stop-first"), shop(1, 3, update_order="stop-first"), 0),
+        (single(), single() + process_table("worker", replicas=2), 0),
+    ],
+    ids=lambda value: "" if isinstance(value, str) else None,
+)
+@pytest.mark.virtual_time
+async def test_edit_that_brings_a_second_writer_warns(world, before, after, warnings):
+    await start(world, before)
+    notes = (await world.apply(after, "?check=true"))["plan"]["notes"]
+    assert sum(note["code"] == "shares_data" for note in notes) == warnings
