@@ -147,4 +147,14 @@ class DesiredConfiguration(DesiredReplicas):
 
     def _apply_configuration(self, spec: ServiceSpec, config: StoredConfig | None) -> Self:
         desired = self.apply_worker_counts(spec)
+
+        # A count of 0 normally stays, because a user has set it. But if autoscaling has left it, no request
+        # would ever start a replica again. The change's own deployment may have woken a single one.
+        was_asleep = not self.members or (self.change is not None and self.change.had_no_replicas)
+        ends_autoscaling = (
+            config and self.config and self.config.autoscaling_limits and not config.autoscaling_limits
+        )
+        if was_asleep and ends_autoscaling:
+            desired = desired.model_copy(update={"applied_replicas": 0})
+
         return desired.model_copy(update={"applied": spec, "config": config or self.config})

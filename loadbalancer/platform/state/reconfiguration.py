@@ -281,6 +281,7 @@ def begin_change(
         operation_keys=tuple(list_operation_keys(desired, request)),
         was_aborted=earlier is not None and (earlier.stage is ChangeStage.ABORTED or earlier.was_aborted),
         has_served=has_failed_while_serving(desired, request.spec),
+        had_no_replicas=not desired.members,
     )
     return desired.with_change(change)
 
