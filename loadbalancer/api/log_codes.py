@@ -243,6 +243,7 @@ class LogCode(StrEnum):
     STOP_TIMEOUT_EXCEEDED = "stop_timeout_exceeded"
     POLICY_SLOW = "policy_slow"
     ROUTING_FILE_FAILED = "routing_file_failed"
+    SCALE_DOWN_REFUSED = "scale_down_refused"
     STORED_POLICY_FAILED = "stored_policy_failed"
     STORED_RING_FAILED = "stored_ring_failed"
     SUCCESSOR_UNKNOWN = "successor_unknown"

@@ -14,7 +14,8 @@ from loadbalancer.cli.compose.steps import replicas
 from loadbalancer.cli.project.file import ServiceTable
 from loadbalancer.config.container_template import CONTENT_DIGEST_KEY, ContainerTemplate
 from loadbalancer.config.image_record import compute_content_digest
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.service_spec import WEB, ServiceSpec
+from loadbalancer.platform.plan.container_notes import find_autoscaling_limit
 
 Templates = dict[str, ContainerTemplate]
 """The templates of a web service and of its workers, by their names in Compose."""
@@ -91,8 +92,11 @@ def identify_image(
 def list_discarded_files(
     plan: Plan, web: WebPlan, table: ServiceTable, observed: ObservedProject
 ) -> Iterator[PlanNote]:
-    """Yield the notes about the files of the containers that a new version replaces."""
+    """Yield the notes about the files of the containers that a new version replaces, or that are left to
+    autoscaling.
+    """
     if not comparison.replaces_replicas(web, observed, tables.load_spec(plan, web, table)):
+        yield from _list_autoscaled_files(plan, web, table, observed)
         return
 
     stale = replicas.list_stale_replicas(web, observed) or ()  # These have a note of their own.
@@ -101,3 +105,16 @@ def list_discarded_files(
         current = (replica for replica in existing if replica not in stale)
         mounts = list_planned_mounts(plan.model, process.service)
         yield from discarded_files.list_notes(process.service, current, web.settings.disposable, mounts)
+
+
+def _list_autoscaled_files(
+    plan: Plan, web: WebPlan, table: ServiceTable, observed: ObservedProject
+) -> list[PlanNote]:
+    saved = observed.saved.get(web.fleet)
+    if saved is None or not (
+        limit := find_autoscaling_limit(saved.config, tables.load_config(plan, web, table))
+    ):
+        return []
+
+    containers = observed.list_replicas(web.fleet, WEB)
+    return discarded_files.list_notes(web.web.service, containers, web.settings.disposable, (), limit)
