@@ -124,6 +124,7 @@ class LogCode(StrEnum):
     IMAGE_CHECK_FAILED = "image_check_failed"
     IMAGE_PULLED = "image_pulled"
     IMAGE_PULLING = "image_pulling"
+    IMAGE_REMOVED = "image_removed"
     INTERNAL_ERROR = "internal_error"
     JOB_ADOPTED = "job_adopted"
     JOB_FINISHED = "job_finished"
