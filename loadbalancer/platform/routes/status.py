@@ -54,6 +54,7 @@ from loadbalancer.platform.status.problems import (
     describe_failed_rollback,
     describe_held_controls,
     describe_hostless_service,
+    describe_kept_replicas,
     describe_low_disk_space,
     describe_recovered_list,
     describe_recovered_service,
@@ -324,6 +325,9 @@ def _find_service_warnings(
 
     for warning in service.backend.list_warnings(service.fleet.running_spec):
         yield StatusProblem(Severity.WARN, warning.title, warning.problem, warning.remedy, services=(name,))
+
+    if kept := service.fleet.autoscaler.scale_down_check.list_kept():
+        yield describe_kept_replicas(name, kept)
 
     yield from list_cron_problems(name, service.name, row.cron)
 
