@@ -274,10 +274,19 @@ def test_the_sentences_about_the_chart_match_its_data() -> None:
 
 def test_the_table_of_figures_matches_the_benchmark_results() -> None:
     readme = (ROOT / "README.md").read_text()
-    rows = re.findall(r"\| (\d+) \| (\d+) \| (\d+) \| (\d*) ?\| (\d*) ?\|$", readme, re.MULTILINE)
+    rows = re.findall(r"\| (\d+) \| (\d+) \| (\d+) \|$", readme, re.MULTILINE)
     results = (ROOT / "analysis/results/bench/README.md").read_text()
     assert rows
-    assert [row for row in rows if f"| {', '.join(row[:3])} |" not in results] == []
+    assert [row for row in rows if f"| {', '.join(row)} |" not in results] == []
 
-    peers = re.findall(r"\| (?:Caddy|Traefik) \|[^|]+\|[^|]+\| (\d+) \|", results)
-    assert sorted(peers) == sorted(figure for row in rows for figure in row[3:] if figure)
+    ratios = [float(ratio) for ratio in re.findall(r"\| (?:Caddy|Traefik) \| ([\d.]+) ", results)]
+    assert f"need {min(ratios):.0f} to {max(ratios):.0f} times our CPU time" in readme
+
+    memory = dict(re.findall(r"\| varied GETs \| ([\w ]+) \|[^|]+\|[^|]+\| \d+ \| (\d+) \|", results))
+    assert f"{memory['default install']} MiB, against Caddy's {memory['Caddy']}." in readme
+
+
+def test_the_median_latency_matches_the_report() -> None:
+    (median,) = re.findall(r"the median is ([\d.]+ ms)", (ROOT / "README.md").read_text())
+    report = (ROOT / "analysis/results/report/README.md").read_text()
+    assert f"At 500 requests per second, the median latency is {median} with it" in report
