@@ -10,6 +10,7 @@ import pytest
 
 from loadbalancer.cli.commands.root import commands
 from tests.support.harness import loadbalancer
+from tests.support.releases import WITH_HEARTBEAT_PORT, list_releases_since, read_release
 
 ROOT = Path(__file__).parent.parent.parent
 PAGES = [
@@ -75,6 +76,19 @@ def test_code_references_existing_pages() -> None:
         for page, anchor in re.findall(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?", path.read_text()):
             assert (ROOT / page).exists(), f"{path}: {page}"
             assert not anchor or anchor in anchors(ROOT / page), f"{path}: {page}#{anchor}"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("commit", sorted({"ebfec980", *list_releases_since(WITH_HEARTBEAT_PORT)[1:]}))
+def test_pages_that_a_release_cites_still_exist(commit: str) -> None:
+    """An installation has no manual, so its messages send users to today's pages. This holds since 1.13.0."""
+    source = "".join(read_release(commit, "loadbalancer/*.py").values())
+    cited = set(re.findall(r"""(?:cite_page\(\s*["']docs/|Guide\(\s*")([\w/-]+\.md)#?([\w-]*)""", source))
+    assert {("reference/swarm.md", "volumes"), ("reference/health.md", "ejection")} <= cited
+
+    pages = {page: ROOT / "docs" / page for page, _ in cited}
+    assert [page for page, path in pages.items() if not path.exists()] == []
+    assert [(page, anchor) for page, anchor in cited if anchor and anchor not in anchors(pages[page])] == []
 
 
 def test_documented_options_exist() -> None:
