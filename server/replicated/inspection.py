@@ -2,6 +2,10 @@
 
 A replica records a message where its fate is known: when it has merged the message, or when its simulated
 partition has dropped it. Messages that bring nothing new are left out.
+
+`GET /replication` reports each replica's `replica_timestamp` and `value_timestamp`, the updates that it
+`lacks`, and those that are `pending`. Its `refusals` are the error codes of its last 50 refused requests, by
+their `X-Request-Id`. These reports cross a simulated partition.
 """
 
 from collections import deque

@@ -3,6 +3,14 @@
 Swarm's own heartbeats do not use the overlay, so it never notices a blocked one. A node has no address there
 either. The load balancer therefore probes the tasks on it, which may be those of any service. About a node
 without tasks, it knows nothing.
+
+While the managers cannot list a node's tasks, a silent replica counts as unreachable. A new leader keeps both
+such a replica and its temporary replacement. One that holds replicated state is replaced for good, but only
+if all other replicas pass their heartbeats. A service with a temporary replacement is not rebalanced or
+drained until the network is back.
+
+If only the link between two nodes is broken, each standby takes over at most once, until it has heard a
+leader for 30 s.
 """
 
 import asyncio

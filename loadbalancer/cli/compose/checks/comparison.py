@@ -2,6 +2,11 @@
 
 Compose resolves variables and relative paths before `up` sees a mount. A new source may thus be an accident
 of the checkout or of the shell, so it always needs a confirmation.
+
+A writable mount that is gone from the files causes a question. A script needs `--yes` for it only if it
+deploys from another directory, or with other options, than before. Compose may also replace a service that
+the plan did not list, because `volumes_from`, `ipc` or `pid` ties it to one that has changed. If that would
+discard data, `up` stops unless it has `--yes`.
 """
 
 from collections.abc import Iterator, Sequence
