@@ -179,6 +179,20 @@ async def test_phone_shows_a_replica_with_the_ring_and_the_message(page, hostnam
         await expect_uncovered(part)
 
 
+async def test_phone_shows_the_whole_introduction(page):
+    await page.set_viewport_size({"width": 375, "height": 667})
+
+    # Earlier tests have left sentences, so the introduction is drawn and measured before the next poll.
+    is_cut_off = await page.evaluate("""async () => {
+        const base = document.querySelector("script[type=module]").src;
+        const { showStory } = await import(new URL("playground-story.js", base));
+        showStory([], [], "", false);
+        const boxes = document.querySelectorAll("#story-before, #story-before li");
+        return [...boxes].map((b) => b.scrollWidth > b.clientWidth || b.scrollHeight > b.clientHeight);
+    }""")
+    assert is_cut_off == [False] * 4
+
+
 async def test_long_list_of_moves_is_not_cut_off(page):
     hostnames = "a-replica-with-a-long-name, another-replica-with-a-long-name, a-third-one"
     for action in ("add", "remove"):

@@ -22,7 +22,7 @@ const EXPERIMENT_INVITATION = "How evenly do the replicas share 10,000 requests 
 
 const HINTS = [
   "The requests, the replicas and the faults are real. The load balancer is not told what you break.",
-  "It sends each replica regular heartbeats: the marks below are green if they passed, and red if they failed.",
+  "It sends each replica regular heartbeats: the replica's marks are green if they passed, and red if they failed.",
   "The traffic, the faults and your choice of policy end soon after you close this page.",
 ];
 
@@ -49,7 +49,7 @@ export function showStory(sentences, waits, suggestion, isExperiment) {
   const lines = [
     ...waits.map((text) => element("li", { text, class: "wait", "data-time": "now" })),
     ...earlier.map((sentence) => element("li", { text: sentence.text, "data-time": formatTime(sentence) })),
-    ...(latest ? [] : HINTS).map((text) => element("li", { text })),
+    ...(latest ? [] : HINTS).map((text) => element("li", { text, class: "intro" })),
   ];
   setChildren(document.getElementById("story-before"), lines.slice(0, MAX_LINES));
   setText(document.getElementById("story-next"), suggestion);
