@@ -92,6 +92,14 @@ def test_help_explains_commands_topics_and_options() -> None:
 
 
 @pytest.mark.slow
+def test_help_keeps_the_former_name_of_a_topic() -> None:
+    middleware = loadbalancer("help", "middleware").stdout
+    assert "LB_BASIC_AUTH" in middleware
+    assert loadbalancer("help", "front").stdout == middleware
+    assert "LB_FLEET" in loadbalancer("help", "replicas").stdout
+
+
+@pytest.mark.slow
 def test_help_shows_the_description_example_and_guide_of_every_key() -> None:
     for key in list_keys(*TABLES):
         shown = " ".join(loadbalancer("help", f"--{key.title}").stdout.split())
