@@ -146,3 +146,15 @@ def test_status_judges_as_up_does(
 def test_only_a_failed_replica_ends_the_wait_for_a_worker(problems: Any, waits: bool) -> None:
     row: Any = {"state": "impaired" if problems else "serving", "workers": [{"desired": 1, "up": 0}]}
     assert is_starting(row, problems) is waits
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize("code", [500, 503])
+def test_advice_for_503_names_the_maintenance_mode_of_the_application(code, monkeypatch):
+    checks = [{"outcome": "failed", "status": code, "message": "GET /"}]
+    monkeypatch.setattr(AdminClient, "get_status", lambda client, **options: make_status("shop"))
+    monkeypatch.setattr(AdminClient, "check_pages", lambda client: {"checks": checks})
+
+    with pytest.raises(CommandError) as caught:
+        judge_result(AdminClient(""), [], ["shop"], must_serve=True)
+    assert ("maintenance" in caught.value.message) is (code == 503)
