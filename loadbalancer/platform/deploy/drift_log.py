@@ -15,27 +15,35 @@ log = structlog.get_logger(__name__)
 
 
 def _list_drifted_options(
-    replica_set: ReplicaSet, config: EffectiveConfig, version: ServiceVersion
+    replica_set: ReplicaSet, config: EffectiveConfig, version: ServiceVersion, *, is_count_set: bool = True
 ) -> list[str]:
     """Return the command-line options whose configured values differ from what is running, as happens after
     `deploy` or `add`.
     """
     if config.project:  # The configuration is elsewhere, and `status` reports the difference.
         return []
-    is_fixed = config.fleet.scaling is None and version.spec.has_web
+    is_fixed = is_count_set and config.fleet.scaling is None and version.spec.has_web
     size = ["--replicas"] if is_fixed and replica_set.size != config.fleet.size else []
     return [*config_merge.diff_options(version.spec, config.spec), *size]
 
 
 @renamed_argument("options", "config")
 def log_restored_state(
-    replica_set: ReplicaSet, config: EffectiveConfig, version: ServiceVersion, *, has_moved_tag: bool
+    replica_set: ReplicaSet,
+    config: EffectiveConfig,
+    version: ServiceVersion,
+    *,
+    has_moved_tag: bool,
+    is_count_set: bool = True,
 ) -> None:
     """After resuming from a saved state, log where the running replicas differ from the configuration,
     and the commands that would make them match.
+
+    Args:
+        is_count_set: Whether the user has set `replicas`. A count from `/add` contradicts no default.
     """
     name, size = replica_set.name, replica_set.size
-    if changed := _list_drifted_options(replica_set, config, version):
+    if changed := _list_drifted_options(replica_set, config, version, is_count_set=is_count_set):
         deploy = config_merge.format_deploy_command(version.spec, config.spec, name)
         deploy_hint = "" if changed == ["--replicas"] else f"; to match the configuration, run: {deploy}"
         log.info(

@@ -49,6 +49,7 @@ class ServiceChangeRequest:
         force: Whether to undo what `deploy` and `rollback` have changed.
         has_other_code: Whether the configured tag or folder holds other code than the running version.
         follows_tag: Whether a new build under the configured tag counts as an edit of the configuration.
+        is_count_set: False if `replicas` is known to be left at its default.
     """
 
     spec: ServiceSpec
@@ -62,6 +63,7 @@ class ServiceChangeRequest:
     force: bool = False
     has_other_code: bool = False
     follows_tag: bool = False
+    is_count_set: bool = True
 
     @property
     def deploys_first_version(self) -> bool:
