@@ -36,6 +36,7 @@ exec python -m pytest -n 2 --dist loadscope \
   tests/e2e/samples/test_sample_replica.py \
   tests/unit/admin \
   tests/unit/backends/docker/test_engine_client.py \
+  tests/unit/proxy/http2/test_cancellations.py::test_later_goaway_does_not_raise_the_last_stream_id \
   tests/unit/util/test_fifo_lock.py \
   tests/unit/platform/standby \
   "$@"

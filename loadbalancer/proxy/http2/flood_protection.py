@@ -6,7 +6,8 @@ Replicas are not limited.
 
 A client that empties the bucket is disconnected, unless it did so with the help of cancellations. A
 well-behaved client also cancels many requests, for example when a slow gRPC method misses its deadlines. Its
-connection is drained instead: no further request starts on it, and the open ones finish.
+connection is drained instead: no further request starts on it, and the open ones finish. The requests that
+are in transit at that time have a budget of their own.
 """
 
 from enum import Enum
@@ -22,6 +23,12 @@ browser that leaves a page may cancel a few hundred requests.
 FLOOD_REFILL_PER_SECOND: Final = 100.0
 """Number of rate-limited frames, such as PING and RST_STREAM, that a connection may send per second after it
 has used up `FLOOD_BURST`.
+"""
+
+_DRAIN_BURST: Final = 20_000
+"""Number of further frames that a draining connection may send on refused, cancelled and closed streams. A
+distant client can open and cancel thousands of streams before the GOAWAY reaches it, with several frames
+each. None of them starts a request.
 """
 
 
@@ -43,6 +50,8 @@ class FloodKind(Enum):
     """Deprecated; use `CANCELLED_STREAMS`."""
 
 
+_STREAM_KINDS: Final = (FloodKind.REFUSED_STREAMS, FloodKind.CANCELLED_STREAMS, FloodKind.CLOSED_STREAMS)
+
 DRAIN_REASON: Final = (
     "too many cancelled streams; the open ones may finish, but new ones need a new connection"
 )
@@ -54,7 +63,7 @@ class FloodBudget:
     infinite `capacity` disables the limit.
     """
 
-    __slots__ = ("_capacity", "_has_cancellations", "_has_drained", "_tokens", "_updated_at")
+    __slots__ = ("_capacity", "_drain_tokens", "_has_cancellations", "_has_drained", "_tokens", "_updated_at")
 
     def __init__(self, capacity: float = FLOOD_BURST) -> None:
         self._tokens = self._capacity = float(capacity)
@@ -62,6 +71,11 @@ class FloodBudget:
         self._has_cancellations = False
         """Whether a cancellation has consumed a token since the bucket was last full."""
         self._has_drained = False
+        self._drain_tokens = 0
+
+    def allow_streams_in_transit(self) -> None:
+        """Grant `_DRAIN_BURST`. Call this once, with the GOAWAY after which no further request starts."""
+        self._drain_tokens = _DRAIN_BURST
 
     def refund(self, count: int) -> None:
         """Add `count` tokens to the bucket, up to its capacity. Connections earn tokens by sending response
@@ -78,6 +92,10 @@ class FloodBudget:
         Raises:
             Http2ConnectionError: The connection must be closed. The message names `kind`.
         """
+        if self._drain_tokens and kind in _STREAM_KINDS:
+            self._drain_tokens -= 1
+            return False
+
         self._tokens = min(
             self._capacity, self._tokens + max(0.0, now - self._updated_at) * FLOOD_REFILL_PER_SECOND
         )
@@ -95,6 +113,6 @@ class FloodBudget:
         if self._has_drained or not self._has_cancellations:
             raise Http2ConnectionError(Http2ErrorCode.ENHANCE_YOUR_CALM, f"too many {kind.value}")
 
-        # The new tokens cover the frames in transit, and the cancellation of the streams that are still open.
+        # The streams that are still open need tokens for their other frames, such as PING.
         self._has_drained, self._tokens = True, self._capacity
         return True

@@ -4,7 +4,7 @@ from typing import Final
 
 from loadbalancer.errors import BodyTooLargeError, LoadBalancerError
 from loadbalancer.proxy.http2.connection import DRAINING, Http2ConnectionState, Http2Phase
-from loadbalancer.proxy.http2.flood_protection import FloodBudget
+from loadbalancer.proxy.http2.flood_protection import FloodBudget, FloodKind
 from loadbalancer.proxy.http2.frames import (
     Http2ErrorCode,
     Http2Setting,
@@ -143,6 +143,13 @@ class Http2ServerState(Http2ConnectionState):
             self._handle_closed_stream_frame(block.stream_id)
         else:
             self._open_stream(block)
+
+    def _handle_closed_stream_frame(self, stream_id: int) -> None:
+        # More streams can cross a GOAWAY than the table remembers, but all of them have been refused.
+        if stream_id > self._goaway_stream_id and self.streams.is_forgotten(stream_id):
+            self._charge(FloodKind.CLOSED_STREAMS)
+        else:
+            super()._handle_closed_stream_frame(stream_id)
 
     def _open_stream(self, block: HeaderBlock) -> None:
         """Accept a new stream from the client, and decode its request."""

@@ -8,6 +8,7 @@ from aioquic.h3.connection import ErrorCode, FrameType, encode_frame
 
 from analysis.harness.http3_client import connect_http3
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.proxy.http2.flood_protection import FLOOD_BURST
 from loadbalancer.proxy.http3.quic import MAX_UNORDERED_BYTES
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, replica_command
 
@@ -43,6 +44,10 @@ async def test_open_request_finishes_when_cancellations_exhaust_the_budget(lb):
         await cancel_until(client, "reset_stream", lambda: client.control != settings)
         assert client.control[len(settings)] == FrameType.GOAWAY
         assert (await client.request("/")).reset == ErrorCode.H3_REQUEST_REJECTED
+
+        # A distant client has this many requests in transit when the GOAWAY is sent.
+        total = len(client.exchanges) + 3 * FLOOD_BURST
+        await cancel_until(client, "reset_stream", lambda: len(client.exchanges) >= total)
 
         client.send(upload, b"b", ends=True)
         assert (await upload.wait_finished()).json["length"] == 2

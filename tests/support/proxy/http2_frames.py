@@ -61,6 +61,7 @@ class ReceivedFrames:
     """What a client sees."""
 
     goaway: int | None = None
+    last_stream_ids: list[int] = field(default_factory=list)
     reset: dict[int, int] = field(default_factory=dict)
     heads: dict[int, list[list[Header]]] = field(default_factory=dict)
     data: dict[int, bytes] = field(default_factory=dict)
@@ -83,7 +84,8 @@ def parse_frames(output: bytes, seen: ReceivedFrames | None = None) -> ReceivedF
         assert len(payload) == size, "no frame is cut off"
         seen.sizes.append(size)
         if kind == GOAWAY:
-            seen.goaway = struct.unpack_from(">L", payload, 4)[0]
+            last_stream_id, seen.goaway = struct.unpack_from(">LL", payload)
+            seen.last_stream_ids.append(last_stream_id)
         elif kind == RST:
             seen.reset[stream] = struct.unpack(">L", payload)[0]
         elif kind == HEADERS:

@@ -5,7 +5,7 @@ from structlog.testing import capture_logs
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.proxy.http2.connection import Http2Phase
-from loadbalancer.proxy.http2.flood_protection import FLOOD_BURST
+from loadbalancer.proxy.http2.flood_protection import _DRAIN_BURST, FLOOD_BURST
 from loadbalancer.proxy.http2.frames import PREFACE, Http2ErrorCode
 from loadbalancer.proxy.http2.server import MAX_STREAMS
 from loadbalancer.proxy.http2.stream_table import MAX_CLOSED_STREAMS
@@ -74,10 +74,93 @@ def test_client_that_ignores_goaway_starts_no_more_requests_and_is_closed():
     state = make_server_state()
     state.receive(headers(1), 1.0)
 
-    started = state.receive(open_and_cancel(3, 2 * FLOOD_BURST), 1.0)
+    started = state.receive(open_and_cancel(3, 2 * FLOOD_BURST + _DRAIN_BURST // 2), 1.0)
 
     assert len(started) == FLOOD_BURST + 1
     assert (state.state, drain_output(state).goaway) == (Http2Phase.CLOSED, Http2ErrorCode.ENHANCE_YOUR_CALM)
+
+
+@pytest.mark.parametrize("sent", [A_PING, frame(SETTINGS)], ids=["ping", "settings"])
+def test_other_frames_get_no_larger_budget_after_goaway(sent):
+    state = make_server_state()
+    state.receive(headers(1) + open_and_cancel(3, FLOOD_BURST + 1), 1.0)
+
+    state.receive(sent * FLOOD_BURST, 1.0)
+    assert state.state is Http2Phase.DRAINING
+    state.receive(sent, 1.0)
+    assert state.state is Http2Phase.CLOSED
+
+
+def test_late_body_of_a_refused_stream_is_ignored():
+    state = make_server_state()
+    state.receive(headers(1), 1.0)
+    state.drain()
+    state.receive(headers(3, POST, ends=False) + open_and_cancel(5, 2 * MAX_CLOSED_STREAMS), 1.0)
+
+    state.receive(frame(DATA, END_STREAM, 3, b"late"), 1.0)
+    assert state.state is Http2Phase.DRAINING
+    state.receive(frame(DATA, END_STREAM, 100_001, b"never opened"), 1.0)
+    assert state.state is Http2Phase.CLOSED
+
+
+def test_request_on_a_skipped_stream_id_ends_a_draining_connection():
+    state = make_server_state()
+    state.receive(headers(3), 1.0)
+    state.drain()
+
+    state.receive(headers(1), 1.0)
+    assert state.state is Http2Phase.CLOSED
+
+
+@pytest.mark.parametrize("lane", ["fast", "asgi"])
+@pytest.mark.parametrize("cause", ["cancellations", "shutdown"])
+@pytest.mark.slow
+async def test_calls_in_transit_cut_no_open_stream(lane, cause):
+    def call(number):
+        return headers(number, POST, ends=False) + frame(DATA, END_STREAM, number) + cancel(number)
+
+    async with proxy_rig(lane=lane) as proxy:
+        proxy.refuses_connections = True
+        replica, client = proxy.add_idle_connection(), proxy.connect_client()
+        client.send(PREFACE + frame(SETTINGS) + headers(1))
+        await proxy.settle()
+        if cause == "shutdown":
+            client.protocol.drain()
+
+        for first_id in range(3, 10 * FLOOD_BURST, 20):
+            client.send(b"".join(call(number) for number in range(first_id, first_id + 20, 2)))
+            await proxy.settle()
+        assert not has_ended(client)
+
+        replica.send(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
+        await proxy.settle()
+        await proxy.settle()
+        client.disconnect()
+
+    seen = parse_frames(client.written)
+    assert (seen.goaway, seen.data[1]) == (Http2ErrorCode.NO_ERROR, b"ok")
+
+
+@pytest.mark.parametrize("lane", ["fast", "asgi"])
+@pytest.mark.parametrize(
+    "fault", [A_PING * 2 * FLOOD_BURST, frame(PING, 0, 1, bytes(8))], ids=["flood", "invalid"]
+)
+@pytest.mark.conformance
+async def test_later_goaway_does_not_raise_the_last_stream_id(lane, fault):
+    async with proxy_rig(lane=lane) as proxy:
+        proxy.add_idle_connection()
+        client = proxy.connect_client()
+        client.send(PREFACE + frame(SETTINGS) + headers(1))
+        await proxy.settle()
+        client.protocol.drain()
+
+        for data in (headers(3), fault):
+            client.send(data)
+            await proxy.settle()
+        await proxy.settle()
+        client.disconnect()
+
+    assert parse_frames(client.written).last_stream_ids == [1, 1]
 
 
 def test_earlier_cancellation_does_not_excuse_a_flood_of_pings():
@@ -98,7 +181,7 @@ async def test_proxy_drains_and_logs(lane, ignores_goaway):
         await proxy.settle()
 
         with capture_logs() as records:
-            for first_id in range(3, 20 * FLOOD_BURST, 20):
+            for first_id in range(3, 20 * FLOOD_BURST + _DRAIN_BURST, 20):
                 if has_ended(client) or (
                     parse_frames(client.written).goaway is not None and not ignores_goaway
                 ):
@@ -130,7 +213,7 @@ async def test_refused_streams_count_toward_the_budget(lane):
         await proxy.settle()
         client.protocol.drain()
 
-        for first_id in range(3, 4 * FLOOD_BURST, 20):
+        for first_id in range(3, 2 * _DRAIN_BURST + 8 * FLOOD_BURST, 20):
             if has_ended(client):
                 break
             client.send(b"".join(headers(number) for number in range(first_id, first_id + 20, 2)))
