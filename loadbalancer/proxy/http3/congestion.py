@@ -3,6 +3,10 @@
 Wireless links lose packets even without congestion. Halving the window on every loss would leave ten packets
 per round trip at 2 % loss. As in TCP Veno, a loss therefore counts as congestion only if the RTT indicates
 queueing, or if the loss rate is high, as it is behind a shallow buffer or a policer.
+
+A queue and a longer path both raise the RTT. To tell them apart, a sender whose RTT stays high lets its
+packets in flight drain, as BBR does in its ProbeRTT state. If the RTT is high even then, the path has
+changed, and the sender starts again as on a new connection.
 """
 
 import math
@@ -24,6 +28,16 @@ CONGESTION_LOSS_RATE, LOSS_SAMPLE_PACKETS = 0.1, 64
 which the rate is averaged.
 """
 
+_PROBE_AFTER_SECONDS, _PROBE_AFTER_ROUND_TRIPS = 1.0, 30
+"""The RTT must stay high for both of these before the sender probes it. A probe leaves a full link idle for
+about one round trip.
+"""
+
+_PROBE_WINDOW_PACKETS = 2
+"""The congestion window during a probe. More packets would queue on a slow link, and a client delays its ACK
+for a single one.
+"""
+
 
 class LossTolerantReno(RenoCongestionControl):
     """NewReno congestion controller that shrinks its window after a packet loss only if the loss rate is high
@@ -40,6 +54,19 @@ class LossTolerantReno(RenoCongestionControl):
             False,
         )
 
+        self._window_before_probe: int | None = None
+        """The congestion window to restore, or None unless the sender is probing the RTT."""
+        self._queue_expected_until = -math.inf
+        """Until this time, a low RTT is only the effect of the last probe."""
+        self._loaded_at = -math.inf
+        """The last time at which an ACK found more in flight than a probe allows."""
+        self._is_sample_unloaded = False
+        """Whether the last acknowledged packet, which gives the RTT sample, was sent after `_loaded_at`."""
+
+    @property
+    def _probe_window(self) -> int:
+        return _PROBE_WINDOW_PACKETS * self._max_datagram_size
+
     def on_rtt_measurement(self, *, now: float, rtt: float) -> None:
         """Record a round-trip time (RTT), and decide whether packets are queueing in the network.
 
@@ -47,16 +74,50 @@ class LossTolerantReno(RenoCongestionControl):
         samples.
         """
         self._min_rtt = min(self._min_rtt, rtt)
-        self._high_rtt_since = (
-            min(self._high_rtt_since, now) if rtt > 1.5 * self._min_rtt + 0.005 else math.inf
-        )
-        self._is_queueing = now - self._high_rtt_since > max(2 * self._min_rtt, 0.1)
+        is_high = rtt > 1.5 * self._min_rtt + 0.005
+        self._high_rtt_since = min(self._high_rtt_since, now) if is_high else math.inf
+        high_seconds = now - self._high_rtt_since
+
+        probe_interval = max(_PROBE_AFTER_SECONDS, _PROBE_AFTER_ROUND_TRIPS * self._min_rtt)
+        if high_seconds > probe_interval:
+            # Small responses alone start no probe. Their ACKs are delayed, and they need no larger window.
+            if not self._is_sample_unloaded:
+                self._start_probe()
+            elif self._window_before_probe is not None:
+                self._restart(rtt)
+                return
+        elif self._window_before_probe is not None:
+            # The RTT has fallen, so the queue was the sender's own, and the old window will fill it again.
+            self._end_probe()
+            self._queue_expected_until = now + probe_interval
+
+        self._is_queueing = high_seconds > max(2 * self._min_rtt, 0.1) or now < self._queue_expected_until
+
+    def _start_probe(self) -> None:
+        if self._window_before_probe is None:
+            self._window_before_probe = self.congestion_window
+            self.congestion_window = self._probe_window
+
+    def _end_probe(self) -> None:
+        if self._window_before_probe is not None:
+            self.congestion_window, self._window_before_probe = self._window_before_probe, None
+
+    def _restart(self, rtt: float) -> None:
+        """Forget the old path, and begin slow start on one whose RTT is `rtt`."""
+        self._min_rtt, self._high_rtt_since, self._is_queueing = rtt, math.inf, False
+        self._window_before_probe = None
+        self.congestion_window = INITIAL_WINDOW_PACKETS * self._max_datagram_size
+        self.ssthresh = None
 
     def on_packet_acked(self, *, now: float, packet: QuicSentPacket) -> None:
         self._loss_rate -= self._loss_rate / LOSS_SAMPLE_PACKETS
+        if self.bytes_in_flight > self._probe_window:
+            self._loaded_at = now
+        self._is_sample_unloaded = (packet.sent_time or 0.0) > self._loaded_at
+
         max_window = (
             self.congestion_window
-            if self._is_queueing and self.ssthresh is None
+            if self._window_before_probe is not None or (self._is_queueing and self.ssthresh is None)
             else MAX_CONGESTION_WINDOW_BYTES
         )
         super().on_packet_acked(now=now, packet=packet)
@@ -66,9 +127,16 @@ class LossTolerantReno(RenoCongestionControl):
         packets = list(packets)
         self._loss_rate += (1 - self._loss_rate) * min(1.0, len(packets) / LOSS_SAMPLE_PACKETS)
         if self._loss_rate > CONGESTION_LOSS_RATE or self._is_queueing:
+            # Congestion shrinks the real window. The next RTT sample resumes a probe that this interrupts.
+            self._end_probe()
+            self._queue_expected_until = -math.inf
             super().on_packets_lost(now=now, packets=packets)
         else:
             self.on_packets_expired(packets=packets)
+
+    def on_persistent_congestion(self) -> None:
+        self._end_probe()
+        super().on_persistent_congestion()
 
 
 register_congestion_control(ALGORITHM_NAME, LossTolerantReno)
