@@ -50,6 +50,10 @@ def guess_service(
     if backend not in (None, "process") and "folder" in guess.options:
         guess = _adapt_to_containers(guess)
 
+    # An image's own command would otherwise stop being the web process when a worker or a cron job is added.
+    if "build" in guess.options:
+        guess.options["web"] = True
+
     # No rule can tell whether a program keeps data in its memory, of which each replica would have its own.
     if guess.has_replicas:
         guess.options["replicas"] = 1
