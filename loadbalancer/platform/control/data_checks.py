@@ -77,7 +77,7 @@ class DataInspector:
             others[former.service] = await _compare(source, entry, entry.persistent_paths)
 
         has_source = former is not None and renaming.is_known(self._state, former.service)
-        if entry.raw.code and not (has_source or service.spec.files):
+        if (entry.raw.code or entry.raw.folder) and not (has_source or service.spec.files):
             for name in renaming.list_candidates(self._state, entry, names):
                 others[name] = await _compare(await self._find_folders(name), entry, ())
         return ServiceData(service.spec, own, others, self._active.get(entry.name))
