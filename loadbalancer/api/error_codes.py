@@ -63,6 +63,7 @@ class ErrorCode(StrEnum):
     VOLUME_IN_USE = "volume_in_use"
     VOLUME_OUTDATED = "volume_outdated"
     CONFIRMATION_REQUIRED = "confirmation_required"
+    WEB_PROCESS_AT_RISK = "web_process_at_risk"
     FOLDER_NOT_FOUND = "folder_not_found"
     FORBIDDEN = "forbidden"
     FREEZE_FAILED = "freeze_failed"

@@ -7,7 +7,12 @@ from typing import Any
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.memory_checks import check_memory_restart
 from loadbalancer.config.loader.named_tables import DescribeError, TableLocation, iter_tables, validate_table
-from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError, normalize_keys
+from loadbalancer.config.loader.option_origins import (
+    DescribeOrigin,
+    OptionSource,
+    SettingsError,
+    normalize_keys,
+)
 from loadbalancer.config.loader.tolerated_errors import check_env_file
 from loadbalancer.config.options.process import ProcessOptions
 from loadbalancer.config.options.routes import ROUTE_FIELDS
@@ -167,6 +172,12 @@ def _check_process(process: ProcessOptions, settings: Settings, location: TableL
                 f"{location.describe(field)}: has no effect without {needed.name.replace('_', '-')}",
                 code=ErrorCode.MISSING_OPTION,
             )
+
+
+def mark_declined_web(service: ServiceSettings, sources: Iterable[OptionSource]) -> ServiceSettings:
+    """Record whether the user has written `web = false`, which a plan must tell from an inferred value."""
+    is_written = any("web" in values for _, values in sources)
+    return replace(service, declines_web=True) if is_written and not service.settings.web else service
 
 
 def drop_unused_route(service: ServiceSettings) -> ServiceSettings:

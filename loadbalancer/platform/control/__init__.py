@@ -15,6 +15,7 @@ The modules, in reading order:
 - `deployed_default`: keeps an application that has replaced the sample in the service `default`.
 - `container_checks`: looks into the containers that a command would remove.
 - `replica_notes`: warns about two writers and about interrupted work, before a command replaces replicas.
+- `start_warnings`: logs the warnings of a change that a start or SIGHUP makes.
 - `ended_work`: remembers the workers that were killed, and the jobs that were cancelled.
 - `memory_waits`: finds the work for which a memory restart waits.
 - `memory_restarts`: restarts the replicas that exceed `max-memory-restart`.

@@ -7,6 +7,9 @@ The modules, in reading order:
 - `projects`: decides which services are wanted when a project changes its own.
 - `renaming`: decides about `renamed-from`, and recognizes a renamed service.
 - `service_data`: what a plan knows about the data of a service.
+- `key_edits`: says whether each key is added, changed or removed.
+- `effects`: compares the services before and after a change, to find what visitors will notice.
+- `effect_notes`: puts that comparison into words.
 - `access_notes`: warns of a change that takes requests out of an access control.
 - `data_notes`: finds what changing or removing a service does to its data.
 - `volume_notes`: finds the steps that would detach, hide or share a volume.

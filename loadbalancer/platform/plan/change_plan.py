@@ -12,15 +12,19 @@ from dataclasses import dataclass, field, replace
 
 from loadbalancer.api.commands import Command
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.plan import Action, NoteCode, PlanNote, ServiceChange, list_keys
+from loadbalancer.api.plan import Action, KeyEdit, NoteCode, PlanNote, ServiceChange, list_details, list_keys
 from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.config.image_record import ImageRecord
+from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import WEB, ServiceSpec, get_spec
 from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.config.values.types import parse_weights
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan import data_notes, projects, volume_notes
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
+from loadbalancer.platform.plan.effect_notes import list_effect_notes
+from loadbalancer.platform.plan.effects import ServiceState, compare_services
+from loadbalancer.platform.plan.key_edits import KeyValues, list_key_edits
 from loadbalancer.platform.plan.service_data import ServiceData
 from loadbalancer.platform.state.config_merge import collect_masks, diff_fields, mask_fields
 from loadbalancer.platform.state.desired import DesiredFleet
@@ -50,6 +54,8 @@ class ProjectChangeRequest:
         removed: The names of the project's services to remove.
         force: Whether to undo what `deploy` and `rollback` have changed.
         names: All services in the project's file, including those that the request leaves alone.
+        declining_web: The names of the `services` whose table says `web = false`.
+        built: The names of those whose image `up` builds.
     """
 
     services: Sequence[ServiceEntry] = ()
@@ -58,6 +64,8 @@ class ProjectChangeRequest:
     removed: Collection[str] = ()
     force: bool = False
     names: Collection[str] = ()
+    declining_web: Collection[str] = ()
+    built: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,8 +113,12 @@ def plan_change(
     observed: Mapping[str, ObservedService],
     request: ProjectChangeRequest,
     data: Mapping[str, ServiceData],
+    serving: Mapping[str, ServiceState] | None = None,
 ) -> Generator[None, None, ChangePlan]:
     """Return the plan of `request`, yielding after each service so that the event loop can run.
+
+    Args:
+        serving: All services as they serve now. If it is given, the notes say what visitors will notice.
 
     Raises:
         LoadBalancerError: A service or a route belongs to another owner, or the project has moved.
@@ -135,6 +147,9 @@ def plan_change(
         _reject_moved_project(observed, members)
 
     planner.notes += data_notes.check_services_left_removed(state, request.project, wanted)
+
+    if serving is not None:
+        planner.check_effects(serving)
 
     uploads = [name for name, spec in request.specs.items() if spec.awaits_upload]
     return ChangePlan(wanted, planner.changes, planner.notes, uploads, planner.replaced)
@@ -171,6 +186,9 @@ class _ServicePlanner:
         self._writers = volume_notes.index_writers(wanted)
         self._owners = state.find_volume_owners()
         self._dropped = projects.list_dropped(state, request.project, {*request.specs, *request.names})
+
+        self._planned: dict[str, ServiceState] = {}
+        """The services that get a new version, as they will serve."""
 
         self.changes: list[ServiceChange] = []
         self.notes: list[PlanNote] = []
@@ -210,6 +228,7 @@ class _ServicePlanner:
         spec = self._request.specs[name]
         self.notes += data_notes.check_service_data(self._state, entry, spec, self._data[name])
         self.changes.append(_make_change(name, "add", self._list_edited_keys(entry, service)))
+        self._record_version(entry, spec)
 
     def plan_update(self, entry: ServiceEntry, service: ObservedService, desired: DesiredFleet) -> None:
         """Plan the change of a service that has a version. Its stored state is `desired`."""
@@ -236,12 +255,50 @@ class _ServicePlanner:
 
         change = _describe_update(name, keys, planned, get_spec(desired.expected_version))
         if change["keys"]:
+            change["edits"] = self._list_key_edits(change, entry, service, desired, planned)
             self.changes.append(change)
+
+        if planned is not None:
+            # After a rollback, `apply` brings only the edited routes, and not all that the file names.
+            self._record_version(entry.model_copy(update=planned.settings.route_fields), planned.version.spec)
+        elif desired.is_removed:
+            self._record_version(entry, spec)
+
         if name not in self.replaced:
             self.notes += _check_postponed_commands(entry, keys)
         if self._request.project:
             found = _list_notes(change, entry, spec, self._previous.get(name), desired, service.image)
             self.notes += [PlanNote(service=name, code=code, message=message) for code, message in found]
+
+    def check_effects(self, serving: Mapping[str, ServiceState]) -> None:
+        """Add the notes about what visitors will notice, once all services have been planned."""
+        # The other services count as they run, because what is wanted of them may have failed.
+        removed = {change["service"] for change in self.changes if change["action"] == "remove"}
+        after = {name: state for name, state in serving.items() if name not in removed} | self._planned
+        self.notes += list_effect_notes(compare_services(serving, after))
+
+    def _record_version(self, entry: ServiceEntry, spec: ServiceSpec) -> None:
+        name, request = entry.name, self._request
+        self._planned[name] = ServiceState(
+            entry, spec, declines_web=name in request.declining_web, is_built=name in request.built
+        )
+
+    def _list_key_edits(
+        self,
+        change: ServiceChange,
+        entry: ServiceEntry,
+        service: ObservedService,
+        desired: DesiredFleet,
+        planned: VersionPlan | None,
+    ) -> list[KeyEdit]:
+        running = desired.expected_version
+        settings = desired.get_settings(running.number) if running else RequestSettings()
+        before = KeyValues(self._find_former_entry(entry, service) or entry, get_spec(running), settings)
+
+        after = before._replace(entry=entry)
+        if planned is not None:
+            after = KeyValues(entry, planned.version.spec, planned.settings)
+        return list_key_edits(list_details(change), before, after)
 
     def _check_weight_names(self, entry: ServiceEntry, desired: DesiredFleet) -> None:
         """Add a note if `weights` names a replica that the service lacks, as happens after scaling."""
@@ -281,10 +338,13 @@ class _ServicePlanner:
             self.notes.append(PlanNote(service=name, code="switches_replicas", message=message))
 
     def _list_edited_keys(self, entry: ServiceEntry, service: ObservedService) -> list[str]:
+        before = self._find_former_entry(entry, service)
+        return before.diff(entry) if before else []
+
+    def _find_former_entry(self, entry: ServiceEntry, service: ObservedService) -> ServiceEntry | None:
         # What a settled service still lacks, because a user has rolled it back, is not something that this
         # request changes.
-        before = (self._previous if service.is_settled else self._active).get(entry.name)
-        return before.diff(entry) if before else []
+        return (self._previous if service.is_settled else self._active).get(entry.name)
 
 
 def _list_manual_settings(desired: DesiredFleet) -> list[str]:
@@ -370,7 +430,7 @@ def _describe_update(
 def _needs_switch(desired: DesiredFleet, plan: VersionPlan) -> bool:
     """Return whether a version replaces running web replicas that have other request settings."""
     base = desired.expected_version
-    if base is None or not desired.members or plan.version.spec.upstream:
+    if base is None or not desired.members or plan.version.spec.upstream or not plan.version.spec.has_web:
         return False
     return _has_new_code(base.spec, plan) and bool(desired.get_settings(base.number).diff(plan.settings))
 

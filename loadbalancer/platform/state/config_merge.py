@@ -9,6 +9,7 @@ Even `apply --force` does not follow a tag, which may point to a build that was 
 """
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
 from typing import Any
 
 from loadbalancer.api.advice import format_keys
@@ -22,7 +23,7 @@ from loadbalancer.config.service_spec import (
     ServiceVersion,
     get_spec,
 )
-from loadbalancer.config.settings import FILE_ONLY_OPTIONS, VERSION_OPTIONS, to_option_name
+from loadbalancer.config.settings import FILE_ONLY_OPTIONS, VERSION_OPTIONS, Settings, to_option_name
 from loadbalancer.config.values.masked_names import find_masks
 from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
 
@@ -42,6 +43,8 @@ _SOURCE_FIELDS = ("image", "folder", "code")
 _COLLECTION_FIELDS = (*KEY_VALUE_FIELDS, "processes", "cron")
 """Fields that hold named entries. The order of the entries has no effect on a replica."""
 
+_FIELD_BY_KEY = {option.removeprefix("--"): field for field, option in OPTION_BY_FIELD.items()}
+
 
 def diff_options(old: ServiceSpec, new: ServiceSpec) -> list[str]:
     """Return the command-line options, such as `--image`, whose values differ between two service specs."""
@@ -53,6 +56,25 @@ def diff_fields(old: ServiceSpec, new: ServiceSpec) -> list[str]:
     `env.NAME`.
     """
     return [option.removeprefix("--") + suffix for option, suffix in _diff_specs(old, new)]
+
+
+def get_field(spec: ServiceSpec, field: str) -> Any:
+    """Return the value of a field that `diff_fields` may name, or None if it is empty or has its default."""
+    key, _, entry = field.partition(".")
+    if (name := _FIELD_BY_KEY.get(key)) is None:
+        return None
+    if entry:
+        return _get_entries(spec, name).get(entry)
+
+    value = getattr(spec, name)
+    if name == "has_web":
+        return value or None
+    return None if value == getattr(_build_default_spec(), name) else value
+
+
+@cache
+def _build_default_spec() -> ServiceSpec:
+    return Settings.model_validate({"backend": "process"}).service_spec()
 
 
 def mask_fields(fields: Iterable[str], *specs: ServiceSpec) -> list[str]:

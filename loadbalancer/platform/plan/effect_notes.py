@@ -1,0 +1,228 @@
+"""Says what visitors will notice of a change, from the comparison in `effects`. No I/O.
+
+What an edit has plainly asked for gets a note. What it does as a side effect gets a warning with a remedy.
+"""
+
+import json
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+
+from loadbalancer.api.advice import cite_page
+from loadbalancer.api.plan import NoteCode, PlanNote, make_note
+from loadbalancer.api.problems import Problem, Remedy
+from loadbalancer.config.access_controls import ACCESS_CONTROLS
+from loadbalancer.config.notices import AccessNotice, to_plan_note
+from loadbalancer.config.procfile import RELEASE, strip_procfile
+from loadbalancer.config.service_spec import WEB, ServiceSpec
+from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey
+from loadbalancer.platform.plan.access_notes import check_moves
+from loadbalancer.platform.plan.desired_state import ServiceEntry
+from loadbalancer.platform.plan.effects import Effects, Move, ServiceState, WebLoss
+
+
+def list_effect_notes(effects: Effects) -> Iterator[PlanNote]:
+    """Yield the notes about the processes that a change removes, and the requests that it sends elsewhere."""
+    for name, new in effects.after.items():
+        old = effects.before.get(name)
+        if old is None or old.spec is None or new.spec is None or old.spec is new.spec:
+            continue
+
+        if name in effects.web_losses:
+            yield _describe_web_loss(effects, name, old.spec, new.spec)
+        else:
+            yield from _check_static_site(new.entry, old.spec, new.spec)
+        yield from _check_procfile_workers(name, old.spec, new.spec)
+
+    yield from _check_addresses(effects)
+    yield from check_moves(effects.moves)
+
+
+# Processes
+
+
+def _describe_web_loss(effects: Effects, name: str, old: ServiceSpec, new: ServiceSpec) -> PlanNote:
+    before, loss = effects.before[name], effects.web_losses[name]
+    requests = _describe_requests(before.entry.routes, effects.before.values())
+
+    if loss is WebLoss.SAMPLE:
+        summary = f"the service no longer names a program of its own, so the sample will get {requests}"
+    else:
+        removal = "the web process and its replicas are removed"
+        if loss is WebLoss.INFERRED:
+            removal += f", because the service has {_describe_other_work(new)} but names no web process"
+
+        # `_check_addresses` names the addresses that another service takes.
+        taken = {move.route for move in effects.moves if move.new and move.new.name != name}
+        if routes := [route for route in before.entry.routes if route not in taken]:
+            exception = ", except those for its static files," if new.static else ""
+            removal += f"; {_describe_requests(routes, effects.before.values())}{exception} will get 404"
+        summary = removal
+
+    if loss is WebLoss.ORDERED:
+        return make_note(name, "notice", summary)
+
+    # A site that its owner has stopped has no visitors to lose, so `up` does not ask about it.
+    code: NoteCode = "notice" if before.is_stopped else "loses_web_process"
+    return _make_warning(name, Problem(summary, _advise_on_web_process(name, old, new)), code)
+
+
+def _describe_other_work(spec: ServiceSpec) -> str:
+    if spec.processes:
+        return "a worker"
+    return "a cron job" if spec.cron else "static files"
+
+
+def _advise_on_web_process(name: str, old: ServiceSpec, new: ServiceSpec) -> Remedy:
+    """Return how to keep the program of `old`. A command or a URL may hold a secret, so none is quoted."""
+    place = "at the top of the file" if name == DEFAULT_SERVICE else "right below the service's header"
+    configured = strip_procfile(old)
+
+    if old.upstream or (configured.command and not new.command):
+        return Remedy(f"to keep the site, put `{'upstream' if old.upstream else 'command'}` back")
+
+    if old.procfile and not new.procfile:
+        line = f"procfile = {json.dumps(old.procfile, ensure_ascii=False)}"
+    elif new.has_web:
+        return Remedy("to keep the site, put `image` or `build` back")
+    elif new.static and not new.command:
+        return Remedy("to run a program beside the static files, set `command`")
+    else:
+        line = "web = true"
+    return Remedy(f"to keep the site, add this line {place}", line)
+
+
+def _check_static_site(entry: ServiceEntry, old: ServiceSpec, new: ServiceSpec) -> Iterator[PlanNote]:
+    """Yield a note if a service without a web process no longer has files for a URL prefix."""
+    if old.has_web or new.has_web:
+        return
+
+    kept = [f"{prefix}/" for prefix, _ in new.static]
+    if lost := [prefix or "/" for prefix, _ in old.static if not f"{prefix}/".startswith(tuple(kept))]:
+        message = f"the static files below {', '.join(lost)} will get 404"
+        yield make_note(
+            entry.name,
+            "notice",
+            f"{message}; only those below {', '.join(kept)} are served" if kept else message,
+        )
+
+
+def _check_procfile_workers(name: str, old: ServiceSpec, new: ServiceSpec) -> Iterator[PlanNote]:
+    """Yield a note for the workers that go with the Procfile, because no key of the plan names them."""
+    if new.procfile:
+        return
+
+    types = (process for process, _ in old.procfile_commands if process not in (WEB, RELEASE))
+    if removed := [process for process in types if new.get_process(process) is None]:
+        message = f"the Procfile is no longer read, so these workers are removed: {', '.join(removed)}"
+        yield make_note(name, "notice", message)
+
+
+# Addresses
+
+
+def _check_addresses(effects: Effects) -> Iterator[PlanNote]:
+    """Yield a note for the addresses that will get 404, go to another service, or become public."""
+    grouped: dict[tuple[str, str, bool], list[RouteKey]] = defaultdict(list)
+    published: dict[str, list[RouteKey]] = defaultdict(list)
+    has_hosts = _has_hosts(effects.after.values())
+
+    for move in effects.moves:
+        # The sample makes way for the first real service, and nobody misses it.
+        old = move.old.name if move.old and not effects.before[move.old.name].is_sample else ""
+        new = move.new.name if move.new else ""
+
+        # The note about a lost web process has named the addresses that are left without a service.
+        if old and (new or old not in effects.web_losses):
+            grouped[old, new, _is_shadowed(effects, move)].append(move.route)
+
+        # A service without a host was no surprise while the one that had its requests had none either.
+        had_no_host = old in effects.after and not effects.after[old].entry.hosts
+        is_replaced = bool(old) and old not in effects.after
+        if new and has_hosts and not (move.route[0] or had_no_host or is_replaced):
+            published[new].append(move.route)
+
+    for (old, new, is_shadowed), routes in grouped.items():
+        yield _describe_move(effects, old, new, routes, is_shadowed=is_shadowed)
+    for name, routes in published.items():
+        if not effects.after[name].is_sample:
+            yield _describe_publication(effects.after[name].entry, routes)
+
+
+def _is_shadowed(effects: Effects, move: Move) -> bool:
+    """Return whether a service loses a path that it still names, because another one gets an exact host."""
+    (host, path), old, new = move
+    if old is None or new is None or old.name not in effects.after:
+        return False
+
+    kept = effects.after[old.name].entry
+    return bool(host) and host not in old.hosts and path in kept.paths and path not in new.paths
+
+
+def _describe_move(
+    effects: Effects, old: str, new: str, routes: Sequence[RouteKey], *, is_shadowed: bool
+) -> PlanNote:
+    if not new:
+        return make_note(old, "notice", f"{_describe_requests(routes, effects.after.values())} will get 404")
+
+    requests = _describe_requests(routes, effects.after.values())
+    summary = f"{requests} will go to {new} instead of {old}"
+    if effects.after[new].serves_sample and not effects.before[old].serves_sample:
+        problem = Problem(
+            f"{summary}, and {new} runs the sample, because it names no program of its own",
+            f"to serve your site there, move the keys that name its program into the table of {new}",
+        )
+        return _make_warning(new, problem, "loses_web_process")
+
+    if is_shadowed:
+        hosts = [*dict.fromkeys((*effects.after[old].entry.hosts, *(host for host, _ in routes)))]
+        line = f"host = {json.dumps(hosts if len(hosts) > 1 else hosts[0])}"
+        problem = Problem(
+            f"{summary}, because the host is matched before the path",
+            Remedy(f"to keep them, set this in the table of {old}", line),
+        )
+        return _make_warning(old, problem)
+
+    return make_note(old, "notice", summary)
+
+
+def _describe_publication(entry: ServiceEntry, routes: Sequence[RouteKey]) -> PlanNote:
+    paths = [path for _, path in routes]
+    scope = f" below {', '.join(paths)}" if all(paths) else ""
+    reach = "at the server's own address, and for every host that no other service has"
+
+    if any(
+        rule.protects_content and not rule.hides_paths and entry.options.get(name)
+        for name, rule in ACCESS_CONTROLS.items()
+    ):
+        return make_note(entry.name, "notice", f"it has no `host`, so it gets the requests{scope} {reach}")
+
+    notice = AccessNotice(
+        f"it has no `host`, so it is public{scope} {reach}; unless that is intended, give it a `host`, or "
+        f"make it private as {cite_page('docs/guides/multiple-services.md')} shows"
+    )
+    return to_plan_note(notice, entry.name)
+
+
+def _has_hosts(services: Iterable[ServiceState]) -> bool:
+    return any(service.entry.hosts for service in services)
+
+
+def _describe_requests(routes: Sequence[RouteKey], services: Iterable[ServiceState]) -> str:
+    """Return the subject of a sentence about these routes, such as `requests for shop.example.com/api`."""
+    if _has_hosts(services):
+        wildcard = "the server's own address and unlisted hosts"
+    elif routes == [("", "")]:
+        return "all requests"
+    else:
+        wildcard = "any host"
+
+    addresses = [
+        host + path if host else f"{path} on {wildcard}" if path else wildcard for host, path in routes
+    ]
+    return f"requests for {', '.join(addresses)}"
+
+
+def _make_warning(service: str, problem: Problem, code: NoteCode = "notice") -> PlanNote:
+    note = make_note(service, code, problem)
+    note["is_warning"] = True
+    return note

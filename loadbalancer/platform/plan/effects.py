@@ -1,0 +1,133 @@
+"""Compares the services before and after a change, to find what visitors will notice. No I/O.
+
+The keys of a file do not show that. A cron table can end a web process, and a `host` for one service can take
+requests from another. `effect_notes` and `access_notes` put the result into words.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import NamedTuple, Self
+
+from loadbalancer.config.procfile import strip_procfile
+from loadbalancer.config.route_owners import RouteOwners
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.services import RouteKey, is_sample_or_variant
+from loadbalancer.config.settings import Settings
+from loadbalancer.platform.plan.desired_state import ServiceEntry
+from loadbalancer.platform.state.desired import DesiredFleet
+
+_SAMPLE_IMAGES = ("", Settings.model_fields["image"].default)
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceState:
+    """A service on one side of a change.
+
+    Args:
+        entry: Its routes and options.
+        spec: What it runs, or None if it has no version.
+        is_stopped: Whether it has been scaled to no web replica, and no request would start one.
+        declines_web: Whether its table says `web = false`. The entry has that value also if it was inferred.
+        is_built: Whether `up` builds its image. The spec names that image only after the upload.
+    """
+
+    entry: ServiceEntry
+    spec: ServiceSpec | None = None
+    is_stopped: bool = False
+    declines_web: bool = False
+    is_built: bool = False
+
+    @classmethod
+    def from_fleet(cls, entry: ServiceEntry, desired: DesiredFleet | None) -> Self:
+        """Return a service as it serves once its running deployment, if any, has ended."""
+        if desired is None or desired.is_removed or (version := desired.expected_version) is None:
+            return cls(entry)
+
+        is_stopped = not (desired.members or entry.options.get("target_concurrency"))
+        return cls(entry, version.spec, is_stopped=is_stopped)
+
+    @property
+    def is_sample(self) -> bool:
+        """Whether the service has nothing of a user's own."""
+        return self.spec is not None and not self.spec.code and is_sample_or_variant(self.spec)
+
+    @property
+    def serves_sample(self) -> bool:
+        """Whether its web process is the sample program. It may still have its own files, workers or jobs."""
+        spec = self.spec
+        if spec is None or not spec.has_web or spec.command or spec.procfile or spec.upstream:
+            return False
+        return spec.image in _SAMPLE_IMAGES and not self.is_built
+
+
+class Move(NamedTuple):
+    """An address whose requests go elsewhere after the change. Without a service, they get 404."""
+
+    route: RouteKey
+    old: ServiceEntry | None
+    new: ServiceEntry | None
+
+
+class WebLoss(Enum):
+    """Why the program that has served a service's requests no longer does."""
+
+    ORDERED = auto()
+    """The file says `web = false`, or the key that named the program is gone."""
+    INFERRED = auto()
+    """The file has workers, cron jobs or static files, and nothing else in it asks for a web process."""
+    SAMPLE = auto()
+    """The file asks for a web process but names no program, so the sample runs."""
+
+
+@dataclass(frozen=True, slots=True)
+class Effects:
+    """The result of `compare_services`. Each mapping is by service name."""
+
+    before: Mapping[str, ServiceState]
+    after: Mapping[str, ServiceState]
+    moves: list[Move]
+    web_losses: dict[str, WebLoss]
+
+
+def compare_services(before: Mapping[str, ServiceState], after: Mapping[str, ServiceState]) -> Effects:
+    """Compare all services as they serve now with all as they will serve."""
+    moves = list_moves((state.entry for state in before.values()), (state.entry for state in after.values()))
+    losses = {name: _find_web_loss(before[name], new) for name, new in after.items() if name in before}
+    return Effects(before, after, [*moves], {name: loss for name, loss in losses.items() if loss})
+
+
+def list_moves(before: Iterable[ServiceEntry], after: Iterable[ServiceEntry]) -> Iterator[Move]:
+    """Yield each host and path that gets another service, its first one, or none."""
+    old_owners, new_owners = RouteOwners(before), RouteOwners(after)
+    old_names, new_names = (
+        {(route, service.name) for route, service in owners.by_route.items()}
+        for owners in (old_owners, new_owners)
+    )
+
+    # A changed route can affect any path of its host, because it beats all routes of a wider host.
+    for host in sorted({host for (host, _), _ in old_names ^ new_names}):
+        for path in sorted(old_owners.list_paths(host) | new_owners.list_paths(host)):
+            old, new = old_owners.find((host, path)), new_owners.find((host, path))
+            if (old and old.name) != (new and new.name):
+                yield Move((host, path), old, new)
+
+
+def _find_web_loss(old: ServiceState, new: ServiceState) -> WebLoss | None:
+    if old.spec is None or new.spec is None or not old.spec.has_web:
+        return None
+    if new.spec.has_web:
+        return WebLoss.SAMPLE if new.serves_sample and not (old.serves_sample or old.is_sample) else None
+
+    is_ordered = new.declines_web or _has_deleted_program(strip_procfile(old.spec), new.spec)
+    return WebLoss.ORDERED if is_ordered else WebLoss.INFERRED
+
+
+def _has_deleted_program(old: ServiceSpec, new: ServiceSpec) -> bool:
+    """Return whether the user has deleted the key that named the web process."""
+    if old.command or old.upstream:
+        return not (new.command or new.upstream)
+
+    # `up` itself adds `procfile` for a folder that has nothing else to run, and stops doing so when the file
+    # gets one of these keys. If the file already had one, then `procfile` was the user's own line.
+    return bool(old.procfile and not new.procfile and (old.processes or old.cron or old.static))
