@@ -488,7 +488,7 @@ class Execution:
         """Deploy a web service's table. With several, its version becomes final only in the block."""
         table, shared = change.table, self._shared_change
         if not change.is_announced:
-            print_version_plan(self._project, container, table)
+            print_version_plan(self._project, container, table, self._change.notes)
 
         with AdminClient(connection.build_container_url(container)) as client:
             is_shared = len(self._plan.webs) > 1 and change.web.fleet in self._observed.saved
@@ -539,11 +539,17 @@ def _warn_about_exits(project: ComposeProject, containers: Sequence[Container]) 
             print_warning(f"{name} has exited with status {status}; for its output, run: {command}")
 
 
-def print_version_plan(project: ComposeProject, container: str, table: ServiceTable) -> list[PlanNote]:
-    """Print what the load balancer in `container` would change for a table, and return its notes."""
+def print_version_plan(
+    project: ComposeProject, container: str, table: ServiceTable, printed: Sequence[PlanNote] = ()
+) -> list[PlanNote]:
+    """Print what the load balancer in `container` would change for a table, and return its notes. Those in
+    `printed` are not printed again.
+    """
     with AdminClient(connection.build_container_url(container)) as client:
         deployment = ProjectDeployment(project.name[:63], [table], [table.name], client)
-        return deployment.print_plan(builds=True, unchanged=f"{table.name}: needs no new version")
+        return deployment.print_plan(
+            builds=True, unchanged=f"{table.name}: needs no new version", printed=printed
+        )
 
 
 @contextmanager
