@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.harness import LoadBalancer
-from tests.support.manual import Manual, sample_manuals
+from tests.support.manual import Manual, read_current_manual, sample_manuals
 from tests.support.releases import WITH_HOT_RESTART
 
 PAGES = ("variables.md", "previews.md", "ci.md", "recipes.md")
@@ -175,6 +175,18 @@ def test_preview_for_each_branch(reader: Reader) -> None:
     assert hosts["one"].partition(".")[0] not in reader.list_services()
     assert not reader.lb.call("GET", "/lb/services", None, AUTHORIZATION).json["message"]["retired"]
     assert reader.fetch(hosts["two"]) == "two preview"
+
+
+@pytest.mark.parametrize("manual", [read_current_manual()], ids=["today"])
+def test_preview_that_never_started_is_removed(reader: Reader) -> None:
+    reader.write("preview.toml", reader.find_block("# preview.toml"))
+    reader.write("preview", reader.find_block("# preview up|down"))
+    reader.write(".env.preview", "")
+    reader.write("app.py", "raise SystemExit(1)")
+
+    reader.run("./preview up", succeeds=False)
+    reader.run("./preview down")
+    assert not any(name.startswith("shop-main") for name in reader.list_services())
 
 
 @for_each_variant("# .github/workflows")
