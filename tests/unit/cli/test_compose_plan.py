@@ -310,13 +310,15 @@ def test_an_image_must_expose_one_port_if_the_service_names_none(ports: tuple[st
         ("web", {"post_start": [{"command": ["true"]}]}, "post_start"),
         ("web", {"secrets": [{"source": "from_file"}, {"source": "from_variable"}]}, "secrets"),
         ("celery", {"configs": [{"source": "inline"}]}, "configs"),
+        ("web", {"models": {"llm": None}}, "models"),
+        ("celery", {"depends_on": {"db": STARTED, "cloud": STARTED}}, "depends_on.cloud"),
         ("db", {"volumes_from": ["web:ro"]}, "volumes_from"),
         ("db", {"network_mode": "service:web"}, "network_mode"),
         ("db", {"pid": "service:celery"}, "pid"),
     ],
 )
 def test_a_key_that_cannot_work_is_named(name: str, keys: Service, key: str) -> None:
-    model = make_model(web=make_web(), celery={}, db={})
+    model = make_model(web=make_web(), celery={}, db={}, cloud={"provider": {"type": "cloud"}})
     model["secrets"] = {"from_file": {"file": "/a"}, "from_variable": {"environment": "A"}}
     model["configs"] = {"inline": {"content": "a"}}
     model["services"][name] |= keys

@@ -8,6 +8,8 @@ from loadbalancer.cli.compose.reading.model import Model, ProjectRefusedError, S
 
 _FIXED_ADDRESSES = ("ipv4_address", "ipv6_address", "link_local_ips", "mac_address")
 
+_OWN_VARIABLES = "Compose passes its variables only to its own containers"
+
 
 def make_refusal(name: str, key: str, problem: str) -> ProjectRefusedError:
     return ProjectRefusedError(f"services.{name}.{key}: {problem}", code=ErrorCode.UNSUPPORTED_BY_BACKEND)
@@ -42,6 +44,13 @@ def _list_replica_problems(model: Model, service: Service) -> Iterator[tuple[str
             yield key, "Compose runs this hook only in its own containers; move it into the entry point"
     if service.get("use_api_socket"):
         yield "use_api_socket", "Compose copies credentials only into its own containers; mount the socket"
+
+    if service.get("models"):
+        yield "models", f"{_OWN_VARIABLES}; remove this key, and set the model's address in `environment`"
+    for other in service.get("depends_on", ()):
+        if model["services"][other].get("provider"):
+            remedy = "remove this entry, and set them in `environment`"
+            yield f"depends_on.{other}", f"{other} is a `provider`, and {_OWN_VARIABLES}; {remedy}"
 
     for key in ("secrets", "configs"):
         for source in (entry["source"] for entry in service.get(key, ())):
