@@ -39,6 +39,27 @@ def test_invalid_url_is_not_quoted(url: str) -> None:
     assert "hunter2" not in str(raised.value)
 
 
+@pytest.mark.wording
+@pytest.mark.parametrize(
+    "url",
+    [
+        "unix:/run/a.sock",
+        "http://unix:/run/a.sock",
+        "unix//run/a.sock",
+        "http+unix://a",
+        "/run/a.sock",
+        "unix:@a",
+    ],
+)
+def test_the_error_for_a_socket_says_what_to_do(url: str) -> None:
+    with pytest.raises(SettingsError, match=r"Unix socket.*127\.0\.0\.1"):
+        load(upstream=url)
+
+
+def test_a_host_may_have_the_name_unix() -> None:
+    load(upstream=["http://unix:3000", "http://unix/"])
+
+
 @pytest.mark.parametrize(
     ("options", "named", "code"),
     [
