@@ -21,14 +21,8 @@ HIDDEN_OPTION = "private_for_routes"
 
 _USERS_FILE = "basic_auth_file"
 
-_KEY_GROUPS = (
-    ("allow",),
-    ("rate_limit", "rate_burst"),
-    ("basic_auth", _USERS_FILE),
-    ("redirect",),
-    ("answer_header",),
-)
-"""The keys of a route. Those of one group only make sense together, and go by the name of the first."""
+_MAIN_KEYS = {"rate_burst": "rate_limit", _USERS_FILE: "basic_auth"}
+"""The keys that only make sense together with another one, and go by its name. Any other key stands alone."""
 
 
 def get_routes(options: Mapping[str, Any]) -> Routes:
@@ -49,14 +43,19 @@ def format_route_key(path: str, field: str) -> str:
     return f'{ROUTE_OPTION}."{path}".{key}'
 
 
+def list_main_keys(*tables: Mapping[str, Any]) -> list[str]:
+    """Return the keys that any of these route tables has, apart from those that go by another one's name."""
+    return [*dict.fromkeys(_MAIN_KEYS.get(key, key) for table in tables for key in table)]
+
+
 def diff_route_tables(before: Mapping[str, Any], after: Mapping[str, Any]) -> list[str]:
     """Return the keys of routes in which two sets of options differ."""
     old, new = get_routes(before), get_routes(after)
     return [
-        format_route_key(path, group[0])
+        format_route_key(path, key)
         for path in old | new
-        for group in _KEY_GROUPS
-        if _select(old, path, group) != _select(new, path, group)
+        for key in list_main_keys(old.get(path, {}), new.get(path, {}))
+        if _select(old, path, key) != _select(new, path, key)
     ]
 
 
@@ -69,8 +68,8 @@ def merge_route_edits(
 
     for path in sources[0] | sources[2]:
         merged[path] = {}
-        for group in _KEY_GROUPS:
-            present, old, new = (_select(routes, path, group) for routes in sources)
+        for key in list_main_keys(*(routes.get(path, {}) for routes in sources)):
+            present, old, new = (_select(routes, path, key) for routes in sources)
             is_edited = old != new
 
             # The contents of a users file matter only to a route that still reads that file.
@@ -82,8 +81,8 @@ def merge_route_edits(
     return merged
 
 
-def _select(routes: Routes, path: str, keys: tuple[str, ...]) -> dict[str, Any]:
-    return {key: value for key, value in routes.get(path, {}).items() if key in keys}
+def _select(routes: Routes, path: str, main_key: str) -> dict[str, Any]:
+    return {key: value for key, value in routes.get(path, {}).items() if _MAIN_KEYS.get(key, key) == main_key}
 
 
 def iter_users_files(options: Mapping[str, Any]) -> Iterator[str]:
@@ -101,6 +100,16 @@ def replace_route_users(options: Mapping[str, Any], file: str, users: list[str])
 
 
 def hide_routes(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the options in the form that earlier releases can read safely."""
+    return _hide_fragments(_hide_protected_paths(options))
+
+
+def reveal_routes(options: dict[str, Any]) -> dict[str, Any]:
+    """Undo `hide_routes`. An earlier release may have rewritten the options meanwhile."""
+    return _reveal_protected_paths(_reveal_fragments(options))
+
+
+def _hide_protected_paths(options: dict[str, Any]) -> dict[str, Any]:
     """Return the options with the path of each protected route added to `private`.
 
     Release 1.12 and earlier ones ignore `route`. After a downgrade or as a standby, they would serve such a
@@ -118,17 +127,43 @@ def hide_routes(options: dict[str, Any]) -> dict[str, Any]:
     return options | {"private": [*private, *hidden], HIDDEN_OPTION: hidden} if hidden else options
 
 
-def reveal_routes(options: dict[str, Any]) -> dict[str, Any]:
-    """Undo `hide_routes`. An earlier release may have rewritten the options meanwhile, so an entry stays in
-    `private` unless its route is still there.
-    """
+def _reveal_protected_paths(options: dict[str, Any]) -> dict[str, Any]:
+    """Undo `_hide_protected_paths`. An entry stays in `private` unless its route is still there."""
     if HIDDEN_OPTION not in options:
         return options
 
     revealed = {name: value for name, value in options.items() if name not in (HIDDEN_OPTION, "private")}
-    hidden = {*options[HIDDEN_OPTION]} & {*hide_routes(revealed).get(HIDDEN_OPTION, ())}
+    hidden = {*options[HIDDEN_OPTION]} & {*_hide_protected_paths(revealed).get(HIDDEN_OPTION, ())}
     private = [entry for entry in options.get("private", ()) if entry not in hidden]
     return revealed | {"private": private} if private else revealed
+
+
+def _hide_fragments(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the options with the fragment of each redirect moved to the path of a further route.
+
+    Release 1.13 cannot load a service that has a redirect to `/#pricing`, or an option that it does not know.
+    But it keeps a route such as `/plans#pricing`, which no request matches, and redirects `/plans` to `/`.
+    """
+    routes = {}
+    for path, table in get_routes(options).items():
+        target, mark, fragment = table.get("redirect", "").partition("#")
+        if mark:
+            routes[path] = table | {"redirect": target}
+            routes[f"{path}#{fragment}"] = {"redirect": target}
+    return with_routes(options, get_routes(options) | routes) if routes else options
+
+
+def _reveal_fragments(options: dict[str, Any]) -> dict[str, Any]:
+    """Undo `_hide_fragments`. A fragment is dropped if its redirect has got another target."""
+    stored = get_routes(options)
+    routes = {path: table for path, table in stored.items() if "#" not in path}
+
+    for name in stored.keys() - routes.keys():
+        path, _, fragment = name.partition("#")
+        target = stored[name].get("redirect")
+        if target and routes.get(path, {}).get("redirect") == target:
+            routes[path] = routes[path] | {"redirect": f"{target}#{fragment}"}
+    return options if routes == stored else with_routes(options, routes)
 
 
 StoredOptions = Annotated[

@@ -67,6 +67,9 @@ WITH_CRASH_SUSPECTS = "6b2f7381"
 WITH_HEARTBEAT_PORT = "539ac3c0"
 """1.12.0, the first release with `heartbeat-port`."""
 
+WITH_ROUTE_TABLES = "ebfec980"
+"""1.13.0, the first release with route tables."""
+
 WITH_HOT_RESTART = (
     WITH_PROJECTS,
     WITH_BACKUPS,

@@ -16,6 +16,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.address import SERVICES_PREFIX
 from loadbalancer.cli.client.containers import COMPOSE_FILES, read_remembered_projects
 from loadbalancer.cli.errors import CommandError
+from loadbalancer.config.values.route_paths import normalize_table_name
 from loadbalancer.config.values.text_file import read_toml
 
 PROJECT_FILE = "lb.toml"
@@ -176,7 +177,7 @@ def merge_tables(base: Mapping[str, Any], overlay: Mapping[str, Any], *, key: st
 def normalize_name(name: str) -> str:
     """Return one spelling for a key or the name of a table. In a route's path, `_` and `-` differ."""
     if name.startswith("/"):
-        return name.rstrip("/") or "/"
+        return normalize_table_name(name)
     return name.replace("_", "-")
 
 

@@ -10,6 +10,7 @@ The modules, in reading order:
 - `tolerated_errors`: configuration errors that `serve` only reports, and that `apply` rejects.
 - `process_tables`: validates the `[process.NAME]` tables of a service.
 - `cron_tables`: validates the `[cron.NAME]` tables of a service.
+- `route_limits`: warns of a route whose `allow` or `rate-limit` is looser than one above it.
 - `route_tables`: validates the `[route."PATH"]` tables of a service.
 - `named_tables`: checks that those kinds of tables have in common.
 - `middleware_checks`: validates middleware options, and reads the files that they name.

@@ -1,4 +1,6 @@
-"""Release 1.12.0 does not know route tables, and must not serve a protected route to everybody."""
+"""An earlier release must not serve a protected route to everybody. Release 1.12.0 does not know route
+tables, and 1.13.0 does not know all redirects.
+"""
 
 from pathlib import Path
 
@@ -7,15 +9,15 @@ import pytest
 from tests.support.deployments import assert_succeeds, run_cli, url_of
 from tests.support.harness import LoadBalancer, eventually
 from tests.support.middleware_rig import ANN_CREDENTIALS
-from tests.support.releases import ROOT, WITH_HEARTBEAT_PORT, Installation
+from tests.support.releases import ROOT, WITH_HEARTBEAT_PORT, WITH_ROUTE_TABLES, Installation
 from tests.support.route_project import ADMIN, ADMIN_PATHS, RouteProject, list_statuses
 
 
 class Server(LoadBalancer):
     """A load balancer that can start again as either release."""
 
-    def __init__(self, folder: Path) -> None:
-        self.earlier = Installation(WITH_HEARTBEAT_PORT, folder / "release")
+    def __init__(self, folder: Path, release: str = WITH_HEARTBEAT_PORT) -> None:
+        self.earlier = Installation(release, folder / "release")
         self._installed = folder / "installed"
         self._installed.symlink_to(ROOT)
         env = {**self.earlier.env, "PYTHONPATH": str(self._installed)}
@@ -65,6 +67,38 @@ def test_a_downgrade_closes_a_route_until_the_next_upgrade(tmp_path: Path, comma
         assert_closed(lb)
 
         assert_upgrade_restores_password(lb, project)
+
+
+REDIRECTS = """
+route."/admin/" = { basic-auth-file = ".htpasswd", redirect = "/login.html" }
+route."/über uns".redirect = "/about"
+route."/pricing".redirect = "/#pricing"
+route."/help/".redirect = "/help/"
+"""
+
+
+def test_release_1_13_keeps_every_control_beside_the_newer_redirects(tmp_path: Path) -> None:
+    def assert_redirects(pricing: str) -> None:
+        eventually(lambda: list_statuses(lb, "/") == {200}, "the site serves")
+        assert list_statuses(lb, ADMIN_PATHS) == {401}
+
+        targets = ("/admin/", "/%C3%BCber%20uns", "/pricing", "/help")
+        locations = [project.get(target, ANN_CREDENTIALS).headers["Location"] for target in targets]
+        assert locations == ["/login.html", "/about", pricing, "/help/"]
+        assert list_statuses(lb, "/help/") == {404}
+
+    with Server(tmp_path, WITH_ROUTE_TABLES) as lb:
+        project = RouteProject(lb, tmp_path / "shop")
+        project.up(REDIRECTS)
+        assert_redirects("/#pricing")
+
+        lb.restart(is_earlier=True)
+        assert_redirects("/")
+        lb.run_earlier_cli("deploy", "--env", "A=b", "--service", "shop")
+        assert_redirects("/")
+
+        lb.restart(is_earlier=False)
+        assert_redirects("/#pricing")
 
 
 def test_the_earlier_release_restores_a_backup_with_the_route_closed(tmp_path: Path) -> None:

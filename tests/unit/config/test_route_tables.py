@@ -18,11 +18,18 @@ from loadbalancer.config.access_controls import (
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import SettingsError, load_configuration
 from loadbalancer.config.notices import AccessNotice
+from loadbalancer.config.options.route_tables import RouteTableOptions
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.secret_paths import list_secret_paths
 from loadbalancer.config.services import FileSource
 from loadbalancer.config.settings import Settings
-from loadbalancer.config.stored_routes import HIDDEN_OPTION, hide_routes, merge_route_edits, reveal_routes
+from loadbalancer.config.stored_routes import (
+    HIDDEN_OPTION,
+    diff_route_tables,
+    hide_routes,
+    merge_route_edits,
+    reveal_routes,
+)
 from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.state.version_settings import VersionSettings
 from loadbalancer.workers.messages import ServiceMessage
@@ -64,6 +71,18 @@ def routes(**tables):
         ('route."".allow = "::1"', ErrorCode.INVALID_OPTION, "route"),
         ('route."/a/../b".allow = "::1"', ErrorCode.INVALID_OPTION, "/a/../b"),
         ('route."/%61".allow = "::1"', ErrorCode.INVALID_OPTION, "/%61"),
+        ('route."/%61".redirect = "/b"', ErrorCode.INVALID_OPTION, "percent-escape"),
+        ('route."/a /b".redirect = "/c"', ErrorCode.INVALID_OPTION, "inside a segment"),
+        ('route."/ a".redirect = "/c"', ErrorCode.INVALID_OPTION, "inside a segment"),
+        ('route."ü".redirect = "/b"', ErrorCode.INVALID_OPTION, "'ü'"),
+        ('route."/a/ü".allow = "::1"', ErrorCode.INVALID_OPTION, "the route /a,"),
+        (
+            'route."/a%20b" = {redirect = "/b", response-header = "A: b"}',
+            ErrorCode.INVALID_OPTION,
+            "could not protect",
+        ),
+        ('route."/ü".redirect = "/b"\nroute."/%c3%bc/".redirect = "/c"', ErrorCode.DUPLICATE_OPTION, "/ü"),
+        ('route."/a".redirect = "/ü"', ErrorCode.INVALID_OPTION, "write /%C3%BC"),
         ('route."/lb/x".allow = "::1"', ErrorCode.RESERVED_PATH, "/lb/x"),
         ('route."/".allow = "::1"', ErrorCode.MISPLACED_OPTION, '"/"'),
         ('route."/index.html".allow = "::1"', ErrorCode.MISPLACED_OPTION, "/index.html"),
@@ -126,6 +145,10 @@ def test_no_error_quotes_a_password():
         "/a/../b",
         "ftp://a/",
         "/a\n",
+        "#a",
+        "/a#",
+        "/a#b#c",
+        "/a#b\n",
     ],
 )
 def test_refuses_a_redirect_that_is_no_plain_path_or_url(target):
@@ -143,6 +166,10 @@ def test_refuses_a_redirect_that_is_no_plain_path_or_url(target):
         ({"/a": "https://shop.example/a"}, True),
         ({"/a": "https://SHOP.example:443/b", "/b": "http://www.shop.example:5000/a"}, True),
         ({"/": "https://shop.example"}, True),
+        ({"/a": "/a#b"}, True),
+        ({"/a/": "/b", "/b": "/a/"}, True),
+        ({"/%C3%BC": "/%c3%bc"}, True),
+        ({"/a/": "/a"}, False),
         ({"/a": "/a/"}, False),
         ({"/": "https://shop.example/a"}, False),
         ({"/a": "/b", "/b": "/c"}, False),
@@ -160,6 +187,46 @@ def test_refuses_only_redirects_that_loop(redirects, is_loop):
     with pytest.raises(SettingsError) as raised:
         load(text)
     assert raised.value.code is ErrorCode.REDIRECT_LOOP
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ('route."/über uns".redirect = "/#a"', {"/%C3%BCber%20uns": {"redirect": "/#a"}}),
+        ('route."/%c3%bc".redirect = "/a"', {"/%C3%BC": {"redirect": "/a"}}),
+        ('route."/feed/".redirect = "/feed.xml"', {"/feed/": {"redirect": "/feed.xml"}}),
+        ('route."/help/".redirect = "/help/"', {"/help": {"redirect": "/help/"}}),
+        ('route."/".redirect = "/app"', {"/": {"redirect": "/app"}}),
+        ('route."/a/".allow = "10.0.0.0/8"', {"/a": OFFICE}),
+        ('route."/a/" = {allow = "10.0.0.0/8", redirect = "/b"}', {"/a": OFFICE, "/a/": {"redirect": "/b"}}),
+    ],
+)
+def test_only_a_redirect_is_stored_under_a_slash_or_an_escape(text, expected):
+    assert ServiceEntry.from_service(load(text).services[1]).options["route"] == expected
+
+
+@pytest.mark.parametrize(
+    ("outer", "inner", "is_looser"),
+    [
+        ('allow = "10.0.0.0/8"', 'allow = "0.0.0.0/0"', True),
+        ('allow = "10.0.0.0/8"', 'allow = ["10.0.0.1", "192.0.2.1"]', True),
+        ('allow = "10.0.0.0/8"', 'allow = "10.1.0.0/16"', False),
+        ('rate-limit = "3/m"', 'allow = "0.0.0.0/0"', False),
+        ('rate-limit = "3/m"', 'rate-limit = "1000/m"', True),
+        ('rate-limit = "60/m"', 'rate-limit = "50/s"', True),
+        ('rate-limit = "60/m"', 'rate-limit = "60/m", rate-burst = 100', True),
+        ('rate-limit = "60/m"', 'rate-limit = "50/s", rate-burst = 5', False),
+        ('rate-limit = "60/m"', 'rate-limit = "60/m"', False),
+        ('rate-limit = "10/s"', 'rate-limit = "1000/h"', False),
+    ],
+)
+@pytest.mark.parametrize("place", ["", 'route."/a".', 'route."/other".'])
+def test_warns_of_a_limit_that_is_looser_than_one_above_it(place, outer, inner, is_looser):
+    notices = []
+    load(f'{place}{outer}\nroute."/a/b" = {{{inner}}}', notices)
+
+    expected = [AccessNotice] if is_looser and "other" not in place else []
+    assert [type(notice) for notice in notices if 'route."/a/b"' in notice] == expected
 
 
 def test_warns_of_a_parameter_in_the_path_and_of_an_admin_path():
@@ -254,6 +321,13 @@ def test_an_edit_of_one_key_leaves_the_other_keys_of_routes():
     assert settings[1].diff(settings[2]) == entries[1].diff(entries[2])
 
 
+@pytest.mark.parametrize("field", RouteTableOptions.model_fields)
+def test_no_key_of_a_route_is_lost_in_a_merge_or_a_comparison(field):
+    after = routes(a={field: "value"})
+    assert merge_route_edits({}, {}, after) == after["route"]
+    assert len(diff_route_tables({}, after)) == 1
+
+
 def test_a_users_file_changes_only_the_routes_that_read_it():
     one, two = {"basic_auth_file": "/1"}, {"basic_auth_file": "/2"}
     current = routes(a=ANN | one, b=ANN | two)
@@ -299,6 +373,17 @@ def test_a_path_stays_private_if_an_earlier_release_has_lost_its_route():
     }
 
 
+def test_a_fragment_is_stored_apart_from_its_redirect():
+    options = routes(a=OFFICE | {"redirect": "/#b"}, c={"redirect": "/d"})
+    stored = hide_routes(options)
+    assert [table["redirect"] for table in stored["route"].values()] == ["/", "/d", "/"]
+    assert reveal_routes(stored) == options
+
+    # An earlier release has given the redirect another target.
+    stored["route"]["/a"] = OFFICE | {"redirect": "/e"}
+    assert reveal_routes(stored) == routes(a=OFFICE | {"redirect": "/e"}, c={"redirect": "/d"})
+
+
 def test_a_compose_service_adds_to_the_shared_routes():
     own = routes(a={"rate-limit": "1/s"}, b={"redirect": "/"})
     model = {"services": {"web": {}}, "x-loadbalancer": {**routes(a=OFFICE), "service": {"web": own}}}
@@ -309,3 +394,6 @@ def test_a_compose_service_adds_to_the_shared_routes():
 def test_a_destination_merges_only_routes_with_the_same_path():
     merged = merge_tables(routes(a_b=ANN, c=ANN), {"route": {"/a-b": BOB, "/c/": OFFICE}})
     assert merged == {"route": {"/a_b": ANN, "/a-b": BOB, "/c": ANN | OFFICE}}
+
+    merged = merge_tables(routes(ü={"redirect": "/a"}), {"route": {"/%c3%bc": {"redirect": "/b"}}})
+    assert merged == routes(ü={"redirect": "/b"})

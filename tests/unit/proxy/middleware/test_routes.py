@@ -161,6 +161,34 @@ async def test_a_redirect_leads_only_where_the_route_says(tmp_path, target, loca
     assert (response.status, response.headers["Location"]) == (308 if location else 200, location)
 
 
+@pytest.mark.parametrize(
+    ("target", "location"),
+    [
+        ("/feed/", "/feed.xml"),
+        ("/feed?a", "/feed.xml?a"),
+        ("/feed/a", "/feed.xml/a"),
+        ("/feed.xml", None),
+        ("/docs/", "/docs"),
+        ("/docs", None),
+        ("/docs/a", None),
+        ("/%C3%BCber%20uns", "/about"),
+        ("/%c3%bcber%20uns/a%c3%a4?%c3", "/about/a%c3%a4?%c3"),
+        ("/%C3%A4ber%20uns", None),
+        ("/pricing", "/#pricing"),
+        ("/pricing?a=1", "/?a=1#pricing"),
+        ("/pricing/a?b", "/a?b#pricing"),
+        ("/%C3%A4", "/%c3%a4/start"),
+        ("/%c3%a4/start", None),
+    ],
+)
+async def test_a_redirect_with_a_slash_an_escape_or_a_fragment(tmp_path, target, location):
+    targets = {"/feed/": "/feed.xml", "/docs/": "/docs", "/pricing": "/#pricing"}
+    targets |= {"/%C3%BCber%20uns": "/about", "/%C3%A4": "/%c3%a4/start"}
+    async with echo_rig(tmp_path, route={path: {"redirect": to} for path, to in targets.items()}) as proxy:
+        response = await proxy.get(target)
+    assert (response.status, response.headers["Location"]) == (308 if location else 200, location)
+
+
 async def test_a_redirect_follows_the_controls_and_never_loops(tmp_path):
     routes = {"/a": {"redirect": "/b", **CLOSED}, "/c": {"redirect": "http://a/c"}}
     async with echo_rig(tmp_path, route=routes) as proxy:
@@ -182,6 +210,48 @@ async def test_headers_apply_only_to_certain_paths_and_cache_no_error(tmp_path):
             assert (headers["Cache-Control"], headers.get_all("X-Route")) == (cache_control, [marker]), target
 
         assert (await proxy.get("/static/a", {"Content-Length": "x"})).headers["X-Route"] == "service"
+
+
+def policy(value, *others):
+    return {"answer_header": [f"content-security-POLICY: {value}", *others]}
+
+
+@pytest.mark.parametrize(
+    ("target", "policies", "marker"),
+    [
+        ("/media/note.html", ["sandbox"], "media"),
+        ("/media/a%2Fb%20c.png", ["sandbox"], "media"),
+        ("/%6dedia/note.html", ["strict", "sandbox"], None),
+        ("/MEDIA/note.html", ["strict", "sandbox"], None),
+        ("/media/x%2F..%2Fnote.html", ["strict", "sandbox"], None),
+        ("/media.html", ["strict"], None),
+        ("/embed/a", ["loose"], None),
+        ("/embed/..%2Findex.html", ["strict", "loose"], None),
+        ("/media/open/a", [], "media"),
+        ("/media/open/..%2Fnote.html", ["sandbox"], "media"),
+        ("/docs/", ["strict", "page"], None),
+        ("/docs/a", ["strict"], None),
+    ],
+)
+async def test_an_uncertain_path_gets_a_policy_as_a_further_header(tmp_path, target, policies, marker):
+    routes = {"/media": policy("sandbox", "X-Route: media"), "/media/open": policy("")}
+    routes |= {"/embed": policy("loose"), "/docs/index.html": policy("page")}
+    async with echo_rig(tmp_path, **policy("strict"), route=routes) as proxy:
+        headers = (await proxy.get(target)).headers
+    assert (headers.get_all("Content-Security-Policy", []), headers["X-Route"]) == (policies, marker)
+
+
+async def test_no_route_removes_the_policy_that_another_has_added(tmp_path):
+    routes = {"/a": policy("sandbox"), "/A/b": policy("")}
+    async with echo_rig(tmp_path, route=routes) as proxy:
+        assert (await proxy.get("/A/b/c")).headers.get_all("Content-Security-Policy") == ["sandbox"]
+
+
+async def test_a_policy_follows_its_path_behind_a_stripped_prefix(tmp_path):
+    options = {"address": ServiceRoute("", "/api"), "strip_path": True}
+    async with echo_rig(tmp_path, route={"/api/media": policy("sandbox")}, **options) as proxy:
+        responses = [await proxy.get(target) for target in ("/api//host/media/a", "/api/a")]
+    assert [response.headers["Content-Security-Policy"] for response in responses] == ["sandbox", None]
 
 
 @pytest.mark.parametrize(
