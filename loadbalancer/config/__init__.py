@@ -7,12 +7,14 @@ The modules, in reading order:
 - `service_spec`: `ServiceSpec` and `ServiceVersion`, which describe what a replica runs.
 - `request_settings`: the routes and options with which the proxy treats a version's requests.
 - `notices`: warnings about valid settings that do not do what they seem to do.
-- `route_owners`: works out from the routes which service gets a request.
+- `route_owners`: the rule that chooses the service for a request.
 - `sticky_cookies`: warns of services that overwrite each other's sticky cookie.
 - `raw_options`: gives access to single options in a table that has not been validated.
 - `key_spelling`: writes the flags in a message as the keys of a file.
 - `key_kinds`: sorts the options by what a rollback does to them.
 - `access_controls`: extracts and compares the access controls of a service.
+- `shadowed_routes`: finds the keys of route tables whose requests go to another service.
+- `static_data`: finds the directories of `static` that hold data, such as uploads.
 - `stored_routes`: compares and merges route tables, and hides their paths from earlier releases.
 - `dependencies`: checks and orders the dependencies between services.
 - `admin_paths`: recognizes the paths of the admin API.

@@ -11,6 +11,7 @@ The modules, in reading order:
 - `effects`: compares the services before and after a change, to find what visitors will notice.
 - `effect_notes`: puts that comparison into words.
 - `access_notes`: warns of a change that takes requests out of an access control.
+- `route_notes`: warns of a route table whose requests go to another service.
 - `data_notes`: finds what changing or removing a service does to its data.
 - `volume_notes`: finds the steps that would detach, hide or share a volume.
 - `folder_notes`: says which files would be left behind in a version's folder.

@@ -25,6 +25,7 @@ from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEnt
 from loadbalancer.platform.plan.effect_notes import list_effect_notes
 from loadbalancer.platform.plan.effects import ServiceState, compare_services
 from loadbalancer.platform.plan.key_edits import KeyValues, list_key_edits
+from loadbalancer.platform.plan.route_notes import check_route_tables
 from loadbalancer.platform.plan.service_data import ServiceData
 from loadbalancer.platform.state.config_merge import collect_masks, diff_fields, mask_fields
 from loadbalancer.platform.state.desired import DesiredFleet
@@ -276,6 +277,9 @@ class _ServicePlanner:
         removed = {change["service"] for change in self.changes if change["action"] == "remove"}
         after = {name: state for name, state in serving.items() if name not in removed} | self._planned
         self.notes += list_effect_notes(compare_services(serving, after))
+
+        old, new = ([state.entry for state in states.values()] for states in (serving, after))
+        self.notes += check_route_tables(old, new, self._request.specs.keys())
 
     def _record_version(self, entry: ServiceEntry, spec: ServiceSpec) -> None:
         name, request = entry.name, self._request

@@ -136,3 +136,22 @@ def test_a_route_protects_a_path_of_an_external_server(tmp_path: Path) -> None:
         write_files(tmp_path, {"lb.toml": table.replace("/admin", "/home"), ".htpasswd": ANN_ENTRY})
         assert_succeeds(run_cli(lb, "up", "--config", str(tmp_path / "lb.toml")))
         assert [lb.call("GET", "/home", None, sent).status for sent in ({}, ANN_CREDENTIALS)] == [401, 200]
+
+
+def test_a_password_on_the_path_of_another_project_warns_until_it_is_copied(tmp_path: Path) -> None:
+    password = 'route."/chat/admin".basic-auth-file = ".htpasswd"'
+
+    def up(name: str, lines: str) -> str:
+        table = f'[service.{name}]\nhost = "shop.test"\nstatic = "public"\nbake = 0\n{lines}'
+        files = {"lb.toml": table, "public/chat/admin/index.html": name, ".htpasswd": ANN_ENTRY}
+        result = run_cli(lb, "up", "--config", str(write_files(tmp_path / name, files) / "lb.toml"))
+        assert_succeeds(result)
+        return result.stdout + result.stderr
+
+    with start_server() as lb:
+        up("chat", 'path = "/chat"')
+        assert_mentions(up("shop", password), "warning", 'route."/chat/admin".basic-auth', "copy it")
+        assert list_statuses(lb, "/chat/admin/") == {200}
+
+        assert "warning" not in up("chat", f'path = "/chat"\n{password}') + up("shop", password)
+        assert list_statuses(lb, "/chat/admin/") == {401}
