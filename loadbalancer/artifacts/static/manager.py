@@ -292,7 +292,8 @@ class StaticFileManager:
         path = os.path.realpath(os.path.join(version.folder, directory))
         if version.folder and not Path(path).is_relative_to(os.path.realpath(version.folder)):
             raise BackendError(
-                f"--static: '{directory}' is outside the version's folder; give a directory inside it",
+                f"--static: '{directory}' leads outside the version's folder, as a link or a path of persist "
+                "may do; give a directory inside it that persist does not keep",
                 code=ErrorCode.STATIC_DIRECTORY_NOT_FOUND,
             )
         if not os.path.isdir(path):

@@ -20,6 +20,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.procfile import describe_postdeploy
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
+from loadbalancer.config.static_data import UPLOADS_ADVICE, is_persistent
 from loadbalancer.config.values.types import parse_weights
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backend import FullBackend, resolve_version
@@ -265,6 +266,7 @@ class VersionPreparation:
         requests = plan_commands(config, version, before, built, timeout)
         if not requests:
             return
+        _reject_persistent_static(version.spec, config.options.persist)
 
         self.respond()  # The caller polls for the commands' output.
         try:
@@ -382,6 +384,21 @@ class VersionPreparation:
         if result.status is JobStatus.TIMED_OUT:
             reason = reason.advise("if it needs longer, increase --before-timeout")
         raise BackendError(reason, code=ErrorCode.PRE_DEPLOY_FAILED)
+
+
+def _reject_persistent_static(spec: ServiceSpec, persist: Sequence[str]) -> None:
+    """Raise `BackendError` if the static files could not be stored after a command has run in the folder.
+
+    A command turns each persistent path into a link, which `static` does not follow. Failing only then would
+    leave the database migrated for a version that never serves.
+    """
+    for _, directory in spec.static:
+        if spec.files and is_persistent(directory, persist):
+            raise BackendError(
+                f"--static: cannot serve '{directory}', because persist keeps it outside the version's "
+                f"folder; {UPLOADS_ADVICE}",
+                code=ErrorCode.STATIC_DIRECTORY_NOT_FOUND,
+            )
 
 
 def _inherit_from_base(new: ServiceVersion, base: ServiceVersion, desired: DesiredFleet) -> ServiceVersion:
