@@ -6,16 +6,22 @@ tenths of a second.
 """
 
 import os
+import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
+from functools import partial
 from hashlib import sha256
+from http import HTTPStatus
 from ipaddress import ip_address
+from itertools import count
 from pathlib import Path
 from typing import Any, cast
 
 import requests
+import structlog
 from acme import challenges, client, crypto_util, errors, messages
 from josepy.errors import Error as JoseError
 from josepy.json_util import field
@@ -23,19 +29,25 @@ from josepy.jwa import ES256
 from josepy.jwk import JWK, JWKEC
 
 from loadbalancer import __version__
+from loadbalancer.api.log_codes import LogCode
 from loadbalancer.net.hostnames import is_ip_address
 from loadbalancer.platform.certificates.schedule import (
+    MAX_BUSY_SECONDS,
     IssuanceError,
     IssuanceFailure,
     RenewalInfo,
+    choose_busy_delay,
     choose_challenge,
 )
 from loadbalancer.proxy.tls import pem
 from loadbalancer.proxy.tls.certificate import ChallengeType, split_subject
-from loadbalancer.util.clock_and_random import WallClock
+from loadbalancer.util.clock_and_random import WallClock, to_datetime, wall_time
 
 REQUEST_TIMEOUT_SECONDS = 20
 """Timeout for one request to the CA."""
+
+POLL_TIMEOUT_SECONDS = 90
+"""How long to wait for the CA to validate the challenges, and again for it to issue the certificate."""
 
 MAX_NONCE_ATTEMPTS = 10
 """Maximum number of attempts at a request whose nonce the CA rejects (RFC 8555, section 6.5). Within each
@@ -54,6 +66,8 @@ PublishChallenge = Callable[[ChallengeType, str, bytes], AbstractContextManager[
 """The type of `CertificateStorage.publish_challenge`, which makes an ACME challenge response available to the
 CA for the duration of a `with` block.
 """
+
+log = structlog.get_logger(__name__)
 
 
 @challenges.ChallengeResponse.register
@@ -79,18 +93,37 @@ class _ReplacementOrder(messages.NewOrder):
 
 
 class _AcmeNetwork(client.ClientNetwork):
-    """The HTTP client for one session with an ACME CA. It retries requests whose nonce is rejected, and
-    records the CA's `Retry-After` header.
+    """The HTTP client for one session with an ACME CA. It repeats a request if its nonce is rejected or
+    the CA is busy, and records the CA's `Retry-After` header.
+
+    A new order in place of a repeated request would count toward the CA's rate limits, and could have the
+    same certificate issued twice.
+
+    Args:
+        patience: For how many seconds the session waits for a busy CA.
     """
 
-    def __init__(self, key: JWK, root: str, clock: WallClock) -> None:
+    def __init__(
+        self,
+        key: JWK,
+        root: str,
+        clock: WallClock,
+        patience: float = 0.0,
+        sleep: Callable[[float], object] = time.sleep,
+    ) -> None:
         # The library passes `verify_ssl` to `requests`, which also accepts a file path.
         verify = cast(bool, root or True)
         agent = f"loadbalancer/{__version__}"
         super().__init__(key, alg=ES256, verify_ssl=verify, user_agent=agent, timeout=REQUEST_TIMEOUT_SECONDS)
         self.session.hooks["response"].append(self._inspect_response)
         self._clock = clock
+        self._sleep = sleep
+        self._deadline = clock() + patience
+        self.status: int | None = None
+        """The status of the response to the latest request, or None if there was no response."""
         self.retry_after = 0.0
+        self._is_busy = False
+        """Whether that response asks for the request to be repeated later."""
         self.replaces = ""
         """The RFC 9773 identifier of the certificate that the ACME order replaces, or empty if there is none.
         """
@@ -99,12 +132,16 @@ class _AcmeNetwork(client.ClientNetwork):
         rejected a request.
         """
 
+    def get(self, *args: Any, **kwargs: Any) -> requests.Response:
+        return self._repeat_while_busy(partial(super().get, *args, **kwargs))
+
     def post(self, url: str, message: object, *args: Any, **kwargs: Any) -> requests.Response:
+        def send(body: object) -> requests.Response:
+            return self._repeat_while_busy(partial(self._post_with_nonce_retry, url, body, *args, **kwargs))
+
         if not isinstance(message, messages.NewOrder):
-            return self._post_with_nonce_retry(url, message, *args, **kwargs)
-        response = self._place_order(
-            message, lambda order: self._post_with_nonce_retry(url, order, *args, **kwargs)
-        )
+            return send(message)
+        response = self._place_order(message, send)
         self.is_counted = True
         return response
 
@@ -115,9 +152,23 @@ class _AcmeNetwork(client.ClientNetwork):
             try:
                 return send(_ReplacementOrder(**order, replaces=self.replaces))
             except errors.Error:  # Already replaced by an unfinished order, or issued to another account.
-                if self.retry_after:
+                if self._is_busy:
                     raise
         return send(order)
+
+    def _repeat_while_busy(self, send: Callable[[], requests.Response]) -> requests.Response:
+        repeats = count()
+        while True:
+            self.status, self.retry_after, self._is_busy = None, 0.0, False
+            try:
+                return send()
+            except errors.Error:
+                delay = choose_busy_delay(self.retry_after, next(repeats), self._deadline - self._clock())
+                if not self._is_busy or delay is None:
+                    raise
+
+            log.info("the CA is busy", code=LogCode.CERTIFICATE_PENDING, again_in=round(delay))
+            self._sleep(delay)
 
     def _post_with_nonce_retry(self, *args: Any, **kwargs: Any) -> requests.Response:
         for _ in range(MAX_NONCE_ATTEMPTS - 1):
@@ -131,15 +182,24 @@ class _AcmeNetwork(client.ClientNetwork):
     def _inspect_response(self, response: requests.Response, *_: Any, **__: Any) -> None:
         if response.request.method == "POST" or response.status_code == 429:
             self.is_counted |= 400 <= response.status_code < 500 and b":badNonce" not in response.content
-        text = response.headers.get("Retry-After", "")
-        if response.status_code not in (429, 503) or not text:
-            return
-        try:
-            self.retry_after = (
-                float(text) if text.isdigit() else parsedate_to_datetime(text).timestamp() - self._clock()
-            )
-        except ValueError:
-            return  # Neither a delay nor a date (RFC 9110, section 10.2.3).
+
+        self.status = response.status_code
+        if self.status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE):
+            delay = _parse_retry_after(response.headers.get("Retry-After", ""), self._clock())
+            self.retry_after = delay or 0.0
+            # A rate limit that names no end may last for days.
+            self._is_busy = delay is not None or self.status == HTTPStatus.SERVICE_UNAVAILABLE
+
+
+def _parse_retry_after(text: str, now: float) -> float | None:
+    """Return the seconds to wait, or None unless `text` is a delay or a date (RFC 9110, section 10.2.3)."""
+    try:
+        if text.isdigit():
+            return float(text)
+        date = parsedate_to_datetime(text)
+    except ValueError:
+        return None
+    return max(0.0, date.replace(tzinfo=date.tzinfo or UTC).timestamp() - now)
 
 
 @dataclass(frozen=True)
@@ -155,6 +215,7 @@ class AcmeClient:
         has_http_port: Whether the load balancer also serves plain HTTP, which HTTP-01 requires.
         profile: The name of the CA's certificate profile, or empty for the CA's default.
         present_dns_record: `DnsHook.present`, or None if DNS-01 is not available.
+        sleep: Waits for a number of seconds while the CA is busy. It may return early.
     """
 
     directory: str
@@ -166,15 +227,16 @@ class AcmeClient:
     has_http_port: bool
     profile: str = ""
     present_dns_record: Callable[[str, str], None] | None = None
+    sleep: Callable[[float], object] = time.sleep
 
     def issue(self, subject: str, failures: int, current: bytes = b"") -> bytes:
-        """Order a certificate from the CA, and wait for the DNS hook and then up to about two minutes. Return
-        the new private key and the certificate chain as PEM text (see `CertificateIssuer.issue`).
+        """Order a certificate from the CA, which can take minutes. Return the new private key and the
+        certificate chain as PEM text (see `CertificateIssuer.issue`).
         """
         key, hosts = pem.generate_key(), split_subject(subject)
         addresses = [ip_address(host) for host in hosts if is_ip_address(host)]
         csr = crypto_util.make_csr(key, [] if addresses else hosts, ipaddrs=addresses)
-        with self._connect() as (acme_client, network), ExitStack() as stack:
+        with self._connect(MAX_BUSY_SECONDS) as (acme_client, network), ExitStack() as stack:
             profile = self._choose_profile(acme_client.directory, for_addresses=bool(addresses))
             self._register_account(acme_client)
             if current and hasattr(acme_client.directory, "renewalInfo"):
@@ -183,7 +245,8 @@ class AcmeClient:
             for authorization in order.authorizations:
                 if authorization.body.status == messages.STATUS_PENDING:
                     self._answer_challenge(acme_client, subject, authorization.body, failures, stack)
-            return key + acme_client.poll_and_finalize(order).fullchain_pem.encode()
+            order = acme_client.poll_authorizations(order, _make_poll_deadline())
+            return key + _finalize(acme_client, network, order).fullchain_pem.encode()
 
     def get_renewal_info(self, current: bytes) -> RenewalInfo:
         """Ask the CA when the certificate `current` should be renewed (ACME renewal information, RFC 9773). A
@@ -196,7 +259,7 @@ class AcmeClient:
         return RenewalInfo(renew_at.timestamp() if renew_at else None, recheck_at.timestamp() - self.clock())
 
     @contextmanager
-    def _connect(self) -> Iterator[tuple[client.ClientV2, _AcmeNetwork]]:
+    def _connect(self, patience: float = 0.0) -> Iterator[tuple[client.ClientV2, _AcmeNetwork]]:
         """Yield an ACME client and its HTTP transport for one session with the CA. Errors from the `acme`
         library inside the `with` block are raised as `IssuanceError`.
         """
@@ -209,7 +272,7 @@ class AcmeClient:
                 is_counted=False,
             )
 
-        network = _AcmeNetwork(self._load_account_key(), self.root, self.clock)
+        network = _AcmeNetwork(self._load_account_key(), self.root, self.clock, patience, self.sleep)
         try:
             with network.session:
                 yield (
@@ -217,7 +280,8 @@ class AcmeClient:
                     network,
                 )
         except _ACME_ERRORS as error:
-            code, reason = _describe_error(error)
+            is_busy = network.status == HTTPStatus.SERVICE_UNAVAILABLE
+            code, reason = _describe_busy_ca(error) if is_busy else _describe_error(error)
             raise IssuanceError(
                 reason, network.retry_after, is_counted=network.is_counted, code=code
             ) from None
@@ -292,6 +356,34 @@ class AcmeClient:
             stack.enter_context(self.publish_challenge(chosen, name, data))
 
         acme_client.answer_challenge(body, response)
+
+
+def _finalize(
+    acme_client: client.ClientV2, network: _AcmeNetwork, order: messages.OrderResource
+) -> messages.OrderResource:
+    """Send the certificate request of an authorized order, and return the order with its certificate."""
+    try:
+        acme_client.begin_finalization(order)
+    except (errors.Error, requests.RequestException) as error:
+        # The CA may have received the request, and a new order would then get a second certificate. The
+        # order's status tells, and the library repeats the request if it is still needed.
+        is_lost = isinstance(error, requests.RequestException) or network.status in (
+            HTTPStatus.BAD_GATEWAY,
+            HTTPStatus.GATEWAY_TIMEOUT,
+        )
+        if not (is_lost or (isinstance(error, messages.Error) and error.code == "orderNotReady")):
+            raise
+    return acme_client.poll_finalization(order, _make_poll_deadline())
+
+
+def _make_poll_deadline() -> datetime:
+    """Return a deadline for the `acme` library, which compares it with the local time without a zone."""
+    return to_datetime(wall_time() + POLL_TIMEOUT_SECONDS).astimezone().replace(tzinfo=None)
+
+
+def _describe_busy_ca(error: Exception) -> tuple[IssuanceFailure, str]:
+    detail = f": {error.detail}" if isinstance(error, messages.Error) and error.detail else ""
+    return IssuanceFailure.BUSY, f"the CA is busy or down (503){detail}"
 
 
 def _describe_error(error: Exception) -> tuple[IssuanceFailure, str]:

@@ -14,7 +14,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from loadbalancer.proxy.tls.certificate import DAY_SECONDS, ChallengeType, ValidityPeriod
-from loadbalancer.proxy.tls.order_attempts import INITIAL_RETRY_SECONDS, OrderAttempts
+from loadbalancer.proxy.tls.order_attempts import INITIAL_RETRY_SECONDS, MAX_RETRY_SECONDS, OrderAttempts
+from loadbalancer.util.backoff import backoff_delay
 
 MAX_BACKOFF_FRACTION = 1 / 8
 """Limits the backoff between orders to this fraction of the time until the current certificate expires. After
@@ -31,6 +32,9 @@ MAX_RETRY_AFTER_SECONDS = 7 * DAY_SECONDS
 windows of CAs are one week.
 """
 
+MAX_BUSY_SECONDS = 270.0
+"""How long an order waits for a busy CA. The rest of a deployment's five minutes is left for the order."""
+
 MIN_ARI_INTERVAL_SECONDS, MAX_ARI_INTERVAL_SECONDS = 3600.0, DAY_SECONDS / 2
 """The minimum and maximum interval between requests for the CA's suggested renewal time (ACME renewal
 information, ARI).
@@ -42,6 +46,7 @@ class IssuanceFailure(StrEnum):
 
     CHALLENGE_FAILED = "challenge_failed"
     REFUSED = "ca_refused"
+    BUSY = "ca_busy"
     TIMEOUT = "ca_timeout"
     UNTRUSTED = "ca_untrusted"
     UNREACHABLE = "ca_unreachable"
@@ -120,6 +125,19 @@ def get_earliest_order_time(attempts: OrderAttempts) -> float:
     Unlike our own backoff, this does not shrink when a certificate nears its expiry.
     """
     return attempts.last + min(attempts.retry_after, MAX_RETRY_AFTER_SECONDS)
+
+
+def choose_busy_delay(retry_after: float, repeats: int, remaining: float) -> float | None:
+    """Return the seconds after which to repeat a request to a busy CA, or None if the order must fail.
+
+    Args:
+        retry_after: The seconds that the CA asked to wait.
+        repeats: How often the request has been repeated.
+        remaining: The seconds for which the order may still wait.
+    """
+    if retry_after >= remaining:
+        return None
+    return min(max(retry_after, backoff_delay(INITIAL_RETRY_SECONDS, repeats, MAX_RETRY_SECONDS)), remaining)
 
 
 def _get_max_backoff(validity: ValidityPeriod | None, attempts: OrderAttempts) -> float:

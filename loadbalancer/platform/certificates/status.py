@@ -2,12 +2,14 @@
 No I/O.
 """
 
+import math
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Literal
 
 from loadbalancer.api.advice import cite_page
 from loadbalancer.api.commands import Command, Message
+from loadbalancer.platform.certificates.schedule import IssuanceFailure
 from loadbalancer.proxy.tls.certificate import DAY_SECONDS, ValidityPeriod
 from loadbalancer.util.clock_and_random import to_datetime
 
@@ -76,6 +78,8 @@ class CertificateInfo:
         validity: The validity period, or None if there is no certificate or its dates cannot be parsed.
         problem: Why the last order or reload failed, or empty if it did not.
         renew_at: The Unix time of the next order, or None if none is scheduled.
+        failure: How the last order failed, or None if that is unknown.
+        earliest_order_at: The Unix time before which the CA has asked for no further order.
     """
 
     name: str
@@ -84,6 +88,8 @@ class CertificateInfo:
     validity: ValidityPeriod | None
     problem: str = ""
     renew_at: float | None = None
+    failure: IssuanceFailure | None = None
+    earliest_order_at: float = 0.0
 
     def get_status(self, now: float) -> CertificateStatus:
         if self.validity is None and self.problem:
@@ -100,6 +106,21 @@ class CertificateInfo:
     def is_trusted(self, now: float) -> bool:
         """Return whether clients accept the certificate."""
         return self.get_status(now) not in REJECTED_STATUSES
+
+    def advise_on_new_host(self, now: float) -> str:
+        """Return what to do after a deployment has got no certificate, or "" if the reason says it all."""
+        if self.earliest_order_at > now:
+            # The time is rounded up, so that a deployment at that second is not too early.
+            end = to_datetime(math.ceil(self.earliest_order_at)).strftime("%Y-%m-%d %H:%M:%S")
+            return Message(
+                f"the CA has asked to wait until {end} UTC; deploy again then, or first end the wait with ",
+                RETRY_HINT,
+            )
+        if self.failure is IssuanceFailure.CHALLENGE_FAILED:
+            return "point the name at this server, open ports 80 and 443, and deploy again"
+        if self.failure in (IssuanceFailure.BUSY, IssuanceFailure.TIMEOUT):
+            return "deploy again later"
+        return ""
 
     def describe(self, now: float) -> CertificateState:
         """Return the certificate's state at the Unix time `now` in the form shown to users, with formatted

@@ -10,6 +10,7 @@ DNS at the server only afterwards.
 from collections.abc import Callable, Collection
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.problems import Problem
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.errors import BackendError, BadRequestError
@@ -67,9 +68,13 @@ class NewHostCheck:
         await self._certificates.has_started.wait()
 
         if failures := await self._certificates.obtain(hosts):
-            reasons = "; ".join(f"{name} got no certificate: {reason}" for name, reason in failures.items())
+            problems = {name: Problem(reason) for name, reason in failures.items()}
+            reasons = "; ".join(
+                f"{name} got no certificate: {problem.summary.rstrip('.')}"
+                for name, problem in problems.items()
+            )
+            remedies = dict.fromkeys(remedy for problem in problems.values() for remedy in problem.remedies)
             raise BackendError(
-                f"{reasons}. The service keeps its hosts. Point the name at this server, open ports 80 and "
-                "443, and deploy again",
+                Problem(f"{reasons}. The service keeps its hosts", *remedies),
                 code=ErrorCode.DEPLOYMENT_FAILED,
             )

@@ -74,13 +74,15 @@ def server(tmp_path: Path) -> Iterator[str]:
 
 def make_acme_client(folder: Path, directory: str, root: str = "root.pem", profile: str = "") -> AcmeClient:
     kept = CertificateStorage(folder)
+    waits: list[float] = []
     return AcmeClient(
         directory=directory,
         email="me@example.org",
         root=root and str(folder / root),
         account_key=kept.ensure_account_key,
         publish_challenge=kept.publish_challenge,
-        clock=wall_time,
+        clock=lambda: wall_time() + sum(waits),
+        sleep=waits.append,
         has_http_port=True,
         profile=profile,
     )
@@ -110,7 +112,12 @@ def test_reports_ca_error_response(
 ) -> None:
     FakeAcmeHandler.answer = status, headers, body
     error = order_and_fail(tmp_path, server)
-    assert error.code is (IssuanceFailure.REFUSED if status == 429 else IssuanceFailure.INVALID_RESPONSE)
+    assert (
+        error.code
+        is {429: IssuanceFailure.REFUSED, 503: IssuanceFailure.BUSY, 200: IssuanceFailure.INVALID_RESPONSE}[
+            status
+        ]
+    )
     assert detail in str(error)
     assert error.is_counted == (status == 429)
     assert error.retry_after >= wait

@@ -1,5 +1,7 @@
 """Certificate renewal with a fake CA: persistence, backoff and concurrency."""
 
+import asyncio
+import math
 import shutil
 from contextlib import ExitStack
 from pathlib import Path
@@ -9,14 +11,14 @@ import pytest
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.settings import Settings
 from loadbalancer.platform.certificates.manager import CertificateManager
-from loadbalancer.platform.certificates.schedule import IssuanceError, RenewalInfo
+from loadbalancer.platform.certificates.schedule import IssuanceError, IssuanceFailure, RenewalInfo
 from loadbalancer.platform.certificates.setup import create_subject_provider
 from loadbalancer.platform.certificates.status import CertificateState
 from loadbalancer.proxy.tls.certificate import DAY_SECONDS
 from loadbalancer.proxy.tls.pem import create_self_signed
 from loadbalancer.proxy.tls.sni import SniSelector
-from loadbalancer.util.clock_and_random import wall_time
-from tests.support.harness import wait_until
+from loadbalancer.util.clock_and_random import to_datetime, wall_time
+from tests.support.harness import WAIT_TIMEOUT, wait_until
 from tests.support.tls.renewal_rig import RenewalRig
 
 HOURS = 3600.0
@@ -226,6 +228,61 @@ async def test_obtain_gives_up_on_an_unreachable_ca(tmp_path: Path) -> None:
     orders.refusal = IssuanceError("no route", is_counted=False)
 
     assert await make_manager(orders).obtain(["a.example"]) == {"a.example": "no route"}
+
+
+@pytest.mark.parametrize("code", [*IssuanceFailure])
+async def test_obtain_advises_on_ports_only_after_a_failed_challenge(tmp_path: Path, code) -> None:
+    orders = RenewalRig(tmp_path)
+    orders.refusal = IssuanceError("no", code=code)
+
+    failures = await make_manager(orders).obtain(["a.example"])
+    assert ("443" in failures["a.example"]) == (code is IssuanceFailure.CHALLENGE_FAILED)
+
+
+async def test_long_wait_holds_for_a_new_host_until_the_user_ends_it(tmp_path: Path) -> None:
+    orders = RenewalRig(tmp_path / "ca")
+    orders.refusal = IssuanceError("too many", retry_after=HOURS)
+    await make_manager(orders).obtain(["a.example"])
+    orders.refusal = None
+
+    manager = make_manager(orders)
+    end = to_datetime(math.ceil(orders.folder.load_attempts("a.example").last + HOURS))
+    assert f"{end:%Y-%m-%d %H:%M:%S}" in (await manager.obtain(["a.example"]))["a.example"]
+    assert len(orders.ordered) == 1
+
+    assert await manager.obtain(["b.example"]) == {}
+    assert await make_manager(RenewalRig(tmp_path / "other-ca")).obtain(["a.example"]) == {}
+
+    manager.retry()
+    assert await manager.obtain(["a.example"]) == {}
+
+
+async def test_obtain_waits_for_the_rest_of_a_long_wait(tmp_path: Path) -> None:
+    orders = RenewalRig(tmp_path)
+    orders.refusal = IssuanceError("too many", retry_after=HOURS)
+    await make_manager(orders).obtain(["a.example"])
+    orders.refusal = None
+
+    orders.passed = HOURS - 200
+    manager = make_manager(orders)
+    obtaining = asyncio.create_task(manager.obtain(["a.example"]))
+    await asyncio.sleep(0)
+    await manager.wait_for_orders()
+    assert len(orders.ordered) == 1
+
+    orders.passed = HOURS
+    assert await obtaining == {}
+
+
+async def test_retry_ends_the_wait_for_a_busy_ca(tmp_path: Path) -> None:
+    renewer, _ = RenewalRig(tmp_path).make_renewal()
+    sleeping = asyncio.create_task(asyncio.to_thread(renewer.sleep, 2 * WAIT_TIMEOUT))
+
+    async def is_woken() -> bool:
+        renewer.skip_backoff()
+        return sleeping.done()
+
+    await wait_until(is_woken)
 
 
 @pytest.mark.parametrize(("retry_after", "is_ordered"), [(0.0, True), (HOURS, False)])
