@@ -1,8 +1,9 @@
 """The leader's end of the connections over which standbys follow the replicas in rotation."""
 
 import asyncio
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable
+from weakref import WeakValueDictionary
 
 import structlog
 from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, WebsocketScope
@@ -51,9 +52,10 @@ class LeaderServer:
         self._is_leader = is_leader
         self._registry = registry
 
-        self._metrics: defaultdict[str, ServiceMetrics] = defaultdict(ServiceMetrics)
+        self._metrics: WeakValueDictionary[str, ServiceMetrics] = WeakValueDictionary()
         """The request counts, including those in flight, that the standbys report, by service name. They are
-        kept apart from the leader's metrics, because each standby exports its own.
+        kept apart from the leader's metrics, because each standby exports its own. An entry lasts as long as
+        the leases that count in it.
         """
         self._response_counts: Counter[str] = Counter()
         self._candidates: set[UpstreamLeaseManager] = set()
@@ -71,6 +73,11 @@ class LeaderServer:
 
     def _count_change(self) -> None:
         self._change_count += 1
+        for name in self._response_counts.keys() - self._registry.services.keys():
+            del self._response_counts[name]
+
+    def _get_metrics(self, service: str) -> ServiceMetrics:
+        return self._metrics.setdefault(service, ServiceMetrics())
 
     @property
     def has_candidate(self) -> bool:
@@ -86,7 +93,8 @@ class LeaderServer:
         """Return the number of in-flight requests and the total number of responses that the standbys have
         reported for a service.
         """
-        return RequestDemand(self._metrics[service].in_flight, self._response_counts[service])
+        metrics = self._metrics.get(service)
+        return RequestDemand(metrics.in_flight if metrics else 0, self._response_counts[service])
 
     def register(self, server: PeerServer) -> None:
         server.add_endpoint(FOLLOW_PATH, self._serve_standby, self._is_leader)
@@ -97,7 +105,7 @@ class LeaderServer:
         """Send one standby each change to the replicas in rotation, and apply its reports, until it
         disconnects.
         """
-        lease_manager = UpstreamLeaseManager(self._registry, self._metrics.__getitem__)
+        lease_manager = UpstreamLeaseManager(self._registry, self._get_metrics)
         address = scope["client"][0] if scope["client"] else "unknown"
         log.info(f"{self._peer_label} connected", code=LogCode.STANDBY_CONNECTED, address=address)
 

@@ -11,6 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from weakref import WeakValueDictionary
 
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_certificate_hosts
@@ -142,8 +143,10 @@ class ServiceRegistry:
 
         self._snapshot_changed = asyncio.Event()
         """Set whenever the snapshot of any service changes."""
-        self._all_registered: dict[str, RegisteredService] = {}
-        """Current and removed services. Removed ones are retained so that their counters do not reset."""
+        self._all_registered: WeakValueDictionary[str, RegisteredService] = WeakValueDictionary()
+        """The current services, and those that something else still refers to, such as a controller or an
+        open stream. If such a service is added again, all parts must agree on its entry.
+        """
 
         self.recorder: RequestRecorder | None = None
         """Writes this process's access log and traces. It is None until startup has finished, or if both are
@@ -164,11 +167,12 @@ class ServiceRegistry:
         return next(iter(with_routes or with_replicas), None)
 
     def get_or_create(self, service: ServiceSettings) -> RegisteredService:
-        """Return the entry for the service with this name, even if the service was removed. If there is no
-        entry, create one, which receives no requests until it is passed to `set_services`.
+        """Return the entry for the service with this name, or create one. A new entry receives no requests
+        until it is passed to `set_services`, and lasts only while the caller refers to it.
         """
-        if service.name in self._all_registered:
-            return self._all_registered[service.name]
+        if (registered := self._all_registered.get(service.name)) is not None:
+            return registered
+
         registered = RegisteredService(
             service, self.metrics if service.name == DEFAULT_SERVICE else ServiceMetrics(), self._rng
         )
@@ -185,11 +189,13 @@ class ServiceRegistry:
 
     def set_services(self, services: Iterable[ServiceSettings]) -> None:
         """Replace the set of services and their settings."""
-        self.services = {}
+        current = {}
         for service in services:
             registered = self.get_or_create(service)
             registered.update_settings(service)
-            self.services[service.name] = registered
+            current[service.name] = registered
+
+        self.services = current
         self._snapshot_changed.set()
         for callback in self.on_change:
             callback()
@@ -201,13 +207,13 @@ class ServiceRegistry:
         The `ProxiedService` objects are built in advance, which makes the next `build_router` fast. The
         new services take effect together at the end.
         """
-        prepared = []
+        prepared = []  # Nothing else refers to a new entry yet.
         for service in services:
-            prepared.append(service)
+            prepared.append((service, self.get_or_create(service)))
             self.prepare(service)
             if len(prepared) % SERVICES_PER_ITERATION == 0:
                 await asyncio.sleep(0)
-        self.set_services(prepared)
+        self.set_services(service for service, _ in prepared)
 
     def prepare(self, service: ServiceSettings) -> None:
         """Build what the next router needs for a service. Requests still use the present one."""
