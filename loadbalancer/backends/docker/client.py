@@ -155,7 +155,7 @@ class EngineClient(Docker):
         try:
             yield response
         finally:
-            response.close()
+            engine_api.close_response(response)
 
     async def _query_json(self, path: Any, method: str = "GET", **options: Any) -> Any:
         """Send a request to the Docker Engine and return the parsed JSON response. Each distinct warning in a

@@ -24,7 +24,7 @@ from aiodocker.networks import DockerNetwork
 from aiodocker.stream import Stream
 from aiodocker.types import JSONObject
 from aiodocker.volumes import DockerVolume
-from aiohttp import ClientResponse
+from aiohttp import ClientConnectionError, ClientResponse
 
 from loadbalancer.backends.docker.engine_types import (
     ContainerDetails,
@@ -56,6 +56,15 @@ _TAR_HEADERS = {"Content-Type": "application/x-tar"}
 async def ping(docker: Docker) -> None:
     async with docker._query("_ping", versioned_api=False):
         pass
+
+
+def close_response(response: ClientResponse) -> None:
+    """Close a response, so that a read of its body raises `ClientConnectionError`."""
+    # aiohttp would raise one exception object for all responses. Its traceback grows with each interrupted
+    # read, and keeps those frames and their data for ever.
+    if response.content.exception() is None:
+        response.content.set_exception(ClientConnectionError("Connection closed"))
+    response.close()
 
 
 # Containers
