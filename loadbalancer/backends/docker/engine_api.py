@@ -266,6 +266,12 @@ async def create_service(docker: Docker, spec: Mapping[str, object], auth_header
     return str(created["ID"])
 
 
+async def list_service_images(docker: Docker) -> list[str]:
+    """Return the image reference of each Swarm service. Only a manager can answer."""
+    tasks = [service["Spec"].get("TaskTemplate", {}) for service in await docker.services.list()]
+    return [task["ContainerSpec"]["Image"] for task in tasks if "ContainerSpec" in task]
+
+
 async def inspect_swarm_object(docker: Docker, path: str) -> SwarmObject:
     """Return the object at a path such as `nodes/ID` or `configs/NAME`."""
     return cast(SwarmObject, await docker._query_json(path))

@@ -19,6 +19,7 @@ from loadbalancer.backends.docker.client import (
     remove_container,
 )
 from loadbalancer.backends.docker.containers.config import LABEL_FLEET
+from loadbalancer.backends.docker.images.pulled import PULLED_REPOSITORY
 from loadbalancer.backends.docker.images.resolver import RETAINED_REPOSITORY, get_tags, untag_image
 from loadbalancer.backends.docker.state.copy import STATE_COPY_FOLDER
 from loadbalancer.backends.docker.state.leader_lock import LeaderLock
@@ -37,7 +38,9 @@ from loadbalancer.backends.fleet_parts import (
 _FLEET_LABELS = (LABEL_FLEET, LABEL_DOCUMENT, LABEL_RECORD, LABEL_SLEEP)
 """The labels whose value is a fleet name. The volumes with an application's data have none of them."""
 
-_IMAGE_NAME = re.compile(rf"(?:{RETAINED_REPOSITORY}|{UNNAMED_IMAGE_REPOSITORY}):(.+)-[0-9a-f]{{12}}")
+_IMAGE_NAME = re.compile(
+    rf"(?:{RETAINED_REPOSITORY}|{UNNAMED_IMAGE_REPOSITORY}|{PULLED_REPOSITORY}):(.+)-[0-9a-f]{{12}}"
+)
 
 
 @asynccontextmanager

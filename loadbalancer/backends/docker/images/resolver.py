@@ -4,8 +4,8 @@ pruning.
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, aclosing, nullcontext
 from dataclasses import replace
 
 import structlog
@@ -90,8 +90,15 @@ class ImageRetainer:
                 self._tagged = wanted
 
 
-async def resolve_image(docker: Docker, spec: ServiceSpec) -> ImageRecord:
+async def resolve_image(
+    docker: Docker,
+    spec: ServiceSpec,
+    around_pull: Callable[[str], AbstractAsyncContextManager[object]] = nullcontext,
+) -> ImageRecord:
     """Return a service's image, pulling it first as `--pull` specifies.
+
+    Args:
+        around_pull: Given the image's name, returns the context in which it is pulled.
 
     Raises:
         BackendError: The image does not exist locally or cannot be pulled.
@@ -101,7 +108,8 @@ async def resolve_image(docker: Docker, spec: ServiceSpec) -> ImageRecord:
     if pull != "always" and (image := await find_image(docker, name)):
         return image
     if pull != "never":
-        await _pull(docker, name)
+        async with around_pull(name):
+            await _pull(docker, name)
         if image := await find_image(docker, name):
             return replace(image, origin=ImageOrigin.PULLED)
     raise BackendError(describe_missing_image(name), code=ErrorCode.IMAGE_NOT_FOUND)
