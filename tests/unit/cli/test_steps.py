@@ -99,3 +99,15 @@ def test_url_is_the_one_that_visitors_use(
     outputs = {"port": binding, "context": "ssh://me@engine.test"}
     monkeypatch.setattr(outcome, "run_docker", lambda command, *args: outputs[command])
     assert outcome.complete_url(url, address) == expected
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(
+    ("binding", "place"),
+    [("127.0.0.1:20000", " at http://127.0.0.1:20000, for the host shop.test"), ("", "")],
+)
+def test_host_on_a_loopback_port_is_named_with_that_port(binding, place, monkeypatch):
+    monkeypatch.setattr(outcome, "run_docker", lambda *args: binding)
+    urls = ["http://shop.test:8000", "http://web:8000"]
+    row = {"service": "web", "version": 2, "state": "serving", "addresses": ["shop.test"], "urls": urls}
+    assert outcome.describe_serving(row, "docker://web") == f"Version 2 of web is serving{place}"
