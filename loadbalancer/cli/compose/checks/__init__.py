@@ -9,6 +9,7 @@ The modules, in reading order:
 - `mounts`: describes the mounts of services and containers in the same terms.
 - `orphans`: the containers of services that the files no longer have.
 - `unused_sections`: the `x-loadbalancer` sections that have no effect.
+- `side_effects`: the keys of that section that act otherwise than in an `lb.toml`.
 - `host_ports`: refuses a port that is taken.
 - `upgrades`: whether the load balancer's container stays.
 - `restarts`: the services that need a restart although they are unchanged.

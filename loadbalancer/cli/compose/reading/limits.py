@@ -49,7 +49,7 @@ def _list_replica_problems(model: Model, service: Service) -> Iterator[tuple[str
         yield "models", f"{_OWN_VARIABLES}; remove this key, and set the model's address in `environment`"
     for other in service.get("depends_on", ()):
         if model["services"][other].get("provider"):
-            remedy = "remove this entry, and set them in `environment`"
+            remedy = "remove that service and this entry, and set them in `environment`"
             yield f"depends_on.{other}", f"{other} is a `provider`, and {_OWN_VARIABLES}; {remedy}"
 
     for key in ("secrets", "configs"):
