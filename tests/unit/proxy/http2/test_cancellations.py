@@ -6,7 +6,7 @@ from structlog.testing import capture_logs
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.proxy.http2.connection import Http2Phase
 from loadbalancer.proxy.http2.flood_protection import _DRAIN_BURST, FLOOD_BURST
-from loadbalancer.proxy.http2.frames import PREFACE, Http2ErrorCode
+from loadbalancer.proxy.http2.frames import MAX_STREAM_ID, PREFACE, Http2ErrorCode
 from loadbalancer.proxy.http2.server import MAX_STREAMS
 from loadbalancer.proxy.http2.stream_table import MAX_CLOSED_STREAMS
 from tests.support.proxy import http2_client
@@ -161,6 +161,27 @@ async def test_later_goaway_does_not_raise_the_last_stream_id(lane, fault):
         client.disconnect()
 
     assert parse_frames(client.written).last_stream_ids == [1, 1]
+
+
+@pytest.mark.parametrize("lane", ["fast", "asgi"])
+@pytest.mark.slow
+async def test_announced_drain_gets_no_larger_budget_because_requests_still_start(lane):
+    async with proxy_rig(lane=lane) as proxy:
+        proxy.refuses_connections = True
+        proxy.add_idle_connection()
+        client = proxy.connect_client()
+        client.send(PREFACE + frame(SETTINGS) + headers(1))
+        await proxy.settle()
+        proxy.server.is_replaced = True
+        client.protocol.drain()
+
+        for first_id in range(3, 4 * FLOOD_BURST, 200):
+            client.send(open_and_cancel(first_id, 100))
+            await proxy.settle()
+        client.disconnect()
+
+    announced, final = parse_frames(client.written).last_stream_ids
+    assert final < announced == MAX_STREAM_ID
 
 
 def test_earlier_cancellation_does_not_excuse_a_flood_of_pings():

@@ -91,6 +91,20 @@ def test_own_queue_is_not_taken_for_a_longer_path(rate, round_trip, monkeypatch)
     assert probing.used > 0.9 * plain.used
 
 
+def test_one_loss_after_a_probe_counts_as_congestion():
+    window = LossTolerantReno(max_datagram_size=SIZE)
+    for now, rtt in [(1, 0.01), (2, 0.2), (2.5, 0.2), (4, 0.2), (4.3, 0.01)]:
+        send_flight(window, now, rtt, 10)
+    before = window.congestion_window
+
+    for now in (4.4, 4.6):
+        packet = SimpleNamespace(sent_bytes=SIZE, sent_time=now)
+        window.on_packet_sent(packet=packet)
+        window.on_packets_lost(now=now + 0.02, packets=[packet])
+        window.on_rtt_measurement(now=now + 0.03, rtt=0.01)
+        assert window.congestion_window == before // 2
+
+
 def test_delayed_acks_of_small_responses_leave_the_window():
     window = LossTolerantReno(max_datagram_size=SIZE)
     send_flight(window, 1, 0.01, INITIAL_WINDOW_PACKETS)
