@@ -54,6 +54,7 @@ def routes(**tables):
     ("text", "code", "named"),
     [
         ('route."/a".response-timeout = 5', ErrorCode.MISPLACED_OPTION, "service's own table"),
+        ('route."/a".static = "b"', ErrorCode.MISPLACED_OPTION, "response-header"),
         ('route."/a".max-body = 5', ErrorCode.MISPLACED_OPTION, "serve"),
         ('route."/a".upstream = "http://b"', ErrorCode.MISPLACED_OPTION, 'route."/a".upstream'),
         ('route."/a".alow = "::1"', ErrorCode.UNKNOWN_OPTION, "allow"),

@@ -30,3 +30,11 @@ def test_the_loader_points_to_the_recipe():
     shop = {"image": "shop", "static": {"/media": "media"}, "volume": "uploads:/app/media"}
     load_configuration({}, None, {}, notices, {"backend": "docker", "service": {"shop": shop}})
     assert [notice for notice in notices if "data.md#serve-uploads" in notice and "uploads;" in notice]
+
+
+def test_the_volumes_of_a_compose_service_count():
+    notices = []
+    template = {"image": "shop", "image_id": f"sha256:{'0' * 64}", "volumes": ["uploads:/app/media"]}
+    shop = {"container-template": template, "static": "media"}
+    load_configuration({}, None, {}, notices, {"backend": "docker", "service": {"shop": shop}})
+    assert [notice for notice in notices if "data.md#serve-uploads" in notice]
