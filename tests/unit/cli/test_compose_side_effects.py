@@ -47,7 +47,8 @@ def test_new_access_control_names_the_services_that_it_may_lock_out(tmp_path, se
     edited = read(tmp_path, settings, "mailer", "postgres", "nginx")
 
     (notice,) = check_side_effects(*edited, before)
-    assert f"from mailer must now pass {next(iter(settings))}" in notice.replace("`", "")
+    assert "from mailer must" in notice
+    assert next(iter(settings)) in notice
     assert not check_side_effects(*edited, deploy(*edited))
 
 

@@ -45,7 +45,8 @@ def _check_callers(plan: Plan, web: WebPlan, table: ServiceTable, saved: Desired
     if added and callers:
         yield (
             f"{name}: the other services call it through the load balancer, so requests from "
-            f"{', '.join(callers)} must now pass {format_keys(list_control_keys(added))} too"
+            f"{', '.join(callers)} must now pass these access controls too: "
+            f"{format_keys(list_control_keys(added))}"
         )
 
 
