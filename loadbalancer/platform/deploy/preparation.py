@@ -18,6 +18,7 @@ import structlog
 from loadbalancer.api.deployments import PreDeployState
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.procfile import describe_postdeploy
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.static_data import UPLOADS_ADVICE, is_persistent
@@ -28,6 +29,7 @@ from loadbalancer.fleet.model.container_data import RestartGuard
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
 from loadbalancer.fleet.model.external import describe_moved_weights
 from loadbalancer.platform.deploy.detached_data import DetachedData, find_detached_data
+from loadbalancer.platform.deploy.entry_point import advise_on_timeout, describe_workers, list_new_workers
 from loadbalancer.platform.deploy.new_hosts import NewHostCheck
 from loadbalancer.platform.deploy.new_volumes import inherit_seeded_volumes, seed_volumes
 from loadbalancer.platform.deploy.static_files import StaticFilePublisher
@@ -189,6 +191,7 @@ class VersionPreparation:
 
         self._warn_about_skipped_commands(new, carried.rebuild_note)
         self._warn_about_moved_weights(new, desired)
+        await self._warn_about_entry_point(new.spec, get_spec(base))
         await self._seed_volumes(new, config.options.disposable)
         await self._run_build_and_release(new, desired, config, before, timeout)
         await self._store_static_files(new)
@@ -287,6 +290,19 @@ class VersionPreparation:
             log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
             self._add_note(note)
 
+    async def _warn_about_entry_point(self, new: ServiceSpec, running: ServiceSpec) -> None:
+        workers = list_new_workers(new, running)
+        if workers and (note := describe_workers(workers, new, await self._find_image(new))):
+            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
+            self._add_note(note)
+
+    async def _find_image(self, spec: ServiceSpec) -> ImageRecord | None:
+        """Look up an image for a message, which must not fail if the engine does."""
+        try:
+            return await self._backend.find_image(spec) if spec.image else None
+        except BackendError:
+            return None
+
     def _add_note(self, note: str) -> None:
         self.note = f"{self.note}; {note}" if self.note else note
 
@@ -382,7 +398,7 @@ class VersionPreparation:
 
         reason = result.reason.wrap(prefix)
         if result.status is JobStatus.TIMED_OUT:
-            reason = reason.advise("if it needs longer, increase --before-timeout")
+            reason = reason.advise(*advise_on_timeout(version.spec, await self._find_image(version.spec)))
         raise BackendError(reason, code=ErrorCode.PRE_DEPLOY_FAILED)
 
 

@@ -139,7 +139,9 @@ async def find_image(docker: Docker, name: str) -> ImageRecord | None:
         return None
     is_uploaded = any(_UPLOAD_TAG_PATTERN.fullmatch(tag) for tag in get_tags(details))
     origin = ImageOrigin.UPLOADED if is_uploaded else ImageOrigin.LOCAL
-    return ImageRecord(details["Id"], compute_content_digest(details), origin)
+    config = details.get("Config") or {}
+    entrypoint, has_command = tuple(config.get("Entrypoint") or ()), bool(config.get("Cmd"))
+    return ImageRecord(details["Id"], compute_content_digest(details), origin, entrypoint, has_command)
 
 
 async def have_same_content(docker: Docker, first_id: str, second_id: str) -> bool:
