@@ -25,6 +25,7 @@ from tests.support.releases import (
     WITH_PROBATION,
     WITH_PROCESS_TYPES,
     WITH_PROJECTS,
+    WITH_ROUTE_TABLES,
     WITH_WHOLE_CHANGES,
     extract_release,
 )
@@ -46,6 +47,7 @@ TUTORIAL_TESTS = {
         WITH_MEMORY_RESTARTS: "tests/docker/test_django_tutorial.py",
         WITH_CRASH_SUSPECTS: "tests/docker/test_django_tutorial.py",
         WITH_HEARTBEAT_PORT: "tests/docker/test_django_tutorial.py",
+        WITH_ROUTE_TABLES: "tests/docker/test_django_tutorial.py",
     },
     "without Docker": {
         WITH_PROCESS_TYPES: "tests/extended/test_django_tutorial.py",
@@ -61,6 +63,7 @@ TUTORIAL_TESTS = {
         WITH_MEMORY_RESTARTS: "tests/e2e/guides/test_django_tutorial.py",
         WITH_CRASH_SUSPECTS: "tests/e2e/guides/test_django_tutorial.py",
         WITH_HEARTBEAT_PORT: "tests/e2e/guides/test_django_tutorial.py",
+        WITH_ROUTE_TABLES: "tests/e2e/guides/test_django_tutorial.py",
     },
 }
 """For each variant of the Django tutorial, the test file of each release that has that variant."""

@@ -83,6 +83,7 @@ WITH_HOT_RESTART = (
     WITH_MEMORY_RESTARTS,
     WITH_CRASH_SUSPECTS,
     WITH_HEARTBEAT_PORT,
+    WITH_ROUTE_TABLES,
 )
 """The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
 
