@@ -24,13 +24,15 @@ def list_effect_notes(effects: Effects) -> Iterator[PlanNote]:
     """Yield the notes about the processes that a change removes, and the requests that it sends elsewhere."""
     for name, new in effects.after.items():
         old = effects.before.get(name)
+        if name not in effects.web_losses:
+            yield from _check_unused_folder(old, new)
         if old is None or old.spec is None or new.spec is None or old.spec is new.spec:
             continue
 
         if name in effects.web_losses:
             yield _describe_web_loss(effects, name, old.spec, new.spec)
         else:
-            yield from _check_static_site(new.entry, old.spec, new.spec)
+            yield from _check_static_site(effects, name, old.spec, new.spec)
         yield from _check_procfile_workers(name, old.spec, new.spec)
 
     yield from _check_addresses(effects)
@@ -42,21 +44,21 @@ def list_effect_notes(effects: Effects) -> Iterator[PlanNote]:
 
 def _describe_web_loss(effects: Effects, name: str, old: ServiceSpec, new: ServiceSpec) -> PlanNote:
     before, loss = effects.before[name], effects.web_losses[name]
-    requests = _describe_requests(before.entry.routes, effects.before.values())
 
     if loss is WebLoss.SAMPLE:
-        summary = f"the service no longer names a program of its own, so the sample will get {requests}"
+        requests = _describe_requests(before.entry.routes, effects.before.values())
+        summary = (
+            f"the service no longer names anything of its own to serve, so the sample will get {requests}"
+        )
     else:
-        removal = "the web process and its replicas are removed"
+        summary = "the web process and its replicas are removed"
         if loss is WebLoss.INFERRED:
-            removal += f", because the service has {_describe_other_work(new)} but names no web process"
+            summary += f", because the service has {_describe_other_work(new)} but names no web process"
 
         # `_check_addresses` names the addresses that another service takes.
         taken = {move.route for move in effects.moves if move.new and move.new.name != name}
         if routes := [route for route in before.entry.routes if route not in taken]:
-            exception = ", except those for its static files," if new.static else ""
-            removal += f"; {_describe_requests(routes, effects.before.values())}{exception} will get 404"
-        summary = removal
+            summary += f"; {_describe_404(effects, routes, ['its static files'] if new.static else [])}"
 
     if loss is WebLoss.ORDERED:
         return make_note(name, "notice", summary)
@@ -77,6 +79,8 @@ def _advise_on_web_process(name: str, old: ServiceSpec, new: ServiceSpec) -> Rem
     place = "at the top of the file" if name == DEFAULT_SERVICE else "right below the service's header"
     configured = strip_procfile(old)
 
+    if not old.has_web:
+        return Remedy("to keep the site, put `static` back")
     if old.upstream or (configured.command and not new.command):
         return Remedy(f"to keep the site, put `{'upstream' if old.upstream else 'command'}` back")
 
@@ -91,19 +95,24 @@ def _advise_on_web_process(name: str, old: ServiceSpec, new: ServiceSpec) -> Rem
     return Remedy(f"to keep the site, add this line {place}", line)
 
 
-def _check_static_site(entry: ServiceEntry, old: ServiceSpec, new: ServiceSpec) -> Iterator[PlanNote]:
+def _check_unused_folder(old: ServiceState | None, new: ServiceState) -> Iterator[PlanNote]:
+    """Yield a warning if an uploaded folder gets the sample as its first web process."""
+    if new.serves_sample and new.spec and new.spec.code and not (old and old.serves_sample):
+        problem = Problem(
+            "the sample will get its requests, because `web = true` names no program in a folder",
+            'to run your own, set `command`, or procfile = "Procfile"',
+        )
+        yield _make_warning(new.entry.name, problem)
+
+
+def _check_static_site(effects: Effects, name: str, old: ServiceSpec, new: ServiceSpec) -> Iterator[PlanNote]:
     """Yield a note if a service without a web process no longer has files for a URL prefix."""
-    if old.has_web or new.has_web:
+    if old.has_web or new.has_web or not new.static:
         return
 
-    kept = [f"{prefix}/" for prefix, _ in new.static]
-    if lost := [prefix or "/" for prefix, _ in old.static if not f"{prefix}/".startswith(tuple(kept))]:
-        message = f"the static files below {', '.join(lost)} will get 404"
-        yield make_note(
-            entry.name,
-            "notice",
-            f"{message}; only those below {', '.join(kept)} are served" if kept else message,
-        )
+    kept = tuple(f"{prefix}/" for prefix, _ in new.static)
+    if not all(f"{prefix}/".startswith(kept) for prefix, _ in old.static):
+        yield make_note(name, "notice", _describe_404(effects, effects.after[name].entry.routes, kept))
 
 
 def _check_procfile_workers(name: str, old: ServiceSpec, new: ServiceSpec) -> Iterator[PlanNote]:
@@ -162,7 +171,7 @@ def _describe_move(
     effects: Effects, old: str, new: str, routes: Sequence[RouteKey], *, is_shadowed: bool
 ) -> PlanNote:
     if not new:
-        return make_note(old, "notice", f"{_describe_requests(routes, effects.after.values())} will get 404")
+        return make_note(old, "notice", _describe_404(effects, routes))
 
     requests = _describe_requests(routes, effects.after.values())
     summary = f"{requests} will go to {new} instead of {old}"
@@ -183,6 +192,21 @@ def _describe_move(
         return _make_warning(old, problem)
 
     return make_note(old, "notice", summary)
+
+
+def _describe_404(effects: Effects, routes: Sequence[RouteKey], kept: Sequence[str] = ()) -> str:
+    """Say that these routes will get 404, apart from `kept` and from the longer routes that will exist."""
+    owners = effects.owners
+    longer = []
+    for host, prefix in routes:
+        start = f"{prefix}/"
+        paths = sorted(path for path in owners.list_paths(host) if path.startswith(start))
+        longer += [
+            host + path for path in paths if owners.find((host, path)) is not owners.find((host, prefix))
+        ]
+
+    exceptions = f", except those for {', '.join([*kept, *longer])}," if kept or longer else ""
+    return f"{_describe_requests(routes, effects.after.values())}{exceptions} will get 404"
 
 
 def _describe_publication(entry: ServiceEntry, routes: Sequence[RouteKey]) -> PlanNote:

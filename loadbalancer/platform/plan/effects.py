@@ -4,7 +4,7 @@ The keys of a file do not show that. A cron table can end a web process, and a `
 requests from another. `effect_notes` and `access_notes` put the result into words.
 """
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple, Self
@@ -44,7 +44,7 @@ class ServiceState:
         if desired is None or desired.is_removed or (version := desired.expected_version) is None:
             return cls(entry)
 
-        is_stopped = not (desired.members or entry.options.get("target_concurrency"))
+        is_stopped = version.spec.has_web and not (desired.members or entry.options.get("target_concurrency"))
         return cls(entry, version.spec, is_stopped=is_stopped)
 
     @property
@@ -82,24 +82,27 @@ class WebLoss(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Effects:
-    """The result of `compare_services`. Each mapping is by service name."""
+    """The result of `compare_services`. Each mapping is by service name, and `owners` is for afterwards."""
 
     before: Mapping[str, ServiceState]
     after: Mapping[str, ServiceState]
+    owners: RouteOwners[ServiceEntry]
     moves: list[Move]
     web_losses: dict[str, WebLoss]
 
 
 def compare_services(before: Mapping[str, ServiceState], after: Mapping[str, ServiceState]) -> Effects:
     """Compare all services as they serve now with all as they will serve."""
-    moves = list_moves((state.entry for state in before.values()), (state.entry for state in after.values()))
+    old_owners, owners = (RouteOwners(state.entry for state in side.values()) for side in (before, after))
+    moves = list_moves(old_owners, owners)
     losses = {name: _find_web_loss(before[name], new) for name, new in after.items() if name in before}
-    return Effects(before, after, [*moves], {name: loss for name, loss in losses.items() if loss})
+    return Effects(before, after, owners, [*moves], {name: loss for name, loss in losses.items() if loss})
 
 
-def list_moves(before: Iterable[ServiceEntry], after: Iterable[ServiceEntry]) -> Iterator[Move]:
+def list_moves(
+    old_owners: RouteOwners[ServiceEntry], new_owners: RouteOwners[ServiceEntry]
+) -> Iterator[Move]:
     """Yield each host and path that gets another service, its first one, or none."""
-    old_owners, new_owners = RouteOwners(before), RouteOwners(after)
     old_names, new_names = (
         {(route, service.name) for route, service in owners.by_route.items()}
         for owners in (old_owners, new_owners)
@@ -114,10 +117,14 @@ def list_moves(before: Iterable[ServiceEntry], after: Iterable[ServiceEntry]) ->
 
 
 def _find_web_loss(old: ServiceState, new: ServiceState) -> WebLoss | None:
-    if old.spec is None or new.spec is None or not old.spec.has_web:
+    if old.spec is None or new.spec is None:
         return None
-    if new.spec.has_web:
-        return WebLoss.SAMPLE if new.serves_sample and not (old.serves_sample or old.is_sample) else None
+
+    if new.serves_sample:
+        was_site = (old.spec.has_web or old.spec.static) and not (old.serves_sample or old.is_sample)
+        return WebLoss.SAMPLE if was_site else None
+    if new.spec.has_web or not old.spec.has_web:
+        return None
 
     is_ordered = new.declines_web or _has_deleted_program(strip_procfile(old.spec), new.spec)
     return WebLoss.ORDERED if is_ordered else WebLoss.INFERRED
