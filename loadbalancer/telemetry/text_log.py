@@ -245,7 +245,10 @@ def _describe_down(record: Record) -> str:
     has_several_versions = record["version"] > 1 or "successor_version" in record
     version = f" in version {record['version']}" if has_several_versions else ""
     state = "keeps crashing" if record.get("crash_loop") else "is down"
-    return f"{record['replica']} {state}{version}{repeats}"
+    wait = (
+        f", and waits up to {record['wait_seconds']} s for its successor" if "wait_seconds" in record else ""
+    )
+    return f"{record['replica']} {state}{version}{repeats}{wait}"
 
 
 def _describe_removed(record: Record) -> str:

@@ -16,6 +16,9 @@ class BootingBackend(FakeBackend):
     def __init__(self, engine=None, **inspector):
         super().__init__(engine=engine)
         self.boot_seconds = lambda container: QUICK
+        self.containers = []
+        """Every container that has been started, in order."""
+        self.started_at = {}
         self.ready_at = {}
         self.peaks = Counter()
         """The highest number of containers that each replica has run at once."""
@@ -31,6 +34,8 @@ class BootingBackend(FakeBackend):
     def _watch(self, instance, container):
         super()._watch(instance, container)
         if container.id not in self.ready_at:
+            self.containers.append(container)
+            self.started_at[container.id] = now()
             self.ready_at[container.id] = now() + self.boot_seconds(container)
 
         hostname = container.identity.hostname

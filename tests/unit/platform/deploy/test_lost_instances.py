@@ -8,13 +8,14 @@ import pytest
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.docker.containers.names import NEXT_MARKER
-from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.rules.page_check import PageRequest, PageResponse
 from loadbalancer.platform.deploy import page_checker
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.deploy.switch import SettingsSwitch
 from loadbalancer.platform.state.deployment import RollbackCause
+from loadbalancer.telemetry.text_log import TextStyle, format_record
 from tests.support.assertions import assert_mentions
 from tests.support.control.process_types import process_table, running
 from tests.support.control.rig import service_table
@@ -27,6 +28,10 @@ pytestmark = pytest.mark.virtual_time
 
 SHOP = ServiceSpec(image="shop")
 AT_ONCE = DeploymentRequest(bake=0, canary=100, batch=3)
+
+HEAD_START = SHOP.start_timeout / 2
+LATE = HEAD_START + 10
+"""The boot time of a successor that is ready only after its head start, but within its timeout."""
 
 
 @asynccontextmanager
@@ -50,15 +55,76 @@ def list_serving(service):
     return [upstream.version for upstream in service.fleet.snapshot.upstreams]
 
 
+# The successor's head start
+
+
+@pytest.mark.smoke
+async def test_old_version_does_not_start_beside_a_successor_that_is_ready_in_time():
+    backend = BootingBackend()
+    async with deploying(backend, new=SLOW) as service:
+        kill(backend, 1)
+
+        await wait_for_stage(service, "done")
+        assert (list_serving(service), len(backend.started)) == ([2], 2)
+        assert service.fleet.replica_set.replicas[0].restarts == 0
+
+
+@pytest.mark.parametrize("killed_after", [1, 10, 20])
+async def test_head_start_counts_from_the_launch_of_the_successor(killed_after):
+    backend = BootingBackend()
+    async with deploying(backend):
+        await advance_time(killed_after - 1)
+        kill(backend, 1)
+        await advance_time(0.01)
+
+        waited = await wait_until(lambda: backend.list_versions() == [1, 2], within=HEAD_START)
+        assert waited == pytest.approx(max(0, HEAD_START - killed_after), abs=0.3)
+
+
+async def test_old_version_starts_as_soon_as_the_successor_has_failed():
+    backend = BootingBackend()
+    async with deploying(backend):
+        kill(backend, 1)
+        await advance_time(1)
+
+        kill(backend, 2)
+        await wait_until(lambda: backend.list_versions() == [1], within=0.2)
+
+
+async def test_old_version_starts_as_soon_as_a_ready_successor_has_to_wait():
+    backend = BootingBackend()
+    with mock.patch.object(SettingsSwitch, "make_promotion_check", return_value=lambda one: one.number == 1):
+        async with deploying(backend, new=3) as service:
+            kill(backend, 1)
+            await advance_time(1)
+            assert backend.list_versions() == [2]
+
+            await wait_until(lambda: list_serving(service) == [1], within=4)
+
+
+async def test_successor_that_is_launched_after_the_crash_gets_its_head_start():
+    backend = BootingBackend()
+    async with running_service(backend, replicas=1, spec=SHOP) as (service, _):
+        backend.boot_seconds = lambda _: SLOW
+        replica_set = service.fleet.replica_set
+        (replica,) = replica_set.replicas
+        async with replica_set.lock.write():
+            replica.serving_instance.record_failure(BackendError("killed by SIGKILL"))
+            replica_set.set_target(replica, replica.version.model_copy(update={"number": 2}))
+
+        await advance_time(SLOW + 1)
+        assert (list_serving(service), len(backend.started)) == ([2], 2)
+
+
 # The race between the two versions
 
 
 @pytest.mark.smoke
 async def test_old_version_serves_again_while_the_new_one_starts():
     backend = BootingBackend()
-    async with deploying(backend, new=SLOW) as service:
+    async with deploying(backend, new=LATE) as service:
         kill(backend, 1)
-        await advance_time(2)
+        await advance_time(HEAD_START + 1)
         assert (list_serving(service), backend.list_versions()) == ([1], [1, 2])
 
         await wait_for_stage(service, "done")
@@ -69,11 +135,11 @@ async def test_old_version_serves_again_while_the_new_one_starts():
 @pytest.mark.parametrize("trouble", ["stalls", "crashes"])
 async def test_old_version_does_not_delay_the_new_one(trouble):
     backend = BootingBackend()
-    async with deploying(backend, old=NEVER, new=SLOW) as service:
+    async with deploying(backend, old=NEVER, new=LATE) as service:
         backend.engine.dies_at_once = lambda _: trouble == "crashes"
         kill(backend, 1)
 
-        await wait_for_stage(service, "done", within=SLOW + 1)
+        await wait_for_stage(service, "done", within=LATE + 1)
         assert (list_serving(service), backend.list_versions()) == ([2], [2])
 
 
@@ -97,6 +163,7 @@ async def test_backoff_of_the_old_version_does_not_delay_the_new_one():
 async def test_failed_start_of_the_old_version_is_repeated():
     backend = BootingBackend()
     async with deploying(backend) as service:
+        await advance_time(HEAD_START)
         backend.engine.dies_at_once = lambda _: True
         kill(backend, 1)
         await advance_time(0.3)
@@ -109,7 +176,7 @@ async def test_abort_keeps_the_old_instance_that_is_starting():
     backend = BootingBackend()
     async with deploying(backend, old=SLOW) as service:
         kill(backend, 1)
-        await advance_time(2)
+        await advance_time(HEAD_START + 1)
         starts = len(backend.started)
 
         await start_rollback(service)
@@ -178,7 +245,7 @@ async def test_restart_of_a_replica_that_is_down_starts_one_instance():
         assert (list_serving(service), len(backend.started)) == ([1], 3)
 
 
-@pytest.mark.parametrize(("successor", "others"), [(SLOW, NEVER), (NEVER, QUICK)])
+@pytest.mark.parametrize(("successor", "others"), [(LATE, NEVER), (NEVER, QUICK)])
 async def test_restart_succeeds_with_whichever_instance_is_ready_first(successor, others):
     backend = BootingBackend()
     async with running_service(backend, replicas=1, spec=SHOP) as (service, _):
@@ -188,7 +255,7 @@ async def test_restart_succeeds_with_whichever_instance_is_ready_first(successor
 
         backend.boot_seconds = lambda _: others
         backend.crash("Server-1")
-        await asyncio.wait_for(restart, min(successor, others) + 2)
+        await asyncio.wait_for(restart, min(successor, HEAD_START + others) + 2)
 
         await advance_time(SLOW)
         assert (list_serving(service), backend.list_versions(), len(backend.started)) == ([1], [1], 3)
@@ -246,6 +313,18 @@ async def test_page_check_waits_for_the_old_version(fault):
         assert (service.deployer.describe().cause, list_serving(service)) == (RollbackCause.CHECK_FAILED, [1])
 
 
+async def test_page_check_ends_the_head_start_if_it_needs_the_old_version():
+    backend = BootingBackend()
+    async with checking_pages(backend, 500) as service:
+        backend.boot_seconds = lambda container: LATE if container.version.number == 1 else 2
+        await service.deployer.deploy(AT_ONCE)
+        await advance_time(0.5)
+        backend.crash("Server-1")
+
+        await wait_for_stage(service, "rolled-back")
+        assert service.deployer.describe().cause is RollbackCause.CHECK_FAILED
+
+
 @pytest.mark.parametrize("status", [200, 404])
 async def test_page_check_does_not_wait_if_the_old_page_decides_nothing(status):
     backend = BootingBackend()
@@ -266,7 +345,7 @@ async def test_old_version_starts_only_if_it_gets_its_anonymous_volumes(replicas
     backend = BootingBackend(anonymous_volumes=("/data",))
     async with deploying(backend, replicas=replicas):
         kill(backend, 1)
-        await advance_time(3)
+        await advance_time(HEAD_START + 1)
         assert backend.list_versions() == versions
 
 
@@ -274,14 +353,14 @@ async def test_old_version_does_not_return_after_the_writers_were_stopped():
     backend = BootingBackend()
     async with deploying(backend, old=SLOW) as service:
         kill(backend, 1)
-        await advance_time(1)
+        await advance_time(HEAD_START + 1)
 
         service.fleet.replica_set.quiesce("backup")
         await advance_time(3)
         assert backend.list_versions() == []
 
         service.fleet.replica_set.end_quiescing("backup")
-        await advance_time(3)
+        await advance_time(HEAD_START + 1)
         assert backend.list_versions() == [2]
 
 
@@ -295,13 +374,13 @@ async def test_either_version_may_demand_stop_first(old, new):
             kill(backend, 1)
             await advance_time(2)
 
-        backend.boot_seconds = lambda _: SLOW
+        backend.boot_seconds = lambda _: LATE
         replica_set = service.fleet.replica_set
         version = ServiceVersion(number=2, spec=ServiceSpec(image="shop:2", update_order=new))
         async with replica_set.lock.write():
             replica_set.set_target(replica_set.replicas[0], version)
 
-        await advance_time(3)
+        await advance_time(HEAD_START + 1)
         assert (backend.list_versions(), len(backend.started)) == ([2], 3)
 
 
@@ -351,6 +430,7 @@ async def test_container_of_a_compose_service_is_resumed_beside_the_successor(fa
         backend.next_program = Program(heartbeat=REFUSED)
         await configure(service, COMPOSE.model_copy(update={"command": "other"}), page_requests=())
         await wait_until(lambda: len(backend.engine.running) == 2, within=5)
+        await advance_time(HEAD_START)
 
         backend.next_program = Program()
         if fault == "kill":
@@ -376,7 +456,7 @@ async def test_member_list_omits_a_silent_successor_during_a_repair(victim):
 
         backend.boot_seconds = lambda _: NEVER
         await service.deployer.deploy(DeploymentRequest(bake=0, batch=1))
-        await advance_time(1)
+        await advance_time(HEAD_START + 1)
         assert [peer.number for peer in lists[-1]] == [1, 1, 2]
 
         kill(backend, 1, victim)
@@ -397,7 +477,7 @@ async def test_switch_of_settings_waits_for_a_replica_that_was_repaired(world, r
     engine = world.engines["shop"]
     engine.never_ready = lambda container: container.version.number == 2
     await world.apply(service_table("shop", replicas=replicas, image="shop:2", compress=True))
-    await advance_time(2)
+    await advance_time(HEAD_START + 1)
 
     engine.terminate(engine.find_by_name("shop-1"), "killed by SIGKILL")
     await advance_time(2)
@@ -413,7 +493,7 @@ async def test_next_load_balancer_keeps_the_old_version_and_leaves_nothing_over(
     old = engine.find_by_name("shop-1")
     engine.never_ready = lambda container: container is not old
     await world.apply(service_table("shop", image="shop:2"))
-    await advance_time(2)
+    await advance_time(HEAD_START + 1)
 
     engine.terminate(old, "killed by SIGKILL")
     await advance_time(2)
@@ -441,7 +521,7 @@ async def test_hot_restart_leaves_the_old_version_running():
 
     backend.boot_seconds = lambda _: NEVER
     await service.deployer.deploy(AT_ONCE)
-    await advance_time(1)
+    await advance_time(HEAD_START + 1)
     kill(backend, 1)
     await advance_time(1)
 
@@ -458,7 +538,7 @@ async def test_log_status_and_deployment_name_the_version_that_died(world):
     old = engine.find_by_name("shop-1")
     engine.never_ready = lambda container: container is not old
     await world.apply(service_table("shop", image="shop:2"))
-    await advance_time(7)
+    await advance_time(HEAD_START + 1)
 
     engine.terminate(old, "killed by SIGKILL")
     await advance_time(2)
@@ -471,6 +551,105 @@ async def test_log_status_and_deployment_name_the_version_that_died(world):
     assert row["version"] == 1
     assert_mentions(row["reason"], "version 1", "killed by SIGKILL")
     assert_mentions(service.deployer.describe().note, "shop-1", "version 1", "killed by SIGKILL")
+
+
+async def test_log_status_and_deployment_say_what_the_replica_waits_for(world):
+    await world.start(service_table("shop"))
+    engine = world.engines["shop"]
+    old = engine.find_by_name("shop-1")
+    engine.never_ready = lambda container: container is not old
+    await world.apply(service_table("shop", image="shop:2"))
+    await advance_time(5.5)
+
+    engine.terminate(old, "killed by SIGKILL")
+    await advance_time(2)
+    service = world.controllers["shop"].service
+
+    (down,) = world.logged(LogCode.REPLICA_DOWN)
+    assert down["wait_seconds"] == HEAD_START - 5
+    assert_mentions(format_record({**down, "timestamp": "", "level": "warning"}, TextStyle()), "10 s")
+    (problem,) = (await world.call("GET", "/shop/status"))["problems"]
+    for text in (str(problem), service.deployer.describe().note):
+        assert_mentions(text, "killed by SIGKILL", "waits for version 2", "15 s")
+
+    await advance_time(HEAD_START)
+    assert "waits" not in service.fleet.describe_processes()[0]["replicas"][0]["reason"]
+
+
+async def test_no_repair_is_announced_where_none_will_come():
+    backend = BootingBackend(anonymous_volumes=("/data",))
+    async with deploying(backend, replicas=3) as service:
+        kill(backend, 1)
+        await advance_time(1)
+
+        note = service.deployer.describe().note
+        assert "killed by SIGKILL" in note
+        assert "waits" not in note
+
+
+# The workers of a rejected version
+
+
+def list_started_workers(backend, version):
+    return [one for one in backend.containers if one.identity.is_worker and one.version.number == version]
+
+
+@asynccontextmanager
+async def deploying_workers(backend, update_order):
+    worker = ProcessSpec(name="worker", command="work", replicas=2, update_order=update_order)
+    spec = ServiceSpec(image="shop", processes=(worker,))
+    async with running_service(backend, replicas=1, spec=spec) as (service, _):
+        await advance_time(10)
+        await service.deployer.deploy(DeploymentRequest(bake=0, canary=100, batch=1))
+        yield service, service.fleet.replica_set.workers[0]
+
+
+@pytest.mark.parametrize("old_web", [QUICK, LATE])
+@pytest.mark.parametrize("update_order", ["start-first", "stop-first"])
+async def test_worker_whose_crash_rejects_its_version_does_not_start_again(update_order, old_web):
+    backend = BootingBackend()
+    async with deploying_workers(backend, update_order) as (service, worker):
+        await wait_until(lambda: worker.serving_instance and worker.version.number == 2, within=30)
+        await advance_time(1)
+        started = list_started_workers(backend, 2)
+
+        backend.boot_seconds = lambda _: old_web
+        kill(backend, 2, worker.hostname)
+        await wait_until(lambda: backend.list_versions(worker.hostname) == [1], within=1)
+
+        await wait_for_stage(service, "rolled-back")
+        assert list_started_workers(backend, 2) == started
+
+
+async def test_rejected_worker_is_not_repaired_beside_a_successor_that_hangs():
+    backend = BootingBackend()
+    worker = ProcessSpec(name="worker", command="work", health_command="check", health_interval=1)
+    spec = ServiceSpec(image="shop", processes=(worker,))
+    async with running_service(backend, replicas=1, spec=spec) as (service, _):
+        await service.deployer.deploy(DeploymentRequest(bake=60))
+        (replica,) = service.fleet.replica_set.workers
+        await wait_until(lambda: replica.version.number == 2, within=10)
+        await advance_time(1)
+        hostname = replica.hostname
+
+        backend.boot_seconds = lambda _: NEVER
+        await start_rollback(service)
+        await wait_until(lambda: backend.list_versions(hostname) == [1, 2], within=10)
+        kill(backend, 2, hostname)
+
+        await advance_time(120)
+        assert len(list_started_workers(backend, 2)) == 1
+
+
+async def test_worker_that_was_stopped_first_does_not_start_a_version_that_was_rejected_meanwhile():
+    backend = BootingBackend()
+    async with deploying_workers(backend, "stop-first") as (service, worker):
+        backend.engine.hung.add(worker.serving_instance.id)  # It takes all of its stop timeout.
+        await wait_until(lambda: worker.is_in_gap, within=30)
+
+        await start_rollback(service)
+        await wait_for_stage(service, "rolled-back")
+        assert (list_started_workers(backend, 2), backend.list_versions(worker.hostname)) == ([], [1])
 
 
 # The test restart of a shared outage

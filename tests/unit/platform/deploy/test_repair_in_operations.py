@@ -1,4 +1,5 @@
-"""A replica that dies or hangs during a long operation is repaired as quickly as at any other time.
+"""A replica that dies or hangs during a long operation is repaired as quickly as at any other time, except
+that it waits for a successor that is starting, until half of that successor's `start-timeout` has passed.
 
 Each operation first runs undisturbed, which shows its phases. It then runs again for each of them, with a
 fault in that phase. The repair may take longer only in these cases, which `test_lost_instances.py` tests:
@@ -6,6 +7,7 @@ fault in that phase. The repair may take longer only in these cases, which `test
 - With `stop-first`, or for a single worker with data, two instances must never write at once.
 - A cold start's old version must not touch data that the operator may have moved.
 - One of several replicas has anonymous volumes, which a container beside the successor would not get.
+- A worker's version has been rejected, so it must take no further job.
 - While a backup has stopped the writers, nothing may run.
 - The version has failed to start again before its replacement began, so it would only hinder that.
 """
@@ -29,6 +31,7 @@ from tests.support.fleet.slow_boots import NEVER, QUICK, SLOW, BootingBackend
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.slow]
 
+START_TIMEOUT = 20
 POLL_SECONDS = 0.25
 TOLERANCE_SECONDS = 2.0
 """A fault falls anywhere between two health checks, and so does the end of a start."""
@@ -146,7 +149,7 @@ async def scale_in(scene):
 async def back_up(scene):
     """Stop the writers for a while, in the middle of a deployment."""
     deployment = asyncio.create_task(deploy(scene))
-    await advance_time(SLOW - 2)
+    await advance_time(SLOW - 0.5)
 
     scene.fleet.replica_set.quiesce("backup")
     await advance_time(10)
@@ -180,7 +183,7 @@ async def running_scene(process, count, **options):
         health_interval=1,
         health_timeout=1,
     )
-    spec = ServiceSpec(image="shop", processes=(worker,), start_timeout=20, **options)
+    spec = ServiceSpec(image="shop", processes=(worker,), start_timeout=START_TIMEOUT, **options)
 
     backend = BootingBackend()
     service, _ = make_service(backend, replicas=count, spec=spec)
@@ -231,8 +234,25 @@ def inject_fault(backend, container, fault):
         backend.engine.hung.add(container.id)
 
 
+def has_head_start(scene, victim):
+    """Return whether a successor of `victim` is starting, and has had less than half of its timeout."""
+    return any(
+        now() < scene.backend.started_at.get(instance.id, now()) + START_TIMEOUT / 2
+        for instance in scene.replica.instances
+        if instance.phase is InstancePhase.STARTING and instance.revision != victim.revision
+    )
+
+
+def is_rejected_by_fault(scene):
+    """Return whether the replica is a worker of the version that a running deployment brings."""
+    running = scene.service.desired.running
+    return scene.process != WEB and running is not None and scene.replica.version.number == running.new
+
+
 async def measure_repair(scene, fault):
-    """Kill or hang the serving instance, and return the seconds until another one serves."""
+    """Kill or hang the serving instance, and return the seconds until another one serves, and those until
+    the last moment at which a successor had its head start.
+    """
     replica, backend = scene.replica, scene.backend
     victim = replica.serving_instance
 
@@ -244,19 +264,23 @@ async def measure_repair(scene, fault):
     )
 
     inject_fault(backend, backend.engine.containers[victim.id], fault)
-    failed_at = now()
+    failed_at = waited_until = now()
     while replica.serving_instance in (None, victim) and now() < failed_at + 60:
+        if has_head_start(scene, victim):
+            waited_until = now()
         await advance_time(POLL_SECONDS)
-    return now() - failed_at
+    return now() - failed_at, waited_until - failed_at
 
 
 @pytest.mark.parametrize("fault", ["kill", "hang"])
 @pytest.mark.parametrize("count", [1, 3])
 @pytest.mark.parametrize("process", [WEB, "worker"])
 @pytest.mark.parametrize("operation", OPERATIONS)
-async def test_repair_is_as_quick_as_without_the_operation(operation, process, count, fault):
+async def test_repair_waits_for_nothing_but_the_head_start_of_a_successor(operation, process, count, fault):
     async with running_scene(process, count) as scene:
-        usual = await measure_repair(scene, fault)
+        usual, _ = await measure_repair(scene, fault)
+    async with running_scene(process, count) as scene:
+        start_seconds, _ = await measure_repair(scene, "kill")
     async with running_scene(process, count) as scene:
         phases = await list_phases(scene, operation)
 
@@ -266,7 +290,11 @@ async def test_repair_is_as_quick_as_without_the_operation(operation, process, c
     for phase in phases:
         async with running_scene(process, count) as scene:
             async with reaching_phase(scene, operation, phase):
-                assert await measure_repair(scene, fault) <= usual + TOLERANCE_SECONDS, phase
+                if is_rejected_by_fault(scene):
+                    continue
+
+                seconds, waited = await measure_repair(scene, fault)
+                assert seconds <= max(usual, waited + start_seconds) + TOLERANCE_SECONDS, phase
 
             replica = scene.replica
             assert [instance.phase for instance in replica.instances] == [InstancePhase.SERVING], phase
