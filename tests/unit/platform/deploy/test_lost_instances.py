@@ -325,6 +325,25 @@ async def test_page_check_ends_the_head_start_if_it_needs_the_old_version():
         assert service.deployer.describe().cause is RollbackCause.CHECK_FAILED
 
 
+async def test_page_check_waits_for_one_restart_if_its_request_crashes_the_old_version():
+    backend, crashed = BootingBackend(), set()
+
+    async def respond(instance, *_):
+        if instance.version.number == 2:
+            return PageResponse(500)
+        crashed.add(instance)
+        kill(backend, 1)
+        return PageResponse(error="the connection was closed")
+
+    async with checking_pages(backend, 500) as service:
+        with mock.patch.object(page_checker, "request_page", respond):
+            await service.deployer.deploy(AT_ONCE)
+            await wait_for_stage(service, "done", within=8)
+
+        assert len(crashed) == 2
+        assert [check.outcome for check in service.deployer.describe().checks] == ["warning"]
+
+
 @pytest.mark.parametrize("status", [200, 404])
 async def test_page_check_does_not_wait_if_the_old_page_decides_nothing(status):
     backend = BootingBackend()
