@@ -210,6 +210,32 @@ async def test_version_that_cannot_start_again_is_left_at_once():
         assert backend.peaks["Server-1"] == 1
 
 
+async def test_crashes_of_the_old_version_do_not_extend_the_timeout_of_the_new_one():
+    backend = BootingBackend()
+    async with running_service(backend, replicas=1, spec=SHOP) as (service, _):
+        backend.engine.dies_at_once = lambda _: True
+        kill(backend, 1)
+        await wait_until(lambda: service.fleet.replica_set.replicas[0].down_count > 3, within=10)
+
+        backend.engine.start_normally()
+        backend.boot_seconds = lambda container: QUICK if container.version.number == 1 else NEVER
+        await service.deployer.deploy(AT_ONCE)
+        await wait_for_stage(service, "rolled-back", within=SHOP.start_timeout + 5)
+
+
+async def test_failures_before_a_recovery_do_not_extend_the_timeout():
+    backend = BootingBackend()
+    async with running_service(backend, replicas=1, spec=SHOP) as (service, _):
+        (replica,) = service.fleet.replica_set.replicas
+        for _ in range(3):
+            kill(backend, 1)
+            await advance_time(0.1)
+            assert replica.count_failures(replica.version) == 1
+
+            await advance_time(15)
+            assert replica.count_failures(replica.version) == 0
+
+
 async def test_old_version_starts_although_the_new_one_has_to_wait():
     backend = BootingBackend()
     with mock.patch.object(SettingsSwitch, "may_start", lambda _, replica: replica.target.number == 1):
