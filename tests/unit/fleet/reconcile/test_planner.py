@@ -314,6 +314,7 @@ BUSY_WITH_REPLACEMENT = replica("serving 1 busy", "starting 1")
     case("one at a time", [BUSY, BUSY, HEALTHY], "start S1"),
     case("beside one that is down", [DOWN, BUSY, HEALTHY], "start S2"),
     case("beside one that stops first", [stop_first("serving 1 busy"), BUSY, HEALTHY], "start S2"),
+    case("beside one with a successor", [replica("serving 1 busy", "starting 2", wants=2), BUSY], "start S2"),
     case("another has its replacement", [BUSY, BUSY_WITH_REPLACEMENT, HEALTHY], ""),
     case("another's replacement serves", [BUSY, replica("aside 1 busy", "serving 1")], ""),
     case("another's replacement streams", [BUSY, replica("serving 1", "aside 1 streaming")], "start S1"),
