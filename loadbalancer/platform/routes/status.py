@@ -46,6 +46,7 @@ from loadbalancer.platform.state.deployment import Deployment
 from loadbalancer.platform.state.rollback import list_unconfirmed_controls
 from loadbalancer.platform.status.cron_problems import list_cron_problems
 from loadbalancer.platform.status.diagnosis import Diagnosis, ServiceStatus
+from loadbalancer.platform.status.failing_replicas import find_failing_warning
 from loadbalancer.platform.status.problems import (
     ServiceConfigProblem,
     describe_config_warning,
@@ -335,6 +336,9 @@ def _find_service_warnings(
     members = [replica for replica in service.fleet.replica_set.members() if replica.hostname not in excused]
     if row.state is ServiceStatus.SERVING and (unanswered := find_unanswered_warning(name, members)):
         yield unanswered
+
+    if failing := find_failing_warning(name, members, service.fleet.replica_set.outliers):
+        yield failing
 
     for replica in service.fleet.replica_set.all_replicas:
         if replica.hostname in excused:

@@ -9,6 +9,7 @@ The modules, in reading order:
 - `problems`: lists the problems of all services, with suggested fixes.
 - `cron_problems`: describes the problems of cron jobs. No I/O.
 - `unanswered_warning`: warns if all replicas leave requests unanswered.
+- `failing_replicas`: warns of replicas that fail most requests, but stay in rotation.
 - `crash_suspects`: names the requests that were in flight at several crashes.
 - `routing_failures`: reports mistakes in a ring file or a policy file.
 - `retries`: counts the recent retries and hedges.
