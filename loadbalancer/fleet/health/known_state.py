@@ -67,6 +67,7 @@ def _take_over(
     if known.load_reported_at > instance.health.load_reported_at:
         instance.health.record_load(known.load, known.load_reported_at)
 
+    instance.health.inherit_failures(predecessor.list_failed_attempts())
     upstream.inherit_failures(previous)
     upstream.share = known.slow_start_factor
     if known.ejections is None:

@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
@@ -12,6 +12,7 @@ from loadbalancer.fleet.rules.health.busy_detection import ProbeHistory
 from loadbalancer.fleet.rules.health.ejection_state import EjectionStateMachine
 from loadbalancer.fleet.rules.health.shared_outage import OutageRecord
 from loadbalancer.fleet.rules.health.unanswered_requests import UnansweredHistory
+from loadbalancer.routing.failed_attempts import MAX_FAILED_ATTEMPTS, FailedAttempt
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +57,8 @@ class InstanceHealth:
     """The fraction of its normal traffic that slow start last gave the instance."""
     has_inherited_ejection: bool = False
     """Whether the instance's external server was ejected when the instance took it over."""
+    inherited_failures: tuple[FailedAttempt, ...] = field(default=(), repr=False)
+    """The last requests that the instance's external server has failed under earlier instances."""
     _inherited: ServerHistory | None = field(default=None, repr=False)
 
     @property
@@ -98,6 +101,9 @@ class InstanceHealth:
         self._inherited = history
         self.has_inherited_ejection = history.ejections.current is not None
         self.ejections, self.slow_start_factor = history.ejections, history.slow_start_factor
+
+    def inherit_failures(self, attempts: Sequence[FailedAttempt]) -> None:
+        self.inherited_failures = tuple(attempts[-MAX_FAILED_ATTEMPTS:])
 
     def take_inherited(self) -> ServerHistory | None:
         """Return what `inherit` has recorded, but only once."""

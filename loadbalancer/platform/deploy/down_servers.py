@@ -82,7 +82,7 @@ def find_unusable_server(
         ):
             return replica.hostname, (
                 f"{url} is {'ejected' if replica.is_ejected else 'draining'}, and no other server of the new "
-                "list takes requests; list one that does, or try again when this one is back in rotation"
+                "list takes requests; list one that does, or repair this one and try again"
             )
     return None
 

@@ -85,7 +85,7 @@ async def _send_http1(
         f"GET {request.target} HTTP/1.1\r\n{lines}Connection: close\r\n\r\n".encode()
     )
     with closing(exchange):
-        await connect(exchange, instance.host, instance.port, None)
+        await connect(exchange, instance.host, instance.port, instance.origin)
         await exchange.closed
     if isinstance(exchange.response, HeartbeatResponse):
         if exchange.has_eof and exchange.response.lacks_body:
@@ -100,11 +100,11 @@ async def _send_http2(
     head = [
         (":method", "GET"),
         (":path", request.target),
-        (":scheme", "http"),
+        (":scheme", instance.origin.scheme if instance.origin else "http"),
         (":authority", dict(headers).get("host", request.host)),
         *((name, value) for name, value in headers if name != "host"),
     ]
-    response = await send_http2_request(instance.host, instance.port, None, head)
+    response = await send_http2_request(instance.host, instance.port, instance.origin, head)
 
     if response.reset_code is not None:  # gRPC's C core treats a GET this way.
         return PageResponse(error="the stream was reset", is_grpc=True)

@@ -13,10 +13,13 @@ import grpc
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.health.probe.http2 import MultiProtocolProber
 from loadbalancer.fleet.health.probe.prober import HeartbeatConfig, HeartbeatMiss
+from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.rules.page_check import PageRequest
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
+from loadbalancer.platform.deploy.page_request import request_page
 from tests.support.external_servers import CA_TEXT, CERTIFICATE, run_server
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer
 
@@ -96,6 +99,14 @@ async def test_unverified_server_fails_its_heartbeat(name: str, ca: str, tls: bo
         outcome = await MultiProtocolProber(HeartbeatConfig("/", WAIT_TIMEOUT)).probe("127.0.0.1", port, spec)
     assert isinstance(outcome, HeartbeatMiss)
     assert Reason.from_source(outcome.reason).code is ReasonCode.TLS_FAILED
+
+
+async def test_page_is_requested_from_an_external_server_over_tls() -> None:
+    async with run_server(tls=True) as port:
+        spec = ServiceSpec(upstream=(f"https://localhost:{port}",), upstream_ca=CA_TEXT)
+        instance = Instance(ReplicaIdentity("shop-1", 1), ServiceVersion(number=1, spec=spec))
+        instance.mark_started("server", "127.0.0.1", port)
+        assert (await request_page(instance, PageRequest("/cart"), (), WAIT_TIMEOUT)).status == 200
 
 
 async def test_ca_without_key_usage_is_accepted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

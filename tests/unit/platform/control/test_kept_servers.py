@@ -2,15 +2,21 @@
 
 import asyncio
 import itertools
+import re
 from collections import Counter
 from contextlib import asynccontextmanager
+from unittest import mock
 
 import pytest
 
 from loadbalancer.config.upstream_options import make_origin
 from loadbalancer.fleet.model.replica_load import ReportedLoad
+from loadbalancer.fleet.rules.page_check import PageResponse
+from loadbalancer.platform.deploy import server_recheck
+from loadbalancer.routing.failed_attempts import FailedAttempt
 from loadbalancer.routing.penalty import PenaltyCause
 from loadbalancer.routing.upstream import Upstream
+from loadbalancer.telemetry.paths import MAX_PATH_LENGTH
 from tests.support.control.external_servers import A, B, C, apply, roll_back, simulate_network, table
 from tests.support.fleet.fakes import advance_time, now, wait_until
 from tests.support.worker_rig import WorkerRig
@@ -38,6 +44,10 @@ class Shop:
         self.failing, self.hanging = set(), set()
         self.capacity = RATE
         """How many requests a server can handle in a second."""
+        self.method, self.path = "GET", "/cart"
+        self.rechecks = []
+        """The server and the target of each request that the load balancer has repeated."""
+        self.last_recheck = None
         self.requests = []
         """The time and the server of each request."""
 
@@ -64,7 +74,14 @@ class Shop:
 
                 counts[upstream.host] += 1
                 fails = upstream.host in self.failing or counts[upstream.host] > self.capacity
+                if fails:
+                    upstream.failed_attempts.append(FailedAttempt(now(), self.method, self.path, 500))
                 upstream.record_answer(500 if fails else 200)
+
+    async def respond_to_recheck(self, instance, request, *_):
+        self.rechecks.append((instance.host, request.target))
+        self.last_recheck = request
+        return PageResponse(500 if instance.host in self.failing else 200)
 
     async def eject(self, host):
         self.failing.add(host)
@@ -87,7 +104,8 @@ async def running_shop(world, options=OPTIONS):
         visitors = asyncio.create_task(shop.visit())
         try:
             await advance_time(10)
-            yield shop
+            with mock.patch.object(server_recheck, "request_page", shop.respond_to_recheck):
+                yield shop
         finally:
             visitors.cancel()
 
@@ -164,6 +182,96 @@ async def test_list_that_takes_no_requests_does_not_replace_a_working_one(world,
         assert A in (await world.call("GET", "/shop/deploy"))["reason"]
         assert shop.shares.keys() == {C, D}
         assert not shop.list_times(A, began_at)
+
+
+async def get_warning(world):
+    return (await world.call("GET", "/shop/deploy"))["evidence"].get("warning", "")
+
+
+@pytest.mark.parametrize("hosts", [[A], [A, B], [B, A]], ids=" ".join)
+async def test_list_whose_ejected_server_was_repaired_is_accepted(world, hosts):
+    async with running_shop(world) as shop:
+        await shop.eject(A)
+        await shop.eject(B)
+        shop.failing.clear()
+        shop.network.loads[B] = ReportedLoad.DRAINING
+        await advance_time(2)
+
+        assert await shop.change(hosts) == "done"
+        assert (shop.rechecks, shop.shares.keys(), await get_warning(world)) == ([(A, "/cart")], {A}, "")
+
+
+@pytest.mark.parametrize(("repaired", "is_refused"), [(set(), True), ({B}, False)])
+async def test_one_repaired_server_is_enough(world, repaired, is_refused):
+    async with running_shop(world) as shop:
+        await shop.eject(A)
+        await shop.eject(B)
+        shop.failing -= repaired
+
+        await world.apply(table(A, B) + OPTIONS)
+        await advance_time(0.2)
+        assert sorted(shop.rechecks) == [(A, "/cart"), (B, "/cart")]
+        assert ("GET /cart" in str(await world.call("GET", "/shop/deploy"))) is is_refused
+
+
+@pytest.mark.parametrize(
+    ("options", "host", "target"),
+    [
+        ('host = "shop.test"\npath = "/api"', "shop.test", "/api/caf%E9"),
+        ('path = ["/v1", "/api"]\nstrip-path = true\nupstream-host = "inner.test"', "inner.test", "/caf%E9"),
+    ],
+)
+async def test_repeated_request_is_the_one_that_the_proxy_would_send(world, options, host, target):
+    async with running_shop(world, OPTIONS + options) as shop:
+        shop.path = "/api/café"
+        await shop.eject(A)
+
+        await shop.change([A], OPTIONS + options)
+        assert (shop.last_recheck.host, shop.last_recheck.target) == (host, target)
+
+
+@pytest.mark.parametrize(
+    "failed", [("POST", "/cart"), ("GET", "/" * MAX_PATH_LENGTH)], ids=["POST", "cut path"]
+)
+async def test_list_is_accepted_with_a_warning_if_no_failed_get_is_known(world, failed):
+    async with running_shop(world) as shop:
+        shop.method, shop.path = failed
+        await shop.eject(A)
+        shop.failing.clear()
+
+        assert await shop.change([A]) == "done"
+        assert A in await get_warning(world)
+        assert not shop.rechecks
+
+
+async def test_failed_get_is_still_known_after_another_change(world):
+    async with running_shop(world) as shop:
+        await shop.eject(A)
+        assert await shop.change([B, A]) == "done"
+
+        assert await shop.change([A]) == "rolled-back"
+        assert "GET /cart" in (await world.call("GET", "/shop/deploy"))["reason"]
+
+
+async def test_status_names_a_failing_server_that_cannot_be_ejected(world):
+    async with running_shop(world) as shop:
+        await shop.eject(A)
+        await shop.eject(B)
+        assert not await list_failing_warnings(world)
+
+        shop.failing.add(C)
+        await advance_time(15)
+        (warning,) = await list_failing_warnings(world)
+        assert set(re.findall(r"shop-\d", str(warning))) == {"shop-3"}
+
+        shop.failing.add(D)
+        await advance_time(15)
+        assert not await list_failing_warnings(world)
+
+
+async def list_failing_warnings(world):
+    problems = (await world.call("GET", "/shop/status"))["problems"]
+    return [problem for problem in problems if "still gets requests" in str(problem)]
 
 
 async def test_new_api_key_gives_an_ejected_server_another_chance(world):
