@@ -18,7 +18,7 @@ from loadbalancer.fleet.rules.health.outlier_detection import is_outlier
 from loadbalancer.platform.state.shared_replicas import restarts_replicas
 
 
-def list_exempt_replicas(
+def list_replicas_with_down_server(
     replica_set: ReplicaSet, source: ServiceVersion | None, target: ServiceVersion | None
 ) -> list[Replica]:
     """Return the replicas whose server in `target` is down, and is also a server of `source`."""
@@ -40,8 +40,10 @@ def list_exempt_replicas(
     return [replica for replica, origin in origins.items() if origin is not None and origin.url in down]
 
 
-def list_excused_urls(replica_set: ReplicaSet, old: ServiceVersion | None, new: ServiceVersion) -> set[str]:
-    """Return the URLs whose requests must not decide a deployment. Call this when it begins."""
+def list_failing_urls(replica_set: ReplicaSet, old: ServiceVersion | None, new: ServiceVersion) -> set[str]:
+    """Return the URLs in both lists whose servers are failing requests, which therefore must not decide the
+    deployment. Call this when it begins.
+    """
     kept = list_kept_urls(get_spec(old), new.spec)
     if not kept:
         return set()
@@ -54,8 +56,8 @@ def list_excused_urls(replica_set: ReplicaSet, old: ServiceVersion | None, new: 
     return set() if failing.issuperset(new.spec.upstream) else kept & failing
 
 
-def omit_excused(replicas: Iterable[Replica], urls: Collection[str]) -> list[Replica]:
-    """Return the replicas that do not stand for one of the `urls` from `list_excused_urls`."""
+def omit_servers(replicas: Iterable[Replica], urls: Collection[str]) -> list[Replica]:
+    """Return the replicas that do not stand for one of the servers with these `urls`."""
     return [replica for replica in replicas if not urls or _get_url(replica) not in urls]
 
 
