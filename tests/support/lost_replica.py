@@ -6,12 +6,15 @@ from tests.support.assertions import assert_mentions
 from tests.support.harness import eventually, request
 from tests.support.sites import SiteVersion
 
+START_TIMEOUT = 60
+"""The old version waits for the first half of this time, and has the second half to start again."""
+
 
 def check_repair_during_deployment(site, data, **keys):
     """Check that the old version serves again with the files in `data`, and that the deployment goes on."""
 
     def make_version(**variables):
-        options = {"bake": 0, "skew-window": 0, "start-timeout": 200, **keys}
+        options = {"bake": 0, "skew-window": 0, "start-timeout": START_TIMEOUT, **keys}
         return SiteVersion("late_starter", {"DATA": data, **variables}, options)
 
     def post(path):
@@ -30,12 +33,12 @@ def check_repair_during_deployment(site, data, **keys):
         crashed = read_page()["run"]
 
         post("/crash")
-        eventually(lambda: read_page().get("run", crashed) != crashed, "the replica serves again")
+        eventually(lambda: read_page().get("run", crashed) != crashed, "the replica serves again", 200)
         page = read_page()
         assert (page["release"], page["files"], deployment.done()) == ("one", ["one", "row", "two"], False)
 
         assert post("/go").status == 200
-        assert_mentions(deployment.result(), "went down in version 1")
+        assert_mentions(deployment.result(), "went down in version 1", "waits for version 2")
 
     page = read_page()
     assert (page["release"], page["files"]) == ("two", ["go", "one", "row", "two"])
