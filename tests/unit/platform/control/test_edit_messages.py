@@ -2,6 +2,7 @@
 
 import signal
 import tomllib
+from dataclasses import replace
 
 import pytest
 
@@ -87,6 +88,12 @@ async def test_apply_promises_no_restart_that_would_drop_an_option(world):
     assert (result["after_restart"], find_notes(result, "--config")) == (["trusted-proxies"], [])
 
 
+async def test_apply_names_config_to_a_server_without_a_file(world):
+    await world.start(service_table("shop"))
+    world.lb.basis.configuration = replace(world.lb.basis.configuration, file=None)
+    assert find_notes(await world.apply(PROXIES + service_table("shop")), "name it with --config")
+
+
 @pytest.mark.parametrize("line", ['path = "/api"', "strip-path = true"])
 async def test_top_level_path_belongs_in_a_table(world, line):
     await world.start('image = "shop:1"\n')
@@ -120,6 +127,18 @@ async def test_up_confirms_the_password_that_a_rollback_has_kept(world):
 
 
 async def test_change_that_does_not_ask_for_a_kept_control_confirms_nothing(world):
+    await world.start(service_table("shop"))
+    for options in ({"image": "shop:2", "basic_auth": [ANN_ENTRY]}, {"image": "shop:3"}):
+        await world.apply(service_table("shop", **options))
+        await world.settle()
+        await roll_back(world)
+
+    await world.apply(service_table("shop", image="shop:3", replicas=2))
+    await world.settle()
+    assert "--restore-access" in str((await world.call("GET", "/shop/status"))["problems"])
+
+
+async def test_failed_change_confirms_no_kept_control(world):
     await world.start(service_table("shop"))
     await world.apply(service_table("shop", image="shop:2", basic_auth=[ANN_ENTRY]))
     await world.settle()

@@ -1,8 +1,11 @@
 """A release command or a worker in an image whose entry point may be the server itself."""
 
+from unittest import mock
+
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.backends.docker.images import resolver
 from loadbalancer.config.image_record import ImageRecord
 from tests.support.control.rig import ServiceBackend, service_table
 
@@ -16,6 +19,15 @@ def use_image(monkeypatch, entrypoint, has_command):
         return ImageRecord(spec.image, entrypoint=entrypoint, has_command=has_command)
 
     monkeypatch.setattr(ServiceBackend, "find_image", find_image)
+
+
+@pytest.mark.parametrize("command", [None, ["--debug"]])
+async def test_engine_reports_the_entry_point(monkeypatch, command):
+    details = {"Id": "sha256:1", "Config": {"Entrypoint": [*SERVER], "Cmd": command}}
+    monkeypatch.setattr(resolver, "inspect_image", mock.AsyncMock(return_value=details))
+
+    image = await resolver.find_image(mock.Mock(), "shop:1")
+    assert (image.entrypoint, image.has_command) == (SERVER, bool(command))
 
 
 @pytest.mark.parametrize(
