@@ -5,6 +5,7 @@ The modules, in reading order:
 - `request`: the parameters of a deployment.
 - `deployer`: accepts and records deployments and rollbacks.
 - `preparation`: resolves a new version, runs its commands and stores its static files.
+- `entry_point`: explains the commands that an image's entry point may never run. No I/O.
 - `rollout`: the state machine that decides each step. No I/O.
 - `run`: the in-memory state of the rollout in progress.
 - `runner`: applies the state machine's decisions, and saves its progress.
