@@ -257,6 +257,10 @@ def test_a_table_under_another_name(tables, is_warned):
         assert ["[service.blog." in note["message"] for note in notes] == [True] * is_warned
 
 
+def test_a_service_with_only_workers_and_its_own_folder_is_intended():
+    assert up(PlannedServer("process"), "folder", shop=COMMAND, db=WORKER).notes == []
+
+
 @pytest.mark.parametrize(("static", "is_warned"), [(".", True), ("backend", True), ("backend/public", False)])
 def test_apply_warns_if_static_serves_another_program(static, is_warned, tmp_path, monkeypatch):
     (tmp_path / "backend/public").mkdir(parents=True)
