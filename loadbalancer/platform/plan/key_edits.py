@@ -38,7 +38,7 @@ class KeyValues(NamedTuple):
 
 def list_key_edits(keys: Iterable[str], before: KeyValues, after: KeyValues) -> list[KeyEdit]:
     """Return what happens to each of the changed `keys`, which `api.plan.list_details` has listed."""
-    old_spec, new_spec = strip_procfile(before.spec), strip_procfile(after.spec)
+    old_spec, new_spec = _strip_derived(before.spec), _strip_derived(after.spec)
     old_version, new_version = _flatten(before.settings), _flatten(after.settings)
     old_file, new_file = _flatten(before.entry), _flatten(after.entry)
 
@@ -57,6 +57,12 @@ def list_key_edits(keys: Iterable[str], before: KeyValues, after: KeyValues) -> 
         old, new = next((pair for pair in sources if pair[0] != pair[1]), (True, True))
         edits.append(_make_edit(key, old, new))
     return edits
+
+
+def _strip_derived(spec: ServiceSpec) -> ServiceSpec:
+    """Return `spec` without what no key has set: a Procfile's commands, and the name of an uploaded image."""
+    spec = strip_procfile(spec)
+    return spec.model_copy(update={"image": ""}) if spec.code and spec.image else spec
 
 
 def _flatten(source: ServiceEntry | RequestSettings) -> dict[str, Any]:
