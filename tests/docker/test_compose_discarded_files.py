@@ -71,3 +71,26 @@ def test_a_failed_up_keeps_the_counts_and_a_repeated_down_says_so(project: UserP
 
     assert "ledger: removed" in project.loadbalancer("down")
     assert "already removed" in project.loadbalancer("down")
+
+
+def test_scale_to_zero_keeps_a_database_outside_a_volume(project: UserProject) -> None:
+    project.write("Dockerfile", DOCKERFILE + "WORKDIR /data\n")
+    project.write("compose.yaml", COMPOSE_FILE)
+    project.loadbalancer("up")
+    project.add_row()
+
+    sleeps = "x-loadbalancer:\n  target-concurrency: 5\n  min-replicas: 0\n  sleep-after: 1\n"
+    project.write("compose.override.yaml", sleeps)
+    assert "/data/rows.db; autoscaling" in project.loadbalancer("up", status=1)
+    project.loadbalancer("up", "--yes")
+    eventually(lambda: "disposable" in project.loadbalancer("status"), "the container is kept")
+    project.check_rows()
+    assert "rows.db" not in project.loadbalancer("up")
+
+    project.write("compose.override.yaml", sleeps + "  disposable: [/data/rows.db]\n")
+    project.loadbalancer("up")
+    eventually(lambda: not project.list_replicas("ledger"), "the service sleeps")
+
+    project.write("compose.override.yaml", "{}")
+    project.loadbalancer("up")
+    assert request(project.port, "GET", "/rows").json == []
