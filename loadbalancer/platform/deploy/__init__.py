@@ -11,7 +11,7 @@ The modules, in reading order:
 - `runner`: applies the state machine's decisions, and saves its progress.
 - `switch`: keeps the options in effect in step with the version that serves.
 - `count_limits`: gives a new version no more replicas than a lower count allows. No I/O.
-- `writer_checks`: keeps a rollback or `scale` from multiplying a single writer unnoticed. No I/O.
+- `writer_checks`: keeps a rollback from multiplying a single writer unnoticed. No I/O.
 - `down_servers`: the external servers that a change of their list does not wait for. No I/O.
 - `server_recheck`: repeats a failed request on the ejected servers of a new list.
 - `page_checker`: compares the pages of a new version with those of the old one.

@@ -206,6 +206,17 @@ async def test_configured_count_applies_when_autoscaling_ends_during_sleep(world
     assert await world.request("shop") == "shop"
 
 
+@pytest.mark.virtual_time
+async def test_configured_count_applies_if_sleep_begins_while_the_change_waits(world):
+    await world.start(service_table("blog") + shop(**SLEEPS))
+    await world.apply(service_table("blog", image="blog:2", bake=60) + shop())
+    await advance_time(30)
+    assert not list_hostnames(world)
+
+    await world.settle()
+    assert await world.request("shop") == "shop"
+
+
 @pytest.mark.parametrize(
     ("before", "count", "after"),
     [(SLEEPS, 3, {}), ({}, 0, {"keep_versions": 4}), (SLEEPS, 0, {**SLEEPS, "sleep_after": 30})],
