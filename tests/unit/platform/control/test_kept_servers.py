@@ -244,12 +244,26 @@ async def test_list_is_accepted_with_a_warning_if_no_failed_get_is_known(world, 
         assert not shop.rechecks
 
 
-async def test_failed_get_is_still_known_after_another_change(world):
+async def test_only_the_ejected_servers_of_the_new_list_are_checked(world):
     async with running_shop(world) as shop:
         await shop.eject(A)
-        assert await shop.change([B, A]) == "done"
+        await shop.eject(B)
+        shop.failing.remove(B)
+        shop.network.unready.add(C)
+        await advance_time(2)
 
-        assert await shop.change([A]) == "rolled-back"
+        assert await shop.change([A, C]) == "rolled-back"
+        assert shop.rechecks == [(A, "/cart")]
+
+
+async def test_failed_get_is_still_known_after_another_change(world):
+    options = OPTIONS.replace("60", "300")
+    async with running_shop(world, options) as shop:
+        ejected_at = await shop.eject(A)
+        assert await shop.change([B, A], options) == "done"
+
+        assert await shop.change([A], options) == "rolled-back"
+        assert not shop.list_times(A, ejected_at)
         assert "GET /cart" in (await world.call("GET", "/shop/deploy"))["reason"]
 
 

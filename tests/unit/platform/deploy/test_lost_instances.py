@@ -13,6 +13,7 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.rules.page_check import PageRequest, PageResponse
 from loadbalancer.platform.deploy import page_checker
 from loadbalancer.platform.deploy.request import DeploymentRequest
+from loadbalancer.platform.deploy.runner import RolloutRunner
 from loadbalancer.platform.deploy.switch import SettingsSwitch
 from loadbalancer.platform.state.deployment import RollbackCause
 from loadbalancer.telemetry.text_log import TextStyle, format_record
@@ -114,6 +115,20 @@ async def test_successor_that_is_launched_after_the_crash_gets_its_head_start():
 
         await advance_time(SLOW + 1)
         assert (list_serving(service), len(backend.started)) == ([2], 2)
+
+
+async def test_replica_keeps_the_properties_of_earlier_releases():
+    backend = BootingBackend()
+    async with deploying(backend) as service:
+        (replica,) = service.fleet.replica_set.replicas
+        old, successor = replica.instances
+        with pytest.warns(DeprecationWarning, match="Replica"):
+            assert (replica.own_instances, replica.outdated_lost_instance) == ([old, successor], None)
+
+        kill(backend, 1)
+        await advance_time(1)
+        with pytest.warns(DeprecationWarning, match="Replica"):
+            assert (replica.own_instances, replica.outdated_lost_instance) == ([], old)
 
 
 # The race between the two versions
@@ -661,6 +676,23 @@ async def test_worker_whose_crash_rejects_its_version_does_not_start_again(updat
         backend.boot_seconds = lambda _: old_web
         kill(backend, 2, worker.hostname)
         await wait_until(lambda: backend.list_versions(worker.hostname) == [1], within=1)
+
+        await wait_for_stage(service, "rolled-back")
+        assert list_started_workers(backend, 2) == started
+
+
+@pytest.mark.parametrize("update_order", ["start-first", "stop-first"])
+async def test_rejected_worker_does_not_start_again_before_the_next_step_of_the_rollback(update_order):
+    backend = BootingBackend()
+    async with deploying_workers(backend, update_order) as (service, worker):
+        await wait_until(lambda: worker.serving_instance and worker.version.number == 2, within=30)
+        await advance_time(1)
+        started = list_started_workers(backend, 2)
+
+        # A step may be late, as when it waits for the state to be saved.
+        with mock.patch.object(RolloutRunner, "_schedule_step", return_value=1.0):
+            kill(backend, 2, worker.hostname)
+            await advance_time(3)
 
         await wait_for_stage(service, "rolled-back")
         assert list_started_workers(backend, 2) == started
