@@ -5,14 +5,14 @@ from pathlib import Path
 
 from analysis.harness.docker_cli import remove_fleet_state
 from tests.support.assertions import assert_mentions
-from tests.support.docker.balancer import DockerBalancer
 from tests.support.docker.user_project import BASE_IMAGE, UserProject
 from tests.support.growing_project import check_growing_project
+from tests.support.harness import LoadBalancer
 from tests.support.sites import ComposeSite, ProjectSite, SiteVersion
 
 
 def test_an_image_grows(fleet: str, tmp_path: Path) -> None:
-    with DockerBalancer(fleet, "--empty", replicas=None) as lb:
+    with LoadBalancer("--backend", "docker", "--empty", "--fleet", fleet, replicas=None) as lb:
         check_growing_project(ProjectSite(lb, tmp_path, "python"), tmp_path, "python", image=BASE_IMAGE)
     for service in ("shop", "api"):
         remove_fleet_state(f"{fleet}.{service}")
