@@ -698,6 +698,31 @@ async def test_rejected_worker_does_not_start_again_before_the_next_step_of_the_
         assert list_started_workers(backend, 2) == started
 
 
+async def test_rejected_worker_that_still_runs_returns_after_the_web_replicas():
+    backend = BootingBackend()
+    async with deploying_workers(backend, "start-first") as (service, worker):
+        await wait_until(lambda: worker.serving_instance and worker.version.number == 2, within=30)
+        await advance_time(1)
+
+        backend.boot_seconds = lambda _: SLOW
+        await start_rollback(service)
+        await advance_time(SLOW - 1)
+        assert backend.list_versions(worker.hostname) == [2]
+
+
+async def test_rejected_worker_of_a_new_process_type_starts_in_neither_version():
+    backend = BootingBackend()
+    async with running_service(backend, replicas=1, spec=SHOP) as (service, _):
+        spec = ServiceSpec(image="shop", processes=(ProcessSpec(name="worker", command="work"),))
+        await configure(service, spec, page_requests=())
+        workers = service.fleet.replica_set.workers
+        await wait_until(lambda: workers and workers[0].serving_instance, within=30)
+
+        kill(backend, 2, workers[0].hostname)
+        await wait_for_stage(service, "rolled-back")
+        assert [len(list_started_workers(backend, version)) for version in (1, 2)] == [0, 1]
+
+
 async def test_rejected_worker_is_not_repaired_beside_a_successor_that_hangs():
     backend = BootingBackend()
     worker = ProcessSpec(name="worker", command="work", health_command="check", health_interval=1)
