@@ -41,6 +41,8 @@ OTHER_OBJECTS = {
     "replica_set",
     "problem",
     "preparation",
+    "raw",
+    "subject",
 }
 """Variables that never hold a replica or an instance outside the owning modules."""
 
