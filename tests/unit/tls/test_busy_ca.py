@@ -1,5 +1,6 @@
 """An order goes on when the CA is busy or a response is lost. Its waits take no real time."""
 
+import io
 import json
 from email.utils import formatdate
 from urllib.parse import urlsplit
@@ -78,7 +79,7 @@ class ScriptedCA:
             response.status_code, body = 201, self.process(step)
             response.headers.update({"Location": f"{URL}/order", "Link": f'<{URL}/authz>;rel="up"'})
 
-        response._content = json.dumps(body).encode()
+        response.raw = io.BytesIO(json.dumps(body).encode())
         return response
 
     def process(self, step):
