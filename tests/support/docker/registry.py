@@ -7,6 +7,7 @@ import json
 import socket
 import tarfile
 import threading
+import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -77,10 +78,49 @@ class FakeRegistry(BaseHTTPRequestHandler):
         pass
 
 
+class WritableRegistry(FakeRegistry):
+    """A registry that adds to `FakeRegistry.pages` what `docker push` sends."""
+
+    def do_POST(self) -> None:
+        self._accept(202, f"/v2/hello/blobs/uploads/{uuid.uuid4()}")
+
+    def do_PATCH(self) -> None:
+        self.pages[self.path] = "", self._read_body()
+        self._accept(202, self.path, self.pages[self.path][1])
+
+    def do_PUT(self) -> None:
+        path = self.path.partition("?")[0]
+        content = self.pages.pop(path, ("", b""))[1] if "/uploads/" in path else b""
+        content += self._read_body()
+
+        kind = path.split("/")[3]
+        location = f"/v2/hello/{kind}/sha256:{hashlib.sha256(content).hexdigest()}"
+        self.pages[path] = self.pages[location] = self.headers["Content-Type"] or "", content
+        self._accept(201, location, content)
+
+    def _read_body(self) -> bytes:
+        if "Content-Length" in self.headers:
+            return self.rfile.read(int(self.headers["Content-Length"]))
+
+        chunks = []
+        while size := int(self.rfile.readline(), 16):
+            chunks.append(self.rfile.read(size + 2)[:-2])
+        self.rfile.readline()
+        return b"".join(chunks)
+
+    def _accept(self, status: int, location: str, content: bytes = b"") -> None:
+        self.send_response(status)
+        self.send_header("Location", location)
+        self.send_header("Range", f"0-{max(0, len(content) - 1)}")
+        self.send_header("Docker-Content-Digest", f"sha256:{hashlib.sha256(content).hexdigest()}")
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+
 @contextmanager
-def serve_registry() -> Iterator[str]:
+def serve_registry(handler: type[FakeRegistry] = FakeRegistry) -> Iterator[str]:
     """Serve `FakeRegistry.pages`, and yield the name of the image."""
-    with ThreadingHTTPServer(("127.0.0.1", 0), FakeRegistry) as registry:
+    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as registry:
         threading.Thread(target=registry.serve_forever, daemon=True).start()
         try:
             yield f"127.0.0.1:{registry.server_port}/hello:1"

@@ -1,0 +1,1 @@
+"""The folder that `AgingServer` puts on the `PYTHONPATH` of its load balancer."""
