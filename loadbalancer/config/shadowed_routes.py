@@ -88,7 +88,7 @@ def _list_taken_routes(
 ) -> Iterator[tuple[RouteKey, str]]:
     """Yield each host and path within a table of `service` that another service gets, with its name."""
     path = path.rstrip("/")
-    prefixes = {prefix for _, prefix in service.routes if is_below(path, prefix)}
+    prefixes = {prefix for _, prefix in service.routes}
 
     for host in sorted({host for host, _ in owners.by_route}):
         # If another service has the whole host, the table is about a different site.

@@ -43,8 +43,6 @@ def is_persistent(directory: str, persist: Sequence[str]) -> bool:
 def _may_be_inside(directory: str, target: str) -> bool:
     """Return whether a directory of an image seems to lie at or below the mount point `target`."""
     path = PurePosixPath(normpath(directory))
-    if path.is_absolute():
-        return path.is_relative_to(target)
 
     # A relative path starts at the image's working directory, which is not known before the build.
     return any((parent / path).is_relative_to(target) for parent in PurePosixPath(target).parents)

@@ -81,6 +81,7 @@ def test_the_notice_advises_a_copy(path, table, is_access, advice):
         ([shop()], ["chat"], 1),
         ([shop(table=HEADER)], ["shop", "chat"], 1),
         ([shop(), chat(PASSWORD)], [], 1),
+        ([shop(), chat(shop().options)], ["chat"], 1),
         ([shop(), chat()], ["shop"], 1),
         ([shop(), chat()], ["chat"], 1),
         ([shop(), chat()], ["blog"], 0),

@@ -189,6 +189,11 @@ async def test_a_redirect_with_a_slash_an_escape_or_a_fragment(tmp_path, target,
     assert (response.status, response.headers["Location"]) == (308 if location else 200, location)
 
 
+async def test_a_route_with_a_slash_also_redirects_the_path_without_it(tmp_path):
+    async with echo_rig(tmp_path, route={"/old/": {"redirect": "/new/"}}) as proxy:
+        assert (await proxy.get("/old")).headers["Location"] == "/new/"
+
+
 async def test_a_redirect_follows_the_controls_and_never_loops(tmp_path):
     routes = {"/a": {"redirect": "/b", **CLOSED}, "/c": {"redirect": "http://a/c"}}
     async with echo_rig(tmp_path, route=routes) as proxy:
