@@ -30,8 +30,6 @@ IGNORED_TYPES = (
     r"loadbalancer\.proxy\.message\.request\.RequestInfo",
 )
 
-ADMIN_CONNECTIONS = "hypercorn.asyncio.tcp_server.TCPServer"
-
 
 class AgingServer:
     """A load balancer with one site. A subclass says how a version gets its code, and how a replica dies."""
@@ -110,7 +108,7 @@ class AgingServer:
         deadline = time.monotonic() + WAIT_TIMEOUT
         while True:
             inside = self._count_in_processes()
-            if (not inside[ADMIN_CONNECTIONS] and is_settled(inside)) or time.monotonic() > deadline:
+            if (not inside["admin connections"] and is_settled(inside)) or time.monotonic() > deadline:
                 return outside + inside
             time.sleep(1)
 

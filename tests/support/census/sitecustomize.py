@@ -47,6 +47,7 @@ def _write_census(*_):
     kinds = Counter(type(each) for each in gc.get_objects())
     counts = {f"{kind.__module__}.{kind.__qualname__}": count for kind, count in kinds.items()}
     counts["tasks"] = len(asyncio.all_tasks())
+    counts["admin connections"] = sum(task.get_name() == "connection" for task in asyncio.all_tasks())
     counts["descriptors"] = len(os.listdir("/dev/fd"))
 
     path = os.path.join(os.environ[FOLDER_VARIABLE], str(os.getpid()))
