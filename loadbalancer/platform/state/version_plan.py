@@ -7,6 +7,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Literal
 
+from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.external import assign_ring_numbers
@@ -74,8 +75,10 @@ def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
     if base is not None:
         if request.force and request.keeps_variables:
             spec = config_merge.add_deployed_variables(spec, base, applied)
+
+        # Both sides are compared as configured. What a Procfile has contributed is no edit, and hides none.
         previous = base.spec if request.force else applied or spec
-        spec = config_merge.merge_spec(previous, spec, base.spec)
+        spec = config_merge.merge_spec(strip_procfile(previous), strip_procfile(spec), base.spec)
         fields = config_merge.diff_fields(base.spec, spec)
         if request.resolves_image and spec.image and "image" not in fields:
             fields.append("image")

@@ -4,6 +4,8 @@ import tomllib
 
 import pytest
 
+from loadbalancer.config.procfile import strip_procfile
+from tests.support import planned_server
 from tests.support.planned_server import PlannedServer
 
 CRON = 'cron.nightly = { schedule = "@daily", command = "true" }\n'
@@ -112,6 +114,15 @@ def test_a_new_folder_that_would_serve_the_sample():
 
 def test_an_image_that_is_yet_to_be_built_is_not_the_sample():
     assert label(edit("web = true\n" + COMMAND, "web = true\n", "build").notes) == []
+
+
+@pytest.mark.parametrize("after", [CRON, PROCFILE + "web = false"])
+def test_a_procfile_with_only_workers_does_not_gain_a_web_process(after, monkeypatch):
+    monkeypatch.setattr(planned_server, "PROCFILE", "worker: python3 bot.py\n")
+    outcome = edit(PROCFILE, after, "folder")
+
+    assert "web process (added)" not in outcome.edits
+    assert not strip_procfile(outcome.server.get_spec("shop")).has_web
 
 
 def test_the_workers_of_a_lost_procfile_are_named():
