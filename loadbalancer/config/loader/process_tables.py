@@ -127,9 +127,14 @@ def resolve_process_options(
 
     for field in (*(("host", "path") if is_named else ()), "command", "static"):
         if not has_web and field in provided:
-            hint = "remove web = false" if "web" in provided else "add a command"
+            problem = (
+                "the service has no web process; remove this option, or remove web = false"
+                if "web" in provided
+                else "the service has a worker or a cron job, but names no web process; beside this key, set "
+                '`command`, or procfile = "Procfile"; remove the key only if the service needs no requests'
+            )
             raise SettingsError(
-                f"{origin(field)}: the service has no web process; remove this option, or {hint}",
+                f"{origin(field)}: {problem}",
                 code=ErrorCode.CONFLICTING_OPTIONS,
             )
 

@@ -30,6 +30,17 @@ def test_listen_address_is_not_taken_for_a_route(name):
     assert not load(TABLES[name]).settings.web
 
 
+@pytest.mark.parametrize("name", TABLES)
+def test_host_without_a_web_process_names_the_procfile(name):
+    service = '[service.shop]\nhost = "shop.test"\n'
+    table = TABLES[name].replace("[", "[service.shop.")
+    line = 'procfile = "Procfile"'
+
+    with pytest.raises(SettingsError, match=line):
+        load(service + table)
+    assert load(f"{service}{line}\n{table}").services[-1].settings.web
+
+
 @pytest.mark.parametrize(
     ("key", "code"), [("path", ErrorCode.UNKNOWN_OPTION), ("compress", ErrorCode.UNSUPPORTED_BY_SERVER)]
 )
