@@ -17,7 +17,7 @@ from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey
 from loadbalancer.platform.plan.access_notes import check_moves
 from loadbalancer.platform.plan.desired_state import ServiceEntry
-from loadbalancer.platform.plan.effects import Effects, Move, ServiceState, WebLoss
+from loadbalancer.platform.plan.effects import Effects, Move, ServiceState, WebLoss, may_imply_procfile
 
 
 def list_effect_notes(effects: Effects) -> Iterator[PlanNote]:
@@ -33,7 +33,7 @@ def list_effect_notes(effects: Effects) -> Iterator[PlanNote]:
             yield _describe_web_loss(effects, name, old.spec, new.spec)
         else:
             yield from _check_static_site(effects, name, old.spec, new.spec)
-        yield from _check_procfile_workers(name, old.spec, new.spec)
+        yield from _check_lost_procfile(effects, name, old.spec, new.spec)
 
     yield from _check_addresses(effects)
     yield from check_moves(effects.moves)
@@ -76,7 +76,6 @@ def _describe_other_work(spec: ServiceSpec) -> str:
 
 def _advise_on_web_process(name: str, old: ServiceSpec, new: ServiceSpec) -> Remedy:
     """Return how to keep the program of `old`. A command or a URL may hold a secret, so none is quoted."""
-    place = "at the top of the file" if name == DEFAULT_SERVICE else "right below the service's header"
     configured = strip_procfile(old)
 
     if not old.has_web:
@@ -85,14 +84,24 @@ def _advise_on_web_process(name: str, old: ServiceSpec, new: ServiceSpec) -> Rem
         return Remedy(f"to keep the site, put `{'upstream' if old.upstream else 'command'}` back")
 
     if old.procfile and not new.procfile:
-        line = f"procfile = {json.dumps(old.procfile, ensure_ascii=False)}"
+        line = _format_procfile_key(old)
     elif new.has_web:
         return Remedy("to keep the site, put `image` or `build` back")
     elif new.static and not new.command:
         return Remedy("to run a program beside the static files, set `command`")
     else:
         line = "web = true"
-    return Remedy(f"to keep the site, add this line {place}", line)
+    return _advise_on_line(name, "the site", line)
+
+
+def _advise_on_line(name: str, kept: str, line: str) -> Remedy:
+    # At the end of the file, the line would belong to the table of a cron job or a worker.
+    place = "the file" if name == DEFAULT_SERVICE else "the service's table"
+    return Remedy(f"to keep {kept}, begin {place} with the line", line)
+
+
+def _format_procfile_key(spec: ServiceSpec) -> str:
+    return f"procfile = {json.dumps(spec.procfile, ensure_ascii=False)}"
 
 
 def _check_unused_folder(old: ServiceState | None, new: ServiceState) -> Iterator[PlanNote]:
@@ -115,15 +124,25 @@ def _check_static_site(effects: Effects, name: str, old: ServiceSpec, new: Servi
         yield make_note(name, "notice", _describe_404(effects, effects.after[name].entry.routes, kept))
 
 
-def _check_procfile_workers(name: str, old: ServiceSpec, new: ServiceSpec) -> Iterator[PlanNote]:
-    """Yield a note for the workers that go with the Procfile, because no key of the plan names them."""
+def _check_lost_procfile(
+    effects: Effects, name: str, old: ServiceSpec, new: ServiceSpec
+) -> Iterator[PlanNote]:
+    """Yield a note for the process types that go with the Procfile, because no key of the plan names them."""
     if new.procfile:
         return
 
-    types = (process for process, _ in old.procfile_commands if process not in (WEB, RELEASE))
-    if removed := [process for process in types if new.get_process(process) is None]:
-        message = f"the Procfile is no longer read, so these workers are removed: {', '.join(removed)}"
-        yield make_note(name, "notice", message)
+    kept = {WEB, *(process.name for process in new.processes)}
+    if effects.after[name].entry.options.get("release_command"):
+        kept.add(RELEASE)
+    if not (removed := [process for process, _ in old.procfile_commands if process not in kept]):
+        return
+
+    # The note about a lost web process already has the remedy, if one is due.
+    summary = f"the Procfile is no longer read, so these commands from it will not run: {', '.join(removed)}"
+    if name in effects.web_losses or not may_imply_procfile(old):
+        yield make_note(name, "notice", summary)
+    else:
+        yield _make_warning(name, Problem(summary, _advise_on_line(name, "them", _format_procfile_key(old))))
 
 
 # Addresses

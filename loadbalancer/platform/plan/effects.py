@@ -135,6 +135,12 @@ def _has_deleted_program(old: ServiceSpec, new: ServiceSpec) -> bool:
     if old.command or old.upstream:
         return not (new.command or new.upstream)
 
-    # `up` itself adds `procfile` for a folder that has nothing else to run, and stops doing so when the file
-    # gets one of these keys. If the file already had one, then `procfile` was the user's own line.
-    return bool(old.procfile and not new.procfile and (old.processes or old.cron or old.static))
+    return bool(old.procfile and not new.procfile and not may_imply_procfile(old))
+
+
+def may_imply_procfile(spec: ServiceSpec) -> bool:
+    """Return whether `up` may have added the `procfile` of `spec`, as it does for a folder with nothing else
+    to run. It stops doing so when the file gets one of these keys.
+    """
+    spec = strip_procfile(spec)
+    return not (spec.command or spec.processes or spec.cron or spec.static)

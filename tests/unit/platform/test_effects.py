@@ -125,14 +125,25 @@ def test_a_procfile_with_only_workers_does_not_gain_a_web_process(after, monkeyp
     assert not strip_procfile(outcome.server.get_spec("shop")).has_web
 
 
-def test_the_workers_of_a_lost_procfile_are_named():
-    def list_removals(after):
-        notes = edit(PROCFILE, after, "folder").notes
-        return [note["message"].rpartition(": ")[2] for note in notes if "workers" in note["message"]]
+@pytest.mark.parametrize(
+    ("before", "after", "expected", "removed"),
+    [
+        (PROCFILE, COMMAND, ["warning"], "release, worker"),
+        (PROCFILE, COMMAND + 'release-command = "migrate"', ["warning"], "worker"),
+        (PROCFILE, COMMAND + 'process.worker.command = "work"', ["warning"], "release"),
+        (PROCFILE, COMMAND + PROCFILE, [], ""),
+        (PROCFILE, CRON, ["note"], "release, worker"),
+        (PROCFILE + COMMAND, COMMAND, ["note"], "release, worker"),
+    ],
+)
+def test_the_commands_of_a_lost_procfile_are_named(before, after, expected, removed, monkeypatch):
+    monkeypatch.setattr(planned_server, "PROCFILE", "web: serve\nrelease: migrate\nworker: work\n")
+    notes = [note for note in edit(before, after, "folder").notes if "no longer read" in note["message"]]
 
-    assert list_removals(COMMAND) == ["worker"]
-    assert list_removals(COMMAND + PROCFILE) == []
-    assert list_removals(COMMAND + 'process.worker.command = "work"') == []
+    assert label(notes) == expected
+    for note in notes:
+        assert note["message"].partition(";")[0].endswith(f": {removed}")
+        assert (PROCFILE.strip() in note["message"]) == (expected == ["warning"])
 
 
 @pytest.mark.parametrize(
