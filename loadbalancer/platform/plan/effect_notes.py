@@ -16,7 +16,6 @@ from loadbalancer.config.procfile import RELEASE, strip_procfile
 from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey
 from loadbalancer.platform.plan.access_notes import check_moves
-from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.plan.effects import Effects, Move, ServiceState, WebLoss, may_imply_procfile
 
 
@@ -47,9 +46,7 @@ def _describe_web_loss(effects: Effects, name: str, old: ServiceSpec, new: Servi
 
     if loss is WebLoss.SAMPLE:
         requests = _describe_requests(before.entry.routes, effects.before.values())
-        summary = (
-            f"the service no longer names anything of its own to serve, so the sample will get {requests}"
-        )
+        summary = f"the service names no program of its own, so the sample will get {requests}"
     else:
         summary = "the web process and its replicas are removed"
         if loss is WebLoss.INFERRED:
@@ -173,7 +170,7 @@ def _check_addresses(effects: Effects) -> Iterator[PlanNote]:
         yield _describe_move(effects, old, new, routes, is_shadowed=is_shadowed)
     for name, routes in published.items():
         if not effects.after[name].is_sample:
-            yield _describe_publication(effects.after[name].entry, routes)
+            yield _describe_publication(effects.after[name], routes)
 
 
 def _is_shadowed(effects: Effects, move: Move) -> bool:
@@ -228,7 +225,8 @@ def _describe_404(effects: Effects, routes: Sequence[RouteKey], kept: Sequence[s
     return f"{_describe_requests(routes, effects.after.values())}{exceptions} will get 404"
 
 
-def _describe_publication(entry: ServiceEntry, routes: Sequence[RouteKey]) -> PlanNote:
+def _describe_publication(service: ServiceState, routes: Sequence[RouteKey]) -> PlanNote:
+    entry, spec = service.entry, service.spec
     paths = [path for _, path in routes]
     scope = f" below {', '.join(paths)}" if all(paths) else ""
     reach = "at the server's own address, and for every host that no other service has"
@@ -239,9 +237,12 @@ def _describe_publication(entry: ServiceEntry, routes: Sequence[RouteKey]) -> Pl
     ):
         return make_note(entry.name, "notice", f"it has no `host`, so it gets the requests{scope} {reach}")
 
+    # A plan does not read the Procfile, which may have only workers.
+    is_uncertain = spec is not None and spec.procfile and not (spec.command or spec.static)
+    subject = "any web process in its Procfile" if is_uncertain else "it"
     notice = AccessNotice(
-        f"it has no `host`, so it is public{scope} {reach}; unless that is intended, give it a `host`, or "
-        f"make it private as {cite_page('docs/guides/multiple-services.md')} shows"
+        f"it has no `host`, so {subject} is public{scope} {reach}; unless that is intended, give the service "
+        f"a `host`, or make it private as {cite_page('docs/guides/multiple-services.md')} shows"
     )
     return to_plan_note(notice, entry.name)
 

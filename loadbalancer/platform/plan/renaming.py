@@ -174,7 +174,7 @@ def _is_other_site(state: DesiredServices, entry: ServiceEntry, name: str) -> bo
 
 def _advise_on_removal(entry: ServiceEntry, former: FormerName) -> str:
     if not former.project:
-        return "first apply a configuration without it"
+        return f"first apply a configuration without the service {former.service}"
 
     project = "" if former.project == entry.project else former.project
     return Message("first run: ", Command("down", [former.service], project=project))

@@ -188,6 +188,7 @@ API = 'path = "/api"\n'
         ({"shop": HOST}, {"shop": HOST, "api": HOST + API}, [("note", "shop.test/api will go to api")]),
         ({"shop": HOST}, {"shop": HOST, "api": ""}, [("warning", "public at the server's own address")]),
         ({"shop": HOST}, {"shop": HOST, "api": API}, [("warning", "public below /api")]),
+        ({"shop": HOST}, {"shop": HOST, "bot": PROCFILE}, [("warning", "any web process in its Procfile")]),
         ({"shop": HOST}, {"shop": HOST, "api": PASSWORD}, [("note", "no `host`")]),
         ({"shop": HOST}, {"shop": HOST, "api": 'private = "/a"'}, [("warning", "public")]),
         ({"shop": HOST}, {"shop": HOST, "api": "web = false\n" + WORKER}, []),
