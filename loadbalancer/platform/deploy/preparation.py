@@ -19,7 +19,7 @@ from loadbalancer.api.deployments import PreDeployState
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.image_record import ImageRecord
-from loadbalancer.config.procfile import describe_postdeploy
+from loadbalancer.config.procfile import describe_lost_web_line, describe_postdeploy
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.static_data import UPLOADS_ADVICE, is_persistent
 from loadbalancer.config.values.types import parse_weights
@@ -191,6 +191,7 @@ class VersionPreparation:
 
         self._warn_about_skipped_commands(new, carried.rebuild_note)
         self._warn_about_moved_weights(new, desired)
+        self._warn_about_lost_web_line(new.spec, get_spec(base))
         await self._warn_about_entry_point(new.spec, get_spec(base))
         await self._seed_volumes(new, config.options.disposable)
         await self._run_build_and_release(new, desired, config, before, timeout)
@@ -287,6 +288,12 @@ class VersionPreparation:
         if note := describe_moved_weights(
             old, new.spec, get_weights(desired.current), get_weights(new.number)
         ):
+            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
+            self._add_note(note)
+
+    def _warn_about_lost_web_line(self, new: ServiceSpec, running: ServiceSpec) -> None:
+        # The plan cannot say this, because it is made before the new Procfile is uploaded.
+        if note := describe_lost_web_line(running, new):
             log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
             self._add_note(note)
 

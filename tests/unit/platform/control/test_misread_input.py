@@ -71,6 +71,20 @@ async def test_deploy_warns_about_postdeploy(world: ControlPlaneRig, monkeypatch
 
 
 @pytest.mark.virtual_time
+@pytest.mark.parametrize(("before", "is_warned"), [("web: serve", True), ("worker: work", False)])
+async def test_deploy_warns_if_the_procfile_loses_its_web_line(
+    world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch, before: str, is_warned: bool
+) -> None:
+    use_procfile(monkeypatch, before)
+    await world.start(service_table("shop", procfile="Procfile"))
+    use_procfile(monkeypatch, "worker: work")
+    deployment = await world.call("POST", "/shop/deploy", {"image": "shop:2"})
+
+    assert ("no web line" in (deployment.get("note") or "")) is is_warned
+    assert bool(world.logged(LogCode.CONFIG_WARNING)) is is_warned
+
+
+@pytest.mark.virtual_time
 async def test_long_process_type_runs_if_its_hostnames_fit(
     world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
