@@ -212,15 +212,7 @@ def _describe_move(
 
 def _describe_404(effects: Effects, routes: Sequence[RouteKey], kept: Sequence[str] = ()) -> str:
     """Say that these routes will get 404, apart from `kept` and from the longer routes that will exist."""
-    owners = effects.owners
-    longer = []
-    for host, prefix in routes:
-        start = f"{prefix}/"
-        paths = sorted(path for path in owners.list_paths(host) if path.startswith(start))
-        longer += [
-            host + path for path in paths if owners.find((host, path)) is not owners.find((host, prefix))
-        ]
-
+    longer = [route[0] + path for route in routes for path in effects.list_served_below(route)]
     exceptions = f", except those for {', '.join([*kept, *longer])}," if kept or longer else ""
     return f"{_describe_requests(routes, effects.after.values())}{exceptions} will get 404"
 

@@ -4,9 +4,11 @@ The keys of a file do not show that. A cron table can end a web process, and a `
 requests from another. `effect_notes` and `access_notes` put the result into words.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
+from functools import cached_property
 from typing import NamedTuple, Self
 
 from loadbalancer.config.procfile import strip_procfile
@@ -80,7 +82,7 @@ class WebLoss(Enum):
     """The file asks for a web process but names no program, so the sample runs."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Effects:
     """The result of `compare_services`. Each mapping is by service name, and `owners` is for afterwards."""
 
@@ -89,6 +91,25 @@ class Effects:
     owners: RouteOwners[ServiceEntry]
     moves: list[Move]
     web_losses: dict[str, WebLoss]
+
+    def list_served_below(self, route: RouteKey) -> list[str]:
+        """Return the longer paths of the route's host whose requests will not go where its own go."""
+        host, prefix = route
+        if not (paths := self._paths_by_prefix.get(prefix)):
+            return []
+
+        owner, routed = self.owners.find(route), self.owners.list_paths(host)
+        return [path for path in paths if path in routed and self.owners.find((host, path)) is not owner]
+
+    @cached_property
+    def _paths_by_prefix(self) -> dict[str, list[str]]:
+        """The paths of all routes below each prefix. A search for each route would take quadratic time."""
+        paths = defaultdict(list)
+        for path in sorted({path for _, path in self.owners.by_route}):
+            parts = path.split("/")
+            for length in range(1, len(parts)):
+                paths["/".join(parts[:length])].append(path)
+        return paths
 
 
 def compare_services(before: Mapping[str, ServiceState], after: Mapping[str, ServiceState]) -> Effects:

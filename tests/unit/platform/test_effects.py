@@ -292,3 +292,27 @@ def test_apply_warns_if_static_serves_another_program(static, is_warned, tmp_pat
 
     notes = PlannedServer("process").apply({"service": services}).notes
     assert [note["concerns_access"] and "backend" in note["message"] for note in notes] == [True] * is_warned
+
+
+@pytest.mark.wording
+@pytest.mark.parametrize(
+    ("after", "cause"),
+    [
+        (WORKER, "has a worker"),
+        (CRON, "has a cron job"),
+        (STATIC, "has static files"),
+        ("web = true\n" + CRON, "the sample will get all requests"),
+    ],
+)
+def test_the_question_names_its_cause(after, cause):
+    notes = edit(PROCFILE, after, "folder").notes
+
+    assert any(cause in note["message"] for note in notes if note["code"] == "loses_web_process")
+
+
+def test_a_procfile_that_replaces_a_command_is_not_the_sample():
+    assert label(edit(COMMAND, PROCFILE, "folder").notes) == []
+
+
+def test_an_edited_path_is_shown_beside_a_removed_web_process():
+    assert "path (removed)" in edit(IMAGE + API + CRON, IMAGE + CRON).edits
