@@ -169,5 +169,5 @@ def test_order_is_polled_after_a_lost_finalize(ca, loss, requests):
 def test_finalize_is_lost_at_a_gateway_but_not_if_the_ca_refuses_it(ca):
     ca.refusals["finalize"] = [(403, ""), (504, "")]
 
-    assert ca.fail().code is IssuanceFailure.REFUSED
+    assert (ca.fail().code, len(ca.list_times("finalize"))) == (IssuanceFailure.REFUSED, 1)
     assert b"the chain" in ca.issue()
