@@ -743,6 +743,35 @@ async def test_rejected_worker_is_not_repaired_beside_a_successor_that_hangs():
         assert len(list_started_workers(backend, 2)) == 1
 
 
+async def test_rejected_worker_that_dies_after_a_failed_rollback_starts_the_old_version_with_backoff():
+    backend = BootingBackend()
+    worker = ProcessSpec(name="worker", command="work", health_command="check", health_interval=1)
+    spec = ServiceSpec(image="shop", processes=(worker,))
+    async with running_service(backend, replicas=1, spec=spec) as (service, _):
+        await service.deployer.deploy(DeploymentRequest(bake=60))
+        (replica,) = service.fleet.replica_set.workers
+        await wait_until(lambda: replica.version.number == 2, within=10)
+        await advance_time(1)
+
+        async def crash_old_workers(seconds):
+            for _ in range(seconds * 5):
+                kill(backend, 1, replica.hostname)
+                await advance_time(0.2)
+
+        backend.boot_seconds = lambda _: NEVER
+        await start_rollback(service)
+        await crash_old_workers(30)
+        await wait_for_stage(service, "failed")
+
+        starts = len(list_started_workers(backend, 1))
+        kill(backend, 2, replica.hostname)
+        await crash_old_workers(30)
+        assert 1 < len(list_started_workers(backend, 1)) - starts < 10
+
+        await advance_time(120)
+        assert len(list_started_workers(backend, 2)) == 1
+
+
 async def test_worker_that_was_stopped_first_does_not_start_a_version_that_was_rejected_meanwhile():
     backend = BootingBackend()
     async with deploying_workers(backend, "stop-first") as (service, worker):
