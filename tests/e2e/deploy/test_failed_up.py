@@ -29,6 +29,32 @@ def test_no_edit_stays_in_effect(tmp_path: Path) -> None:
         assert re.search("private.* not in effect", result.stderr)
 
 
+SLOW_START = """
+import os, pathlib, time
+pathlib.Path({pid_file!r}).write_text(str(os.getpid()))
+time.sleep(2)
+"""
+
+CRASHES_BOTH = """
+import os, pathlib, time
+os.kill(int(pathlib.Path({pid_file!r}).read_text()), 9)
+time.sleep(1)
+raise SystemExit(1)
+"""
+
+
+def test_old_version_that_has_waited_for_its_successor_is_not_given_up(tmp_path: Path) -> None:
+    def write(number: int, prelude: str) -> Path:
+        app = write_shop(tmp_path / "shop", number) / "app.py"
+        app.write_text(prelude.format(pid_file=str(tmp_path / "pid")) + app.read_text())
+        return app.parent
+
+    with LoadBalancer(replicas=1) as lb:
+        assert_succeeds(run_in(write(1, SLOW_START), lb, "up"))
+        assert "Version 1 is still serving" in run_in(write(2, CRASHES_BOTH), lb, "up").stderr
+        assert get(lb, "/").json[0] == 1
+
+
 def test_no_version_is_said_to_serve_after_down(tmp_path: Path) -> None:
     with LoadBalancer(replicas=1) as lb:
         assert_succeeds(run_in(write_shop(tmp_path, 1), lb, "up"))

@@ -159,6 +159,7 @@ def test_failure_waits_for_the_previous_version(outcome: str, monkeypatch: pytes
         return make_status("shop", state=state, up=int(state == "serving"))
 
     monkeypatch.setattr(AdminClient, "get_status", get_status)
+    monkeypatch.setattr(AdminClient, "list_processes", mock.Mock(side_effect=CommandError("it is gone")))
     with pytest.raises(CommandError) as failure:
         wait_for_deployment(make_deployment("rolled-back", reason="it died"), AdminClient(""), "done")
     assert (states, "still serving" in str(failure.value)) == ([outcome], outcome == "serving")
