@@ -67,26 +67,37 @@ def find_unusable_server(
     """Return a replica's name and a reason, if a list that takes no requests would replace a working one.
 
     A server that is ejected or draining passes its heartbeats, and gets no requests while another one serves.
-    Nothing would therefore fail until the last working server is gone.
+    Nothing would therefore fail until the last working server is gone. On a quiet site, the same holds for a
+    server that has had no request since its ejection ended.
     """
     urls = set(new.spec.upstream)
     if not urls or urls != list_kept_urls(get_spec(old), new.spec):
         return None
 
     members = replica_set.members()
-    working = {_get_url(replica) for replica in members if replica.is_in_rotation}
+    suspects = {_get_url(replica) for replica in members if awaits_recovery(replica)} & urls
+    working = {_get_url(replica) for replica in members if replica.is_in_rotation} - suspects
     if not working or working & urls:
         return None
 
     for replica in members:
-        if (url := _get_url(replica)) in urls and (
-            replica.is_ejected or replica.load is ReportedLoad.DRAINING
-        ):
+        is_draining = replica.load is ReportedLoad.DRAINING
+        if (url := _get_url(replica)) in urls and (is_draining or url in suspects):
             return replica.hostname, (
-                f"{url} is {'ejected' if replica.is_ejected else 'draining'}, and no other server of the new "
+                f"{url} {'is draining' if is_draining else 'was ejected'}, and no other server of the new "
                 "list takes requests; list one that does, or repair this one and try again"
             )
     return None
+
+
+def awaits_recovery(replica: Replica) -> bool:
+    """Return whether a replica is ejected, or has had no success since its last ejection."""
+    instance = replica.serving_instance
+    if instance is None or instance.upstream is None:
+        return False
+
+    ejections, successes = instance.health.ejections, instance.upstream.conclusive_successes
+    return replica.is_ejected or (ejections is not None and ejections.is_half_open(successes))
 
 
 def _get_url(replica: Replica) -> str:
@@ -99,11 +110,7 @@ def _fails_requests(replica_set: ReplicaSet, replica: Replica) -> bool:
     instance = replica.serving_instance
     if instance is None or instance.upstream is None:
         return False
-
-    ejections = instance.health.ejections
-    if ejections is not None and ejections.is_half_open(instance.upstream.conclusive_successes):
-        return True
-    return replica.is_ejected or is_stuck(instance) or is_outlier(*replica_set.recent_outcomes(replica))
+    return awaits_recovery(replica) or is_stuck(instance) or is_outlier(*replica_set.recent_outcomes(replica))
 
 
 def _list_healthy_urls(replica_set: ReplicaSet) -> set[str]:

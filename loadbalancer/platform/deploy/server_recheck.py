@@ -1,19 +1,21 @@
 """Checks whether the ejected servers of a new `upstream` list still fail, before the list is refused.
 
 An ejection rests on earlier errors, and the server may have been repaired since. Its heartbeats cannot tell,
-because it has passed them all along. So it gets one of the requests that it has failed once more.
+because it has passed them all along. So one of its failed requests is sent to it again.
 """
 
 import asyncio
 import string
 from dataclasses import dataclass
+from http import HTTPStatus
 from urllib.parse import quote
 
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.rules.page_check import PageRequest
+from loadbalancer.fleet.rules.page_check import PageRequest, PageResponse
+from loadbalancer.platform.deploy.down_servers import awaits_recovery
 from loadbalancer.platform.deploy.page_request import request_page
 from loadbalancer.platform.state.service_config import EffectiveConfig
 from loadbalancer.routing.origin import Origin
@@ -28,12 +30,12 @@ class Recheck:
     Args:
         has_recovered: Whether one of them has served the request that it had failed.
         failures: A description of each request that has failed again.
-        unchecked_urls: The servers for which no failed GET request is known.
+        doubts: For each server that may or may not have recovered, why that is unknown.
     """
 
     has_recovered: bool
     failures: list[str]
-    unchecked_urls: list[str]
+    doubts: list[str]
 
 
 async def recheck_ejected_servers(
@@ -47,27 +49,36 @@ async def recheck_ejected_servers(
     servers = {
         instance.origin: instance
         for replica in replica_set.members()
-        if replica.is_ejected and replica.load is not ReportedLoad.DRAINING
+        if awaits_recovery(replica) and replica.load is not ReportedLoad.DRAINING
         if (instance := replica.serving_instance) is not None
         if instance.origin is not None and instance.origin.url in new.spec.upstream
     }
     paths = {origin: path for origin, instance in servers.items() if (path := _find_failed_path(instance))}
 
-    async def repeat(origin: Origin, path: str) -> str:
+    async def repeat(origin: Origin, path: str) -> PageResponse:
         request, headers = _build_request(origin, path, config), config.options.request_header
-        response = await request_page(servers[origin], request, headers, new.spec.start_timeout)
-        if not response.is_server_error:
-            return ""
+        return await request_page(servers[origin], request, headers, new.spec.start_timeout)
 
-        result = response.status or f"no response: {response.error}"
-        return f"GET {mask_identifiers(path)} has failed again on {origin.url} ({result})"
+    responses = await asyncio.gather(*(start_task(repeat(origin, path)) for origin, path in paths.items()))
 
-    results = await asyncio.gather(*(start_task(repeat(origin, path)) for origin, path in paths.items()))
-    return Recheck(
-        has_recovered=not all(results),
-        failures=[result for result in results if result],
-        unchecked_urls=[origin.url for origin in servers if origin not in paths],
-    )
+    has_recovered, failures, doubts = False, [], []
+    for (origin, path), response in zip(paths.items(), responses, strict=True):
+        line, status = f"GET {mask_identifiers(path)}", response.status
+        if status is None or response.is_server_error:
+            result = status or f"no response: {response.error}"
+            failures.append(f"{line} has failed again on {origin.url} ({result})")
+        elif status < HTTPStatus.MULTIPLE_CHOICES:
+            has_recovered = True
+        else:
+            # Without the visitor's login and query string, the request may never reach the code that failed.
+            doubts.append(f"{origin.url} was ejected, and may still fail: repeating {line} gave {status}")
+
+    doubts += [
+        f"{origin.url} was ejected, and may still fail: none of its failed requests can be repeated"
+        for origin in servers
+        if origin not in paths
+    ]
+    return Recheck(has_recovered, failures, doubts)
 
 
 def _find_failed_path(instance: Instance) -> str:

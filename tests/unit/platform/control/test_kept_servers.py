@@ -17,6 +17,7 @@ from loadbalancer.routing.failed_attempts import FailedAttempt
 from loadbalancer.routing.penalty import PenaltyCause
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.telemetry.paths import MAX_PATH_LENGTH
+from tests.support.assertions import assert_mentions
 from tests.support.control.external_servers import A, B, C, apply, roll_back, simulate_network, table
 from tests.support.fleet.fakes import advance_time, now, wait_until
 from tests.support.worker_rig import WorkerRig
@@ -42,6 +43,7 @@ class Shop:
         self.world, self.network = world, network
         self.fleet = world.controllers["shop"].fleet
         self.failing, self.hanging = set(), set()
+        self.is_visited = True
         self.capacity = RATE
         """How many requests a server can handle in a second."""
         self.method, self.path = "GET", "/cart"
@@ -64,6 +66,9 @@ class Shop:
             counts = Counter()
             for _ in range(RATE):
                 await advance_time(1 / RATE)
+                if not self.is_visited:
+                    continue
+
                 upstreams = self.fleet.snapshot.upstreams
                 upstream = upstreams[next(turns) % len(upstreams)]
                 self.requests.append((now(), upstream.host))
@@ -254,6 +259,28 @@ async def test_only_the_ejected_servers_of_the_new_list_are_checked(world):
 
         assert await shop.change([A, C]) == "rolled-back"
         assert shop.rechecks == [(A, "/cart")]
+
+
+@pytest.mark.parametrize("status", [302, 400, 401, 404])
+async def test_list_is_accepted_with_a_warning_if_the_repeated_get_does_not_reach_the_page(world, status):
+    async with running_shop(world) as shop:
+        await shop.eject(A)
+        shop.failing.clear()
+
+        with mock.patch.object(server_recheck, "request_page", return_value=PageResponse(status)):
+            assert await shop.change([A]) == "done"
+        assert_mentions(await get_warning(world), A, "GET /cart", str(status))
+
+
+@pytest.mark.parametrize(("failing", "result"), [({A}, "rolled-back"), (set(), "done")])
+async def test_server_is_checked_if_it_has_had_no_request_since_its_ejection_ended(world, failing, result):
+    async with running_shop(world) as shop:
+        await shop.eject(A)
+        shop.is_visited = False
+        await wait_until(lambda: A in shop.shares, within=600)
+        shop.failing = failing
+
+        assert (await shop.change([A]), shop.rechecks) == (result, [(A, "/cart")])
 
 
 async def test_failed_get_is_still_known_after_another_change(world):
