@@ -155,3 +155,8 @@ def test_a_password_on_the_path_of_another_project_warns_until_it_is_copied(tmp_
 
         assert "warning" not in up("chat", f'path = "/chat"\n{password}') + up("shop", password)
         assert list_statuses(lb, "/chat/admin/") == {401}
+
+        undone = run_cli(lb, "rollback", "--service", "chat", "--restore-access")
+        assert_succeeds(undone)
+        assert_mentions(undone.stderr, "warning", 'route."/chat/admin".basic-auth', "copy it")
+        assert list_statuses(lb, "/chat/admin/") == {200}
