@@ -43,7 +43,8 @@ class ContainerServer(AgingServer):
 
     def list_images(self):
         # The label would not do: the containerd image store may hide the configuration of a pulled image.
-        built = docker("images", "--quiet", "--filter", f"label=test={self.name}").split()
+        command = "images", "--quiet", "--filter", f"label=test={self.name}"
+        built = {*docker(*command).split(), *docker(*command, "--filter", "dangling=true").split()}
         return {*built, *docker("images", "--quiet", self.repository).split()}
 
     def list_tags(self):

@@ -21,7 +21,8 @@ class Builder:
         return upload.build_image(f"http://127.0.0.1/{number}", build, self.platform)
 
     def list_images(self):
-        return set(docker("images", "--quiet", "--no-trunc", "--filter", f"label=test={self.label}").split())
+        command = "images", "--quiet", "--no-trunc", "--filter", f"label=test={self.label}"
+        return {*docker(*command).split(), *docker(*command, "--filter", "dangling=true").split()}
 
 
 @pytest.fixture
