@@ -6,7 +6,7 @@ queueing, or if the loss rate is high, as it is behind a shallow buffer or a pol
 
 A queue and a longer path both raise the RTT. To tell them apart, a sender whose RTT stays high lets its
 packets in flight drain, as BBR does in its ProbeRTT state. If the RTT is high even then, the path has
-changed, and the sender starts again as on a new connection.
+changed, and the sender returns to slow start.
 """
 
 import math
@@ -29,8 +29,8 @@ which the rate is averaged.
 """
 
 _PROBE_AFTER_SECONDS, _PROBE_AFTER_ROUND_TRIPS = 1.0, 30
-"""The RTT must stay high for both of these before the sender probes it. A probe leaves a full link idle for
-about one round trip.
+"""How long the RTT must stay high before the sender probes it: the longer of these two times. A probe leaves
+a full link idle for about one round trip, so it must be rare.
 """
 
 _PROBE_WINDOW_PACKETS = 2
@@ -57,9 +57,11 @@ class LossTolerantReno(RenoCongestionControl):
         self._window_before_probe: int | None = None
         """The congestion window to restore, or None unless the sender is probing the RTT."""
         self._queue_expected_until = -math.inf
-        """Until this time, a low RTT is only the effect of the last probe."""
+        """Until this time, a low RTT does not rule out congestion, because a probe has emptied the queue."""
         self._loaded_at = -math.inf
         """The last time at which an ACK found more in flight than a probe allows."""
+        self._window_limited_at = -math.inf
+        """The last time at which an ACK found more than half of the window in use."""
         self._is_sample_unloaded = False
         """Whether the last acknowledged packet, which gives the RTT sample, was sent after `_loaded_at`."""
 
@@ -80,12 +82,13 @@ class LossTolerantReno(RenoCongestionControl):
 
         probe_interval = max(_PROBE_AFTER_SECONDS, _PROBE_AFTER_ROUND_TRIPS * self._min_rtt)
         if high_seconds > probe_interval:
-            # Small responses alone start no probe. Their ACKs are delayed, and they need no larger window.
-            if not self._is_sample_unloaded:
-                self._start_probe()
-            elif self._window_before_probe is not None:
+            if self._is_sample_unloaded and self._window_before_probe is not None:
                 self._restart(rtt)
                 return
+
+            # A probe delays the data that follows, so it is only worthwhile if the window limits the sender.
+            if self._window_limited_at == now:
+                self._start_probe()
         elif self._window_before_probe is not None:
             # The RTT has fallen, so the queue was the sender's own, and the old window will fill it again.
             self._end_probe()
@@ -103,16 +106,18 @@ class LossTolerantReno(RenoCongestionControl):
             self.congestion_window, self._window_before_probe = self._window_before_probe, None
 
     def _restart(self, rtt: float) -> None:
-        """Forget the old path, and begin slow start on one whose RTT is `rtt`."""
+        """Begin slow start on a path whose RTT is `rtt`. A longer path needs no smaller window."""
         self._min_rtt, self._high_rtt_since, self._is_queueing = rtt, math.inf, False
-        self._window_before_probe = None
-        self.congestion_window = INITIAL_WINDOW_PACKETS * self._max_datagram_size
+        self._end_probe()
+        self.congestion_window = max(self.congestion_window, INITIAL_WINDOW_PACKETS * self._max_datagram_size)
         self.ssthresh = None
 
     def on_packet_acked(self, *, now: float, packet: QuicSentPacket) -> None:
         self._loss_rate -= self._loss_rate / LOSS_SAMPLE_PACKETS
         if self.bytes_in_flight > self._probe_window:
             self._loaded_at = now
+        if 2 * self.bytes_in_flight > self.congestion_window:
+            self._window_limited_at = now
         self._is_sample_unloaded = (packet.sent_time or 0.0) > self._loaded_at
 
         max_window = (

@@ -51,8 +51,9 @@ def transfer(rate, queue, loss, round_trip=lambda seconds: ROUND_TRIP):
     )
 
 
-def send_flight(window, now, rtt, count):
-    """Send `count` packets at `now`, and acknowledge them together."""
+def send_flight(window, now, rtt, count=None):
+    """Send `count` packets at `now`, by default a full window, and acknowledge them together."""
+    count = count or window.congestion_window // SIZE
     packets = [SimpleNamespace(sent_bytes=SIZE, sent_time=now) for _ in range(count)]
     for packet in packets:
         window.on_packet_sent(packet=packet)
@@ -94,7 +95,7 @@ def test_own_queue_is_not_taken_for_a_longer_path(rate, round_trip, monkeypatch)
 def test_one_loss_after_a_probe_counts_as_congestion():
     window = LossTolerantReno(max_datagram_size=SIZE)
     for now, rtt in [(1, 0.01), (2, 0.2), (2.5, 0.2), (4, 0.2), (4.3, 0.01)]:
-        send_flight(window, now, rtt, 10)
+        send_flight(window, now, rtt)
     before = window.congestion_window
 
     for now in (4.4, 4.6):
@@ -105,23 +106,53 @@ def test_one_loss_after_a_probe_counts_as_congestion():
         assert window.congestion_window == before // 2
 
 
-def test_delayed_acks_of_small_responses_leave_the_window():
+@pytest.mark.parametrize("packets", [1, 4, INITIAL_WINDOW_PACKETS])
+def test_sender_that_does_not_need_its_window_starts_no_probe(packets):
     window = LossTolerantReno(max_datagram_size=SIZE)
     send_flight(window, 1, 0.01, INITIAL_WINDOW_PACKETS)
 
     for now in range(2, 6):
-        send_flight(window, now, 0.035, 1)
+        send_flight(window, now, 0.035, packets)
         assert window.congestion_window >= 2 * INITIAL_WINDOW_PACKETS * SIZE
+
+    # Delayed ACKs are no evidence of a longer path, so the window still stops growing at this RTT.
+    before = window.congestion_window
+    send_flight(window, 6, 0.035, packets)
+    assert window.congestion_window == before
+
+
+def test_longer_path_keeps_a_large_window():
+    window = LossTolerantReno(max_datagram_size=SIZE)
+    for now, rtt in [(1, 0.01), (2, 0.2), (2.5, 0.2)]:
+        send_flight(window, now, rtt)
+    before = window.congestion_window
+
+    send_flight(window, 4, 0.2)
+    send_flight(window, 4.3, 0.2)
+    assert window.congestion_window == before > INITIAL_WINDOW_PACKETS * SIZE
+
+    send_flight(window, 4.6, 0.2)
+    assert window.congestion_window == 2 * before
+
+
+def test_longer_path_gets_at_least_the_initial_window():
+    window = LossTolerantReno(max_datagram_size=SIZE)
+    send_flight(window, 1, 0.01)
+    window.congestion_window = 4 * SIZE
+
+    for now in (2, 4, 4.3):
+        send_flight(window, now, 0.2)
+    assert window.congestion_window == INITIAL_WINDOW_PACKETS * SIZE
 
 
 @pytest.mark.parametrize("is_persistent", [False, True])
 def test_congestion_during_a_probe_shrinks_the_real_window(is_persistent):
     window = LossTolerantReno(max_datagram_size=SIZE)
-    send_flight(window, 1, 0.01, 10)
-    send_flight(window, 2, 0.2, 10)
-    send_flight(window, 2.5, 0.2, 10)
+    send_flight(window, 1, 0.01)
+    send_flight(window, 2, 0.2)
+    send_flight(window, 2.5, 0.2)
     before = window.congestion_window
-    send_flight(window, 4, 0.2, 10)
+    send_flight(window, 4, 0.2)
     assert window.congestion_window == 2 * SIZE
 
     if is_persistent:
