@@ -74,7 +74,9 @@ class FloodBudget:
         self._drain_tokens = 0
 
     def allow_streams_in_transit(self) -> None:
-        """Grant `_DRAIN_BURST`. Call this once, with the GOAWAY after which no further request starts."""
+        """Allow `_DRAIN_BURST` more frames on refused, cancelled and closed streams. Call this once, when
+        sending the GOAWAY after which no request starts.
+        """
         self._drain_tokens = _DRAIN_BURST
 
     def refund(self, count: int) -> None:
