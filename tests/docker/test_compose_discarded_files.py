@@ -81,6 +81,7 @@ def test_scale_to_zero_keeps_a_database_outside_a_volume(project: UserProject) -
 
     sleeps = "x-loadbalancer:\n  target-concurrency: 5\n  min-replicas: 0\n  sleep-after: 1\n"
     project.write("compose.override.yaml", sleeps)
+    assert "/data/rows.db; autoscaling" in project.loadbalancer("up", "--dry-run")
     assert "/data/rows.db; autoscaling" in project.loadbalancer("up", status=1)
     project.loadbalancer("up", "--yes")
     eventually(lambda: "disposable" in project.loadbalancer("status"), "the container is kept")
@@ -94,3 +95,12 @@ def test_scale_to_zero_keeps_a_database_outside_a_volume(project: UserProject) -
     project.write("compose.override.yaml", "{}")
     project.loadbalancer("up")
     assert request(project.port, "GET", "/rows").json == []
+
+
+def test_autoscaling_warns_of_a_second_writer_in_a_dry_run_too(project: UserProject) -> None:
+    project.write("compose.yaml", COMPOSE_FILE + "    volumes: [data:/data]\nvolumes: {data: }\n")
+    project.loadbalancer("up")
+
+    project.write("compose.override.yaml", "x-loadbalancer: {target-concurrency: 5}")
+    assert project.loadbalancer("up", "--dry-run").count("web replicas at once") == 1
+    assert project.loadbalancer("up").count("web replicas at once") == 1

@@ -96,7 +96,7 @@ def list_discarded_files(
     autoscaling.
     """
     if not comparison.replaces_replicas(web, observed, tables.load_spec(plan, web, table)):
-        yield from _list_autoscaled_files(plan, web, table, observed)
+        yield from list_autoscaled_files(plan, web, table, observed)
         return
 
     stale = replicas.list_stale_replicas(web, observed) or ()  # These have a note of their own.
@@ -107,9 +107,10 @@ def list_discarded_files(
         yield from discarded_files.list_notes(process.service, current, web.settings.disposable, mounts)
 
 
-def _list_autoscaled_files(
+def list_autoscaled_files(
     plan: Plan, web: WebPlan, table: ServiceTable, observed: ObservedProject
 ) -> list[PlanNote]:
+    """Return the notes about written files if `table` turns autoscaling on, or lowers its minimum."""
     saved = observed.saved.get(web.fleet)
     if saved is None or not (
         limit := find_autoscaling_limit(saved.config, tables.load_config(plan, web, table))
