@@ -43,7 +43,13 @@ def _find_kept_count(web: WebPlan, process: ProcessPlan, observed: ObservedProje
     saved = observed.saved.get(web.fleet)
     if saved is None:
         return None
+
+    # If autoscaling ends while it has left no replica, the configured count applies.
     kind = web.get_process_type(process)
+    is_asleep = not saved.members and saved.config is not None and saved.config.autoscaling_limits is not None
+    if kind == WEB and is_asleep and not process.raw.target_concurrency:
+        return None
+
     applied = saved.applied_replicas if kind == WEB else saved.applied_worker_counts.get(kind)
     count = len(saved.members) if kind == WEB else saved.worker_counts.get(kind)
     return count if str(applied) == str(process.raw.replicas) and count != applied else None
