@@ -23,6 +23,8 @@ from loadbalancer.cli.compose.reading.plan import Plan, ProcessPlan, WebPlan
 from loadbalancer.cli.compose.reading.project import ComposeProject, Container
 from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.config.values.mounts import Mount, list_data_mounts
+from loadbalancer.fleet.model.update_order import demands_stop_first
+from loadbalancer.fleet.single_writers import IF_SINGLE_WRITER
 from loadbalancer.platform.state.config_merge import add_deployed_variables
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.shared_replicas import restarts_replicas
@@ -75,6 +77,7 @@ def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -
         yield from _list_undeleted_volumes(web, observed)
         for process in web.processes:
             yield from _compare_replicas(process, observed.list_containers(plan, process.service))
+            yield from _compare_writers(plan, web, process, observed)
 
 
 def _compare_hostname(plan: Plan, web: WebPlan, observed: ObservedProject) -> Iterator[PlanNote]:
@@ -225,6 +228,33 @@ def _compare_replicas(process: ProcessPlan, containers: list[Container]) -> Iter
             "during a deployment; if they must not, first scale it to 1"
         )
         yield make_data_note(process.service, "shares_data", message, is_edited=True)
+
+
+def _compare_writers(
+    plan: Plan, web: WebPlan, process: ProcessPlan, observed: ObservedProject
+) -> Iterator[PlanNote]:
+    """Warn if a higher count ends the `stop-first` that a single replica has got for its volume.
+
+    The load balancer cannot warn of that, because to it the order seems to have been removed on purpose.
+    """
+    saved = observed.saved.get(web.fleet)
+    if saved is None or saved.current_version is None:
+        return
+    if process.count <= 1 or process.is_order_chosen or process.raw.update_order == "stop-first":
+        return
+
+    kind = web.get_process_type(process)
+    count = len(saved.members) if kind == WEB else saved.worker_counts.get(kind)
+    start_first = saved.config.start_first if saved.config else ()
+    ran_alone = count in (0, 1) and demands_stop_first(saved.current_version.spec, kind, start_first)
+
+    written = mounts.collect_written_sources(mounts.list_planned_mounts(plan.model, process.service))
+    if ran_alone and written:
+        problem = Problem(
+            f"one replica ran alone with stop-first, but {process.count} will now write to {min(written)}",
+            f"{IF_SINGLE_WRITER}, set replicas to 1",
+        )
+        yield make_data_note(process.service, "shares_data", problem, is_edited=True)
 
 
 def replaces_replicas(web: WebPlan, observed: ObservedProject, spec: ServiceSpec) -> bool:

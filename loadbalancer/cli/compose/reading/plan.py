@@ -60,6 +60,7 @@ class ProcessPlan:
         reason: Why the update order is `stop-first`, if the user has not chosen it.
         anonymous_volumes: Their mount points.
         scaled_to: The replica count that stays in effect instead of the configured one, as after `scale`.
+        is_order_chosen: Whether the user has set the update order.
     """
 
     service: str
@@ -68,6 +69,7 @@ class ProcessPlan:
     reason: str
     anonymous_volumes: tuple[str, ...]
     scaled_to: int | None = None
+    is_order_chosen: bool = False
 
     @property
     def raw(self) -> RawOptions:
@@ -320,13 +322,14 @@ def _plan_process(
     raw = RawOptions(options)
     reason = ""
     order = raw.update_order or deploy.get("update_config", {}).get("order")
-    if not order:
+    is_order_chosen = bool(order)
+    if not is_order_chosen:
         is_single = str(raw.replicas) in ("0", "1")
         reason = _explain_stop_first(service, anonymous, is_single=is_single, is_worker=is_worker)
         order = "stop-first" if reason else "start-first"
 
     raw.update_order = order
-    return ProcessPlan(service_name, name, options, reason, anonymous)
+    return ProcessPlan(service_name, name, options, reason, anonymous, is_order_chosen=is_order_chosen)
 
 
 def _explain_stop_first(
