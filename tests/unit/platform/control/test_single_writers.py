@@ -226,3 +226,12 @@ async def test_edit_that_brings_a_second_writer_warns(world, before, after, warn
     await start(world, before)
     notes = (await world.apply(after, "?check=true"))["plan"]["notes"]
     assert sum(note["code"] == "shares_data" for note in notes) == warnings
+
+
+@pytest.mark.parametrize("after", [single(target_concurrency=5), shop(1, 2, update_order="stop-first")])
+@pytest.mark.virtual_time
+async def test_remedy_for_a_second_writer_suits_yaml_too(world, after):
+    await start(world, single())
+    notes = (await world.apply(after, "?check=true"))["plan"]["notes"]
+    (message,) = (note["message"] for note in notes if note["code"] == "shares_data")
+    assert message.endswith("replicas to 1")
