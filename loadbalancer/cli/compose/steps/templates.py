@@ -92,11 +92,11 @@ def identify_image(
 def list_discarded_files(
     plan: Plan, web: WebPlan, table: ServiceTable, observed: ObservedProject
 ) -> Iterator[PlanNote]:
-    """Yield the notes about the files of the containers that a new version replaces, or that are left to
-    autoscaling.
+    """Yield the notes about the files of the containers that a new version replaces, or that a change of
+    the count may remove.
     """
     if not comparison.replaces_replicas(web, observed, tables.load_spec(plan, web, table)):
-        yield from list_autoscaled_files(plan, web, table, observed)
+        yield from list_scaled_files(plan, web, table, observed)
         return
 
     stale = replicas.list_stale_replicas(web, observed) or ()  # These have a note of their own.
@@ -107,14 +107,21 @@ def list_discarded_files(
         yield from discarded_files.list_notes(process.service, current, web.settings.disposable, mounts)
 
 
-def list_autoscaled_files(
+def list_scaled_files(
     plan: Plan, web: WebPlan, table: ServiceTable, observed: ObservedProject
 ) -> list[PlanNote]:
-    """Return the notes about written files if `table` turns autoscaling on, or lowers its minimum."""
+    """Return the notes about written files if `table` lowers the count, turns autoscaling on, or lowers
+    `min-replicas`.
+    """
     saved = observed.saved.get(web.fleet)
-    if saved is None or not (
-        limit := find_autoscaling_limit(saved.config, tables.load_config(plan, web, table))
-    ):
+    if saved is None:
+        return []
+
+    # Autoscaling ignores an edit of `replicas`.
+    config = tables.load_config(plan, web, table)
+    limit = find_autoscaling_limit(saved.config, config)
+    is_lowered = config.autoscaling_limits is None and web.web.count < len(saved.members)
+    if not (limit or is_lowered):
         return []
 
     containers = observed.list_replicas(web.fleet, WEB)
