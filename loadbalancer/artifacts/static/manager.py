@@ -3,9 +3,10 @@
 Each load balancer has stores of its own. They are a cache: files that are missing, as on a new standby, are
 copied again from the version's image or folder. A version that is stored is never copied again.
 
-Lost files are copied again at the next start, from each version's image or folder, including what a program
-has written there. A version with neither gets the directory's current contents. A standby serves the previous
-version until its copy is complete, and a request for a new file waits up to 5 s for that.
+A new copy from a folder includes what the program has written there meanwhile. A version that has neither an
+image nor a folder gets the current contents of the `static` directory. Until a standby has copied a new
+version, it serves the files of the previous one, and a request for a file that only the new one has waits up
+to 5 s.
 """
 
 import asyncio

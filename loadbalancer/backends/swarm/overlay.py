@@ -4,13 +4,14 @@ Swarm's own heartbeats do not use the overlay, so it never notices a blocked one
 either. The load balancer therefore probes the tasks on it, which may be those of any service. About a node
 without tasks, it knows nothing.
 
-While the managers cannot list a node's tasks, a silent replica counts as unreachable. A new leader keeps both
-such a replica and its temporary replacement. One that holds replicated state is replaced for good, but only
-if all other replicas pass their heartbeats. A service with a temporary replacement is not rebalanced or
-drained until the network is back.
+A replica that misses its heartbeats counts as unreachable, and not as dead, while the Swarm's managers cannot
+list the tasks on its node. An unreachable replica keeps running, and a temporary replacement serves in its
+place. A load balancer that takes over keeps both. If the replica holds replicated state (`members-path`), it
+is instead replaced for good, but only if all other replicas pass their heartbeats. While a service has a
+temporary replacement, neither rebalancing nor the label `loadbalancer.drain` moves its replicas.
 
-If only the link between two nodes is broken, each standby takes over at most once, until it has heard a
-leader for 30 s.
+If only the link between two nodes is broken, each standby takes over at most once. It may do so again after
+it has heard a leader for 30 s.
 """
 
 import asyncio

@@ -4,10 +4,11 @@ That is the load in its first heartbeat and, for an external server, the server'
 instances of its own, and a changed `upstream` list may pass a server to another replica. The server itself is
 still the same, so its new instance continues where the earlier one has left off.
 
-It keeps its reported load, its penalty, its probation and its progress in `slow-start`, also in a rollback.
-Its ejection ends when it would have without the change, and the next one still lasts longer. Only the counts
-of its recent requests start over. Those that `status` shows stay with the replica's name, so for a minute
-they include the requests of the URL that had the position before.
+The server keeps its reported load, its penalty, its probation and its progress in `slow-start`, also in a
+rollback. Its ejection ends when it would have without the change of the list, and the next one still lasts
+longer. Only the counts of its recent requests start over. The counts that `status` shows belong to the
+replica's name, which is a position in the list. For a minute, they therefore include the requests of the URL
+that had this position before.
 """
 
 from loadbalancer.fleet.health.load_reports import describe_load

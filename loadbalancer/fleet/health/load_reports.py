@@ -1,7 +1,7 @@
 """Applies what heartbeats say beyond being alive: that a replica is not ready, overloaded or draining.
 
-The reported load applies from the first heartbeat on. After a heartbeat has timed out, the last report still
-applies.
+A replica reports its load in the header `X-Load`, which counts from its first heartbeat on. A heartbeat that
+times out reports nothing, so the previous report still applies.
 """
 
 import asyncio

@@ -2,7 +2,8 @@
 
 Many servers log every request. At one heartbeat per second, those lines would bury all others.
 
-A line is recognized by `heartbeat-path`, or by the user agent if that path is `/`.
+A heartbeat's line is recognized by the path in `heartbeat-path`. If that path is `/`, which visitors request
+too, it is recognized by the heartbeat's `User-Agent` instead.
 """
 
 import re

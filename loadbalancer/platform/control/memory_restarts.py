@@ -1,9 +1,11 @@
 """Carries out `max-memory-restart`: samples a service's replicas, and restarts those that have grown too
 large. `fleet.rules.memory_limit` chooses the replica, and `memory_waits` finds its unfinished work.
 
-A hot restart waits for the old instance of such a restart. After a crash, the next load balancer continues to
-wait for a worker's container. A later edit cannot extend a wait that has begun. A deployment shortens the
-wait for a worker only after the new version has passed its page check, and `loadbalancer restart` never does.
+The old instance gets time to finish its work, and a hot restart of the load balancer waits until it has
+stopped. If the load balancer crashes, the next one continues to wait for a worker's container. A later edit
+of the timeouts cannot extend a wait that has begun. A deployment shortens the wait for a worker to
+`stop-timeout`, but only after the new version has passed its page check. `loadbalancer restart` never
+shortens it.
 """
 
 import asyncio

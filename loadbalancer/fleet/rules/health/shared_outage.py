@@ -6,8 +6,9 @@ start. One replica is therefore replaced first, and the others are spared until 
 A replacement also fails if a spared replica holds a lock that it needs. From outside, that looks just like an
 outage. A replica that serves nobody costs little to stop, so it is spared only for a limited time.
 
-That first restart is made for each version that serves. A replica that is already down or starting in that
-version counts as it. One that is being added does not, because it may be waiting for such a lock.
+If several versions serve, one replica of each is replaced first. A replica that is already down or starting
+counts as that first replacement for its version. One that is being added does not, because it may be waiting
+for such a lock.
 """
 
 from dataclasses import dataclass
