@@ -258,6 +258,8 @@ def name_missing_success(
 
     A history without reads is always consistent, and so is one in which nothing is ever written. Each
     argument is a set of operation kinds, and `unknown` has those with an unknown outcome.
+
+    A run needs no reads if it tries none, and no updates if it tries none or all certainly had no effect.
     """
     if not completed:
         return "operation"

@@ -21,7 +21,10 @@ def draw_statuses(seed: int, hostname: str) -> Iterator[tuple[float, str]]:
 
 
 async def change_statuses(service: ReplicatedService, seed: int) -> None:
-    """Give this replica one random status after another, until cancelled."""
+    """Give this replica one random status after another, until cancelled.
+
+    A replica skips a draw while it is cut off, and does not go offline if it finds that no other one serves.
+    """
     for seconds, status in draw_statuses(seed, service.server_id):
         await asyncio.sleep(seconds)
 
