@@ -99,6 +99,7 @@ class Shop:
         )
 
     def add_code_of_recipe(self) -> None:
+        write_files(self._folder, {"media/avatars/local.txt": "uploaded during development"})
         for name, heading in (("shop/settings.py", ", for uploads"), ("shop/wsgi.py", "")):
             self.append(name, find_block(f"# append to {name}{heading}"))
         if self._has_containers:
@@ -176,6 +177,11 @@ async def test_a_site_shows_its_uploads(
             shop.add_code_of_recipe()
             await asyncio.to_thread(shop.init)
         await asyncio.to_thread(shop.run, "up")
+
+        # The application must be able to write to a directory that the image has brought along.
+        write = "mkdir -p media/avatars && touch media/avatars/new.txt"
+        await asyncio.to_thread(shop.run, "run", "--", "sh", "-c", write)
+        assert lb.call("GET", "/media/avatars/new.txt").status == 200
 
         await page.goto(url_of(lb))
         await upload(page, "größe 1.svg", IMAGE)

@@ -462,7 +462,7 @@ def test_poetry_installs_only_the_dependencies(files: dict[str, str]) -> None:
         ("VOLUME /a/db \\\n /b/db", "", ["shop-db:/a/db", "shop-b-db:/b/db"], ""),
         ("FROM base\nCOPY data data", "open('data/a.db')", ["shop-data:/app/data"], ""),
         ("", "UPLOAD_FOLDER = 'uploads'", ["shop-uploads:/app/uploads"], ""),
-        ("ENV DATABASE=/data/a.db\nUSER app", "", ["shop-data:/data"], "chown app /data"),
+        ("ENV DATABASE=/data/a.db\nUSER app", "", ["shop-data:/data"], "chown -R app /data"),
         ("", "open('a.db')", ["shop-data:/data"], "/data/a.db"),
         ("", "open('lib/a.db')", ["shop-data:/data"], "/data/a.db"),
         ("WORKDIR /data\nCOPY . .", "open('a.db')", ["shop-storage:/storage"], "/storage/a.db"),
