@@ -43,7 +43,7 @@ class ShadowedKey(NamedTuple):
         if self.field not in ACCESS_CONTROLS:
             return f"{key} has no effect on {cause}; copy it to {table}"
 
-        # A route table cannot have a control for the whole of a stripped prefix.
+        # With `strip-path`, a table for the service's whole path cannot have a control, but the service can.
         place = f"the service {self.other}" if self.is_whole_route else table
         return AccessNotice(f"{key} does not protect {cause}; copy it to {place}")
 
@@ -75,7 +75,7 @@ def find_shadowed_keys(
         for path, table in get_routes(options[service.name]).items():
             for taken, other in _list_taken_routes(owners, service, path):
                 for field in list_main_keys(table):
-                    # Headers and redirects on `/` are not meant for the services below it. A control is.
+                    # A control is meant for the services below its path too. Headers and redirects are not.
                     is_meant = field in ACCESS_CONTROLS or taken[1] == path.rstrip("/")
 
                     if is_meant and not _has_key(options[other], taken[1], field, table[field]):

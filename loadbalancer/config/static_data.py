@@ -23,8 +23,8 @@ def check_static_data(
     for directory in directories:
         if is_persistent(directory, persist):
             yield (
-                f"serves only a copy of '{directory}' from the upload, although persist keeps that "
-                f"directory, so new files get 404 and deleted ones stay; {UPLOADS_ADVICE}"
+                f"serves a copy of '{directory}' as it was deployed, and not the files that persist keeps, "
+                f"so new files get 404 and deleted ones stay; {UPLOADS_ADVICE}"
             )
 
         for mount in list_data_mounts(volumes):

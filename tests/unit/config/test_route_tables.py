@@ -72,9 +72,9 @@ def routes(**tables):
         ('route."".allow = "::1"', ErrorCode.INVALID_OPTION, "route"),
         ('route."/a/../b".allow = "::1"', ErrorCode.INVALID_OPTION, "/a/../b"),
         ('route."/%61".allow = "::1"', ErrorCode.INVALID_OPTION, "/%61"),
-        ('route."/%61".redirect = "/b"', ErrorCode.INVALID_OPTION, "percent-escape"),
-        ('route."/a /b".redirect = "/c"', ErrorCode.INVALID_OPTION, "inside a segment"),
-        ('route."/ a".redirect = "/c"', ErrorCode.INVALID_OPTION, "inside a segment"),
+        ('route."/%61".redirect = "/b"', ErrorCode.INVALID_OPTION, "percent-encoded"),
+        ('route."/a /b".redirect = "/c"', ErrorCode.INVALID_OPTION, "next to a slash"),
+        ('route."/ a".redirect = "/c"', ErrorCode.INVALID_OPTION, "next to a slash"),
         ('route."ü".redirect = "/b"', ErrorCode.INVALID_OPTION, "'ü'"),
         ('route."/a/ü".allow = "::1"', ErrorCode.INVALID_OPTION, "the route /a,"),
         (
