@@ -723,6 +723,47 @@ async def test_rejected_worker_of_a_new_process_type_starts_in_neither_version()
         assert [len(list_started_workers(backend, version)) for version in (1, 2)] == [0, 1]
 
 
+async def test_rejected_worker_of_a_new_process_type_does_not_get_the_old_version_before_its_removal():
+    backend = BootingBackend()
+    async with running_service(backend, replicas=1, spec=SHOP) as (service, _):
+        spec = ServiceSpec(image="shop", processes=(ProcessSpec(name="worker", command="work"),))
+        await configure(service, spec, page_requests=())
+        workers = service.fleet.replica_set.workers
+        await wait_until(lambda: workers and workers[0].serving_instance, within=30)
+        (worker,) = workers
+
+        async def write_slowly(*_):
+            await asyncio.sleep(1)
+
+        # If the rejection comes in the middle of a step, the worker stays until the rollback is saved.
+        with (
+            mock.patch.object(service.fleet, "follow_versions"),
+            mock.patch.object(backend, "write_state", write_slowly),
+        ):
+            kill(backend, 2, worker.hostname)
+            await advance_time(3)
+
+        await wait_for_stage(service, "rolled-back")
+        assert (worker.target.number, list_started_workers(backend, 1)) == (2, [])
+
+
+async def test_rejected_web_replica_starts_again_while_it_waits_for_its_turn_in_the_rollback():
+    backend = BootingBackend()
+    async with running_service(backend, replicas=4, spec=SHOP) as (service, _):
+        await service.deployer.deploy(DeploymentRequest(bake=0, batch=1))
+        await wait_until(lambda: list_serving(service) == [2, 2, 2, 1], within=30)
+
+        backend.boot_seconds = lambda container: NEVER if container.version.number == 1 else QUICK
+        await start_rollback(service)
+        await advance_time(1)
+        waiting = next(one for one in service.fleet.replica_set.replicas if one.target.number == 2)
+
+        kill(backend, 2, waiting.hostname)
+        await advance_time(3)
+        assert waiting.is_in_rotation
+        assert (waiting.version.number, waiting.restarts) == (2, 1)
+
+
 async def test_rejected_worker_is_not_repaired_beside_a_successor_that_hangs():
     backend = BootingBackend()
     worker = ProcessSpec(name="worker", command="work", health_command="check", health_interval=1)
