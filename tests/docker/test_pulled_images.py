@@ -1,5 +1,6 @@
 """A service removes the images that it has pulled, and nothing that belongs to the user or is in use."""
 
+import subprocess
 from unittest import mock
 
 import pytest
@@ -42,7 +43,7 @@ class Registry:
 
 
 def exists(image_id):
-    return image_id in docker("images", "--all", "--quiet", "--no-trunc")
+    return subprocess.run(["docker", "image", "inspect", image_id], capture_output=True).returncode == 0
 
 
 @pytest.fixture
@@ -137,6 +138,45 @@ async def test_image_that_the_user_has_pulled_by_digest_stays(backend, registry)
     old = await registry.deploy(backend, name)
     await registry.deploy(backend, registry.publish("b"))
     assert exists(old)
+
+
+async def test_image_that_the_user_has_under_another_name_stays(fleet, backend, registry):
+    docker("pull", name := registry.publish("a"))
+    docker("tag", name, f"{fleet}-own")
+    docker("rmi", name)
+
+    await registry.deploy(backend, name)
+    await registry.deploy(backend, registry.publish("b"))
+    assert registry.list_tags() == {"a", "b"}
+
+
+async def test_image_whose_name_has_moved_before_the_pull_stays(backend, registry):
+    for text in ("old", "new"):
+        docker("pull", name := registry.publish("latest", text))
+        registry.image_ids.add(docker("image", "inspect", "--format={{.Id}}", name))
+
+    old = await registry.deploy(backend, registry.publish("a", "old"))
+    await registry.deploy(backend, registry.publish("b"))
+    assert exists(old)
+
+
+async def test_image_that_another_service_protects_during_the_pull_goes(fleet, backend, registry):
+    name, kept = registry.publish("a"), f"loadbalancer-kept:{fleet}-other-0123456789ab"
+    async with backend._pulled.record_pull(name):
+        docker("pull", name)
+        docker("tag", name, kept)
+    docker("rmi", kept)
+
+    old = await registry.deploy(backend, name)
+    await registry.deploy(backend, registry.publish("b"))
+    assert not exists(old)
+
+
+async def test_pull_lists_no_unrelated_image(backend, registry):
+    """With the containerd image store, each listed image delays the deployment."""
+    with mock.patch.object(engine_api, "list_images", wraps=engine_api.list_images) as list_images:
+        await registry.deploy(backend, registry.publish("a"))
+    assert all(call.kwargs.get("filters") for call in list_images.call_args_list)
 
 
 async def test_names_that_the_user_has_added_or_moved_stay(backend, registry):

@@ -56,20 +56,20 @@ class PulledImages:
     @asynccontextmanager
     async def record_pull(self, name: str) -> AsyncIterator[None]:
         """Record the image that the block pulls, if the engine has lacked it."""
-        before = None
+        known_ids = previous = None
         with _log_failure():
-            async with engine_call("list the images", LIST_ALL_TIMEOUT_SECONDS):
-                before = await engine_api.list_images(self._docker, all=True)
+            previous = await inspect_image(self._docker, name)
+            known_ids = await _list_candidate_ids(self._docker, name)
 
         yield
 
         with _log_failure():
-            if before is None or (image_id := await get_image_id(self._docker, name)) is None:
+            if known_ids is None or (image := await inspect_image(self._docker, name)) is None:
                 return
 
-            if digest := _choose_record(name, image_id, before):
-                self.spare(image_id)
-                await tag_image(self._docker, image_id, self._format_record(digest))
+            if digest := _choose_record(name, image, previous, known_ids):
+                self.spare(image["Id"])
+                await tag_image(self._docker, image["Id"], self._format_record(digest))
                 self._is_removal_due = True
 
     def spare(self, image_id: str) -> None:
@@ -135,37 +135,59 @@ class PulledImages:
         is_deleted = await get_image_id(self._docker, image_id) is None
         if is_deleted or names:
             log.info(
-                "image removed" if is_deleted else "image name removed; the image has other names",
+                "image removed" if is_deleted else "image untagged; it stays under its other names",
                 code=LogCode.IMAGE_REMOVED,
                 image=names[0] if names else image_id,
                 id=image_id,
             )
 
 
-def _choose_record(name: str, image_id: str, before: Collection[ImageSummary]) -> str | None:
+async def _list_candidate_ids(docker: Docker, name: str) -> set[str]:
+    """Return the IDs of the images in the repository of `name`, and of those without a name.
+
+    Any other image that a pull finds on the engine still has its name afterwards. A list of all images would
+    delay each pull, because the containerd image store computes their sizes.
+    """
+    async with engine_call("list the images", LIST_ALL_TIMEOUT_SECONDS):
+        related = await engine_api.list_images(docker, filters={"reference": [parse_repository(name)]})
+        dangling = await engine_api.list_images(docker, filters={"dangling": ["true"]})
+    return {image["Id"] for image in (*related, *dangling)}
+
+
+def _choose_record(
+    name: str, image: ImageSummary, previous: ImageSummary | None, known_ids: Collection[str]
+) -> str | None:
     """Return the hash with which to record a pull, or None if the image is the user's.
 
     An image or a name that a load balancer has pulled is not the user's. A pipeline may give one image a
     second tag, or move one tag from image to image.
 
     Args:
-        before: The engine's images before the pull.
+        image: The image after the pull.
+        previous: The image that had the name before the pull.
+        known_ids: The result of `_list_candidate_ids` before the pull.
     """
-    name = _normalize(name)
-    is_own_name = True
-    for image in before:
-        hashes = {tag.rpartition("-")[2] for tag in get_tags(image) if _is_in(PULLED_REPOSITORY, tag)}
-        if image["Id"] == image_id and not hashes:
-            return None
+    # A tag in `RETAINED_REPOSITORY` proves nothing, since another service may have just found the image.
+    references = (*(image.get("RepoTags") or ()), *(image.get("RepoDigests") or ()))
+    repositories = {parse_repository(other) for other in references if not _is_in(RETAINED_REPOSITORY, other)}
+    was_present = image["Id"] in known_ids or bool(repositories - {parse_repository(name)})
+    if was_present and not _list_hashes(image):
+        return None
 
-        if name in map(_normalize, _list_names(image)) and _hash(image["Id"], name) not in hashes:
-            is_own_name = False
+    is_users_name = (
+        previous is not None and "@" not in name and _hash(previous["Id"], name) not in _list_hashes(previous)
+    )
+    return _hash(image["Id"], "" if is_users_name else name)
 
-    return _hash(image_id, name if is_own_name else "")
+
+def _list_hashes(image: ImageSummary) -> set[str]:
+    """Return the hashes in the records that any service has given an image."""
+    return {tag.rpartition("-")[2] for tag in get_tags(image) if _is_in(PULLED_REPOSITORY, tag)}
 
 
 def _hash(image_id: str, name: str) -> str:
-    """Return a hash that fits into a tag. Podman omits the algorithm from some IDs."""
+    """Return a hash of an image's ID and name that fits into a tag."""
+    # Podman omits the algorithm from some IDs.
     text = f"{image_id.removeprefix('sha256:')} {name and _normalize(name)}"
     return hashlib.sha256(text.encode()).hexdigest()[:12]
 
@@ -191,7 +213,7 @@ def _list_leftover_digests(image: ImageSummary) -> list[str]:
     """Return the references by digest that a pull has left on an image without names.
 
     While the image has a name, they must stay: the containerd image store would remove that name with them.
-    Those of several repositories cannot all come from one pull.
+    They also stay if they belong to several repositories, because the user may have pulled one of them.
     """
     digests = [name for name in image.get("RepoDigests") or () if not _is_in(PULLED_REPOSITORY, name)]
     return [] if _list_names(image) or len(set(map(parse_repository, digests))) > 1 else digests
