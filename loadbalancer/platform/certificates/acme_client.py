@@ -236,7 +236,11 @@ class AcmeClient:
         key, hosts = pem.generate_key(), split_subject(subject)
         addresses = [ip_address(host) for host in hosts if is_ip_address(host)]
         csr = crypto_util.make_csr(key, [] if addresses else hosts, ipaddrs=addresses)
-        with self._connect(MAX_BUSY_SECONDS) as (acme_client, network), ExitStack() as stack:
+        with (
+            structlog.contextvars.bound_contextvars(host=subject),
+            self._connect(MAX_BUSY_SECONDS) as (acme_client, network),
+            ExitStack() as stack,
+        ):
             profile = self._choose_profile(acme_client.directory, for_addresses=bool(addresses))
             self._register_account(acme_client)
             if current and hasattr(acme_client.directory, "renewalInfo"):
@@ -365,8 +369,8 @@ def _finalize(
     try:
         acme_client.begin_finalization(order)
     except (errors.Error, requests.RequestException) as error:
-        # The CA may have received the request, and a new order would then get a second certificate. The
-        # order's status tells, and the library repeats the request if it is still needed.
+        # The CA may have received the request, and a new order would then get a second certificate. So the
+        # order is polled, and the library repeats the request if the order is still `ready`.
         is_lost = isinstance(error, requests.RequestException) or network.status in (
             HTTPStatus.BAD_GATEWAY,
             HTTPStatus.GATEWAY_TIMEOUT,

@@ -8,6 +8,8 @@ from urllib.parse import urlsplit
 import pytest
 import requests
 from acme import client
+from structlog.contextvars import merge_contextvars
+from structlog.testing import capture_logs
 
 from loadbalancer.platform.certificates.acme_client import AcmeClient
 from loadbalancer.platform.certificates.manager import OBTAIN_TIMEOUT_SECONDS
@@ -121,6 +123,14 @@ def test_each_request_is_repeated_within_the_same_order(ca, step):
     assert b"the chain" in ca.issue()
     assert ca.list_times(step)[:4] == [0, 1, 8, 20]
     assert len(ca.list_times("newOrder")) == (4 if step == "newOrder" else 1)
+
+
+def test_log_names_the_host_that_waits(ca):
+    ca.refusals["newOrder"] = [(503, "7")]
+
+    with capture_logs(processors=[merge_contextvars]) as records:
+        ca.issue()
+    assert [(record["host"], record["again_in"]) for record in records] == [("shop.test", 7)]
 
 
 @pytest.mark.parametrize("retry_after", ["", "0", formatdate(0, usegmt=True)])
