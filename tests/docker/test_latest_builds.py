@@ -20,8 +20,8 @@ class Builder:
         build = ImageBuild(self.folder, args=[f"N={number}"], **options)
         return upload.build_image(f"http://127.0.0.1/{number}", build, self.platform)
 
-    def list_images(self):
-        command = "images", "--quiet", "--no-trunc", "--filter", f"label=test={self.label}"
+    def list_images(self, *options):
+        command = "images", "--quiet", "--no-trunc", "--filter", f"label=test={self.label}", *options
         return {*docker(*command).split(), *docker(*command, "--filter", "dangling=true").split()}
 
 
@@ -36,6 +36,32 @@ def test_each_dockerfile_and_target_keeps_its_latest_image(builder, tmp_path):
     builder.build(1, dockerfile=tmp_path / "Dockerfile")
     latest = {builder.build(2), builder.build(3, target="a"), builder.build(4, dockerfile=tmp_path / "Other")}
     assert builder.list_images() == latest
+
+
+def test_legacy_builder_keeps_its_cache_and_no_old_steps(builder, tmp_path, monkeypatch):
+    monkeypatch.setenv("DOCKER_BUILDKIT", "0")
+    steps = f"FROM scratch\nLABEL test={builder.label}\nCOPY Other /\nCOPY code /\nLABEL last=1\n"
+    (tmp_path / "Dockerfile").write_text(steps)
+
+    images = []
+    for number in range(3):
+        (tmp_path / "code").write_text(str(number))
+        builder.build(0)
+        images.append(builder.list_images("--all"))
+
+    assert [len(ids) for ids in images] == [4, 4, 4]
+    assert len(set.intersection(*images)) == 2
+
+
+def test_named_base_of_a_previous_build_stays(builder, tmp_path, monkeypatch):
+    monkeypatch.setenv("DOCKER_BUILDKIT", "0")
+    base = builder.build(1, dockerfile=tmp_path / "Other")
+    (tmp_path / "Dockerfile").write_text(f"FROM {base}\nLABEL last=1\n")
+    builder.build(2)
+
+    (tmp_path / "Dockerfile").write_text(f"FROM scratch\nLABEL test={builder.label}\nCOPY Other /\n")
+    builder.build(3)
+    assert base in builder.list_images()
 
 
 def test_images_stay_until_their_command_ends(builder):
