@@ -7,6 +7,7 @@ The modules, in reading order:
 - `job_output`: prints the output of jobs as it arrives.
 - `deploy_progress`: follows a deployment, and describes how it has ended.
 - `deployment_steps`: turns the states of a deployment into steps.
+- `restart_watcher`: says so if a replica goes down during `restart`.
 - `verdict`: decides whether a command has succeeded, by what a visitor gets.
 - `certificates`: waits for the certificates of services, and says why one is missing.
 - `proxies`: checks the proxies in front of a Compose project's load balancer.
