@@ -64,11 +64,11 @@ def omit_servers(replicas: Iterable[Replica], urls: Collection[str]) -> list[Rep
 def find_unusable_server(
     replica_set: ReplicaSet, old: ServiceVersion | None, new: ServiceVersion
 ) -> tuple[str, str] | None:
-    """Return a replica's name and a reason, if a list that takes no requests would replace a working one.
+    """Return a replica's name and a reason, if a list that may serve nothing would replace a working one.
 
     A server that is ejected or draining passes its heartbeats, and gets no requests while another one serves.
     Nothing would therefore fail until the last working server is gone. On a quiet site, the same holds for a
-    server that has had no request since its ejection ended.
+    server that has had no success since its ejection ended. `server_recheck` decides about the refusal.
     """
     urls = set(new.spec.upstream)
     if not urls or urls != list_kept_urls(get_spec(old), new.spec):
@@ -84,7 +84,7 @@ def find_unusable_server(
         is_draining = replica.load is ReportedLoad.DRAINING
         if (url := _get_url(replica)) in urls and (is_draining or url in suspects):
             return replica.hostname, (
-                f"{url} {'is draining' if is_draining else 'was ejected'}, and no other server of the new "
+                f"{url} {'is draining' if is_draining else 'is ejected'}, and no other server of the new "
                 "list takes requests; list one that does, or repair this one and try again"
             )
     return None

@@ -2,6 +2,9 @@
 
 An ejection rests on earlier errors, and the server may have been repaired since. Its heartbeats cannot tell,
 because it has passed them all along. So one of its failed requests is sent to it again.
+
+A server that has had no success since its ejection ended is checked too, but causes at most a warning. It
+takes requests again, and may serve every page but the one that is repeated.
 """
 
 import asyncio
@@ -29,8 +32,8 @@ class Recheck:
 
     Args:
         has_recovered: Whether one of them has served the request that it had failed.
-        failures: A description of each request that has failed again.
-        doubts: For each server that may or may not have recovered, why that is unknown.
+        failures: A description of each request that has failed again on a server that is still ejected.
+        doubts: For each server that may or may not serve visitors, the reason to doubt it.
     """
 
     has_recovered: bool
@@ -41,7 +44,7 @@ class Recheck:
 async def recheck_ejected_servers(
     replica_set: ReplicaSet, new: ServiceVersion, config: EffectiveConfig
 ) -> Recheck:
-    """Repeat a failed GET request on each ejected server that `new` lists, unless it is draining too.
+    """Repeat a failed GET request on each server of `new` that awaits its recovery and is not draining.
 
     Args:
         config: The configuration of the version under which the requests have failed.
@@ -54,6 +57,7 @@ async def recheck_ejected_servers(
         if instance.origin is not None and instance.origin.url in new.spec.upstream
     }
     paths = {origin: path for origin, instance in servers.items() if (path := _find_failed_path(instance))}
+    ejected = {replica.serving_instance for replica in replica_set.members() if replica.is_ejected}
 
     async def repeat(origin: Origin, path: str) -> PageResponse:
         request, headers = _build_request(origin, path, config), config.options.request_header
@@ -61,12 +65,15 @@ async def recheck_ejected_servers(
 
     responses = await asyncio.gather(*(start_task(repeat(origin, path)) for origin, path in paths.items()))
 
-    has_recovered, failures, doubts = False, [], []
+    has_recovered = False
+    failures: list[str] = []
+    doubts: list[str] = []
     for (origin, path), response in zip(paths.items(), responses, strict=True):
         line, status = f"GET {mask_identifiers(path)}", response.status
         if status is None or response.is_server_error:
             result = status or f"no response: {response.error}"
-            failures.append(f"{line} has failed again on {origin.url} ({result})")
+            findings = failures if servers[origin] in ejected else doubts
+            findings.append(f"{line} has failed again on {origin.url} ({result})")
         elif status < HTTPStatus.MULTIPLE_CHOICES:
             has_recovered = True
         else:

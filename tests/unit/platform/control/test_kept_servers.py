@@ -272,15 +272,28 @@ async def test_list_is_accepted_with_a_warning_if_the_repeated_get_does_not_reac
         assert_mentions(await get_warning(world), A, "GET /cart", str(status))
 
 
-@pytest.mark.parametrize(("failing", "result"), [({A}, "rolled-back"), (set(), "done")])
-async def test_server_is_checked_if_it_has_had_no_request_since_its_ejection_ended(world, failing, result):
+@pytest.mark.parametrize("failing", [{A}, set()], ids=["failing", "repaired"])
+async def test_server_without_requests_since_its_ejection_ended_gets_at_most_a_warning(world, failing):
     async with running_shop(world) as shop:
         await shop.eject(A)
         shop.is_visited = False
         await wait_until(lambda: A in shop.shares, within=600)
         shop.failing = failing
 
-        assert (await shop.change([A]), shop.rechecks) == (result, [(A, "/cart")])
+        assert (await shop.change([A]), shop.rechecks) == ("done", [(A, "/cart")])
+        assert ("GET /cart" in await get_warning(world)) is bool(failing)
+
+
+async def test_server_that_is_back_in_rotation_is_enough_beside_an_ejected_one(world):
+    async with running_shop(world) as shop:
+        await shop.eject(A)
+        await advance_time(30)
+        await shop.eject(B)
+        shop.is_visited = False
+        await wait_until(lambda: A in shop.shares, within=60)
+
+        assert await shop.change([B, A]) == "done"
+        assert_mentions(await get_warning(world), A, "GET /cart", "500")
 
 
 async def test_failed_get_is_still_known_after_another_change(world):
