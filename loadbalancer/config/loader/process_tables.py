@@ -157,7 +157,11 @@ def _names_web_process(settings: Settings, provided: Collection[str], is_named: 
 
 def _check_process(process: ProcessOptions, settings: Settings, location: TableLocation) -> None:
     if process.command is None and process.container_template is None and not settings.procfile:
-        raise SettingsError(f"{location.describe('command')}: is missing", code=ErrorCode.MISSING_OPTION)
+        raise SettingsError(
+            f"{location.describe('command')}: is missing; set it, or, if a Procfile has the command, give "
+            'the service procfile = "Procfile"',
+            code=ErrorCode.MISSING_OPTION,
+        )
     if process.replicas > settings.max_replicas:
         raise SettingsError(
             f"{location.describe('replicas')}: {process.replicas} is more than max-replicas "

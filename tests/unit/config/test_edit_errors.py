@@ -41,6 +41,15 @@ def test_host_without_a_web_process_names_the_procfile(name):
     assert load(f"{service}{line}\n{table}").services[-1].settings.web
 
 
+def test_worker_without_a_command_names_the_procfile():
+    service, table = "[service.shop]\n", "[service.shop.process.mail]\nreplicas = 2\n"
+    line = 'procfile = "Procfile"'
+
+    with pytest.raises(SettingsError, match=line):
+        load(service + table)
+    assert load(f"{service}{line}\n{table}").services[-1].settings.web
+
+
 @pytest.mark.parametrize(
     ("key", "code"), [("path", ErrorCode.UNKNOWN_OPTION), ("compress", ErrorCode.UNSUPPORTED_BY_SERVER)]
 )
