@@ -190,6 +190,40 @@ async def test_up_asks_when_autoscaling_starts_or_its_minimum_falls(
     assert all("/app/uploads/" in note["message"] and "autoscaling" in note["message"] for note in notes)
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "remaining"),
+    [
+        ({"min_replicas": 2}, {}, 1),
+        ({"min_replicas": 2}, {"replicas": 2}, 2),
+        ({"min_replicas": 2}, {"target_concurrency": 5, "min_replicas": 2}, 2),
+        ({"replicas": 2}, {"target_concurrency": 5}, 2),
+    ],
+)
+@pytest.mark.virtual_time
+async def test_up_asks_only_if_the_configured_count_removes_a_replica(
+    world, containers, before, after, remaining
+):
+    await world.start(shop(target_concurrency=5, **before))
+    containers.files["shop-2"] = [UPLOAD]
+    notes = await plan(world, **after)
+    assert [note["needs_confirmation"] for note in notes] == ([True] if remaining == 1 else [])
+
+    await world.apply(shop(**after))
+    await advance_time(1)
+    assert len(list_hostnames(world)) == remaining
+
+
+@pytest.mark.parametrize(("before", "questions"), [(4, [True]), (3, [])])
+@pytest.mark.virtual_time
+async def test_up_asks_when_the_count_falls_to_its_default(world, containers, before, questions):
+    await world.start(shop(replicas=before))
+    await world.call("POST", "/shop/processes/web/scale", {"replicas": 4})
+    containers.files["shop-1"] = [UPLOAD]
+
+    notes = await plan(world, replicas=3, keep_versions=4)
+    assert [note["needs_confirmation"] for note in notes] == questions
+
+
 @pytest.mark.parametrize("how", ["apply", "deployment", "restart"])
 @pytest.mark.virtual_time
 async def test_configured_count_applies_when_autoscaling_ends_during_sleep(world, how):
