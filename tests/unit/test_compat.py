@@ -11,6 +11,7 @@ import pytest
 
 from loadbalancer.errors import UnknownReplicaError
 from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.proxy.services.router import Router
 from tests.support.releases import (
     PACKAGES,
     ROOT,
@@ -203,6 +204,7 @@ def test_older_releases_lose_no_further_name() -> None:
     [
         ("loadbalancer.fleet.board", "Board", ReplicaSet),
         ("loadbalancer.errors", "StrangerError", UnknownReplicaError),
+        ("loadbalancer.proxy.service", "RouteTable", Router),
     ],
 )
 def test_old_name_is_the_same_object(module: str, name: str, expected: type) -> None:

@@ -57,9 +57,9 @@ class InstanceHealth:
     """The fraction of its normal traffic that slow start last gave the instance."""
     has_inherited_ejection: bool = False
     """Whether the instance's external server was ejected when the instance took it over."""
+    _inherited: ServerHistory | None = field(default=None, repr=False)
     inherited_failures: tuple[FailedAttempt, ...] = field(default=(), repr=False)
     """The last requests that the instance's external server has failed under earlier instances."""
-    _inherited: ServerHistory | None = field(default=None, repr=False)
 
     @property
     def missed_heartbeats(self) -> int:
