@@ -41,6 +41,16 @@ class ContainerServer(AgingServer):
     def kill(self, replica_id):
         docker("kill", replica_id)
 
+    def disconnect(self, replica_id):
+        template = "{{range $name, $_ := .NetworkSettings.Networks}}{{$name}} {{end}}"
+        for network in docker("inspect", "--format", template, replica_id).split():
+            docker("network", "disconnect", network, replica_id)
+
+    def list_failures(self):
+        # After a kill, the engine usually ends the stream of the output first. A disconnected container
+        # still runs, so the load balancer always has to interrupt its own read.
+        return [self.kill, self.disconnect]
+
     def list_images(self):
         # The label would not do: the containerd image store may hide the configuration of a pulled image.
         command = "images", "--quiet", "--filter", f"label=test={self.name}"
@@ -78,7 +88,7 @@ def server(tmp_path, fleet):
         docker("rmi", "--force", *images)
 
 
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(1800)
 def test_nothing_grows_with_the_number_of_events(server):
     with server.lb:
         assert server.find_growth() == {}

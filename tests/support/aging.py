@@ -5,6 +5,7 @@ import os
 import re
 import time
 from collections import Counter
+from collections.abc import Callable
 from contextlib import chdir
 from pathlib import Path
 
@@ -54,6 +55,10 @@ class AgingServer:
     def kill(self, replica_id: str) -> None:
         raise NotImplementedError
 
+    def list_failures(self) -> list[Callable[[str], None]]:
+        """Return one or two functions that make the replica with a given ID fail."""
+        return [self.kill]
+
     def count_outside(self) -> dict[str, int]:
         """Count what the backend holds outside the load balancer's processes and files."""
         return {}
@@ -83,9 +88,11 @@ class AgingServer:
         assert lb.call("POST", "/add", {"n": 2}).status == 200
         added = sorted(set(lb.members()) - before)
 
-        mark = lb.mark()
-        self.kill(lb.state()[added[0]]["id"])
-        lb.wait_for(LogCode.REPLICA_UP, after=mark)
+        for name, fail in zip(added, self.list_failures(), strict=False):
+            mark = lb.mark()
+            fail(lb.state()[name]["id"])
+            lb.wait_for(LogCode.REPLICA_UP, after=mark, replica=name)
+
         for _ in range(20):  # A replica gets some of its series with its first request.
             assert lb.call("GET", "/home", headers={"Host": f"{self.name}.test"}).status == 200
         assert lb.call("DELETE", "/rm", {"n": 2, "hostnames": added}).status == 200

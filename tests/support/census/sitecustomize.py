@@ -12,6 +12,7 @@ FOLDER_VARIABLE = "TEST_CENSUS_FOLDER"
 LIMITS = {
     "admin.idempotency.MAX_CACHED_RESPONSES": 10,
     "admin.server.IDLE_TIMEOUT_SECONDS": 5.0,
+    "backends.docker.containers.watcher.MAX_UNMATCHED_EXITS": 2,
     "platform.jobs.runner.MAX_FINISHED_JOBS": 2,
     "platform.state.desired.MAX_DEPLOYMENTS": 3,
     "platform.status.crash_suspects._MAX_RECENT_CRASHES": 2,
