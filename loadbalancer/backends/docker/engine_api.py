@@ -267,7 +267,7 @@ async def create_service(docker: Docker, spec: Mapping[str, object], auth_header
 
 
 async def list_service_images(docker: Docker) -> list[str]:
-    """Return the image reference of each Swarm service. Only a manager can answer."""
+    """Return the image reference of each Swarm service. Only a manager has that list."""
     tasks = [service["Spec"].get("TaskTemplate", {}) for service in await docker.services.list()]
     return [task["ContainerSpec"]["Image"] for task in tasks if "ContainerSpec" in task]
 

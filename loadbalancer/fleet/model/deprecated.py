@@ -160,7 +160,11 @@ def add_old_replica_members(replica_class: ClassT) -> ClassT:
     def list_own_instances(replica: Any) -> Any:
         warn_deprecated("Replica.own_instances", "Replica.is_successor", stacklevel=3)
         is_down = replica.lost_instance is not None
-        return [one for one in replica.live_instances if not (is_down and replica.is_successor(one))]
+        return [
+            instance
+            for instance in replica.live_instances
+            if not (is_down and replica.is_successor(instance))
+        ]
 
     def get_outdated_lost_instance(replica: Any) -> Any:
         warn_deprecated("Replica.outdated_lost_instance", "Replica.replacement", stacklevel=3)

@@ -100,7 +100,7 @@ class _AcmeNetwork(client.ClientNetwork):
     same certificate issued twice.
 
     Args:
-        patience: For how many seconds the session waits for a busy CA.
+        busy_timeout: For how many seconds the session waits for a busy CA.
     """
 
     def __init__(
@@ -108,7 +108,7 @@ class _AcmeNetwork(client.ClientNetwork):
         key: JWK,
         root: str,
         clock: WallClock,
-        patience: float = 0.0,
+        busy_timeout: float = 0.0,
         sleep: Callable[[float], object] = time.sleep,
     ) -> None:
         # The library passes `verify_ssl` to `requests`, which also accepts a file path.
@@ -118,7 +118,7 @@ class _AcmeNetwork(client.ClientNetwork):
         self.session.hooks["response"].append(self._inspect_response)
         self._clock = clock
         self._sleep = sleep
-        self._deadline = clock() + patience
+        self._deadline = clock() + busy_timeout
         self.status: int | None = None
         """The status of the response to the latest request, or None if there was no response."""
         self.retry_after = 0.0
@@ -263,7 +263,7 @@ class AcmeClient:
         return RenewalInfo(renew_at.timestamp() if renew_at else None, recheck_at.timestamp() - self.clock())
 
     @contextmanager
-    def _connect(self, patience: float = 0.0) -> Iterator[tuple[client.ClientV2, _AcmeNetwork]]:
+    def _connect(self, busy_timeout: float = 0.0) -> Iterator[tuple[client.ClientV2, _AcmeNetwork]]:
         """Yield an ACME client and its HTTP transport for one session with the CA. Errors from the `acme`
         library inside the `with` block are raised as `IssuanceError`.
         """
@@ -276,7 +276,7 @@ class AcmeClient:
                 is_counted=False,
             )
 
-        network = _AcmeNetwork(self._load_account_key(), self.root, self.clock, patience, self.sleep)
+        network = _AcmeNetwork(self._load_account_key(), self.root, self.clock, busy_timeout, self.sleep)
         try:
             with network.session:
                 yield (
