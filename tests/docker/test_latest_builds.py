@@ -26,7 +26,9 @@ class Builder:
 
 
 @pytest.fixture
-def builder(tmp_path, fleet):
+def builder(tmp_path, fleet, monkeypatch):
+    # Engine 20.10 defaults to the legacy builder, which leaves an unnamed image for each earlier stage.
+    monkeypatch.setenv("DOCKER_BUILDKIT", "1")
     builder = Builder(tmp_path, fleet)
     yield builder
     docker("rmi", "--force", *builder.list_images())
