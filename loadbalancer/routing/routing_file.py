@@ -1,7 +1,10 @@
 """Runs a routing file: a user's Python file for `--ring` or `--policy`.
 
 The settings store the file's source. All proxy processes therefore run the same code, and a restart or a
-rollback does not need the file.
+rollback does not need the file. Modules that it imports are not stored. Under `make run`, it can import one
+from the clone's root, which is on Python's import path, but under Compose it cannot.
+
+A policy file runs once for its test calls, and once more in each process that routes with it.
 """
 
 import itertools
