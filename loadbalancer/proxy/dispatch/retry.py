@@ -38,6 +38,7 @@ def can_retry(
 
     `is_body_replayable` says whether the part of the body that was already sent can be sent again.
     `may_run_late` says whether it is harmless if the first replica still runs the request afterwards.
+    It is not for a PUT: after the retry, the client may write a newer value, which the late run overwrites.
     """
     if not is_body_replayable:
         return False
