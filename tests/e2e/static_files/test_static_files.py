@@ -130,7 +130,7 @@ DIFFERENCES: tuple[tuple[str, dict[str, str], int, int], ...] = (
     ("/ten", {"Range": "bytes=0-1,4-5"}, 206, 200),
     ("/ten", {"If-Unmodified-Since": "Mon, 01 Jan 2001 00:00:00 GMT"}, 412, 200),
 )
-"""The differences in docs/reference/static-files.md: (target, headers, nginx's status, our status)."""
+"""The deliberate differences from nginx: (target, headers, nginx's status, our status)."""
 
 
 @pytest.fixture(scope="module")
