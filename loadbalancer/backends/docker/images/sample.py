@@ -41,7 +41,8 @@ async def select_project_image(docker: Docker, spec: ServiceSpec) -> ServiceSpec
 
 def build_sample_labels(own_labels: Mapping[str, str], spec: ServiceSpec, number: int) -> dict[str, str]:
     """Return the labels with which `docker compose down --remove-orphans` removes a replica of the sample,
-    even after the load balancer was killed.
+    even after the load balancer was killed. On a running sample, that command stops the replicas first, so
+    the log reports them as down.
 
     A user's own image gets none, because `down --volumes` would then delete its anonymous volumes.
     """
