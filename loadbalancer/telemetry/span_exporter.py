@@ -32,6 +32,7 @@ from loadbalancer.telemetry.spans import SpanBuilder, encode_attributes, encode_
 from loadbalancer.util.backoff import backoff_delays
 
 MAX_QUEUED_REQUESTS = 2048
+"""How many requests may wait for export. The spans of further ones are dropped."""
 
 MAX_BATCH_REQUESTS = 512
 
