@@ -432,7 +432,10 @@ class World:
         self._record({"e": "warning", "node": node, "text": self.warnings[line]})
 
     def check_method_exists(self, client: str, message_type: str) -> None:
-        """Record an error if the algorithm lacks the method that handles a client's message type."""
+        """Record an error if the algorithm lacks the method that handles a client's message type.
+
+        Outside an exercise, a `Register` may therefore omit `write` if all clients only read.
+        """
         if not self.missing_method_error and (error := self.algorithm.missing_methods.get(message_type)):
             self.missing_method_error = error
             self._record_error(client, error)
