@@ -1,7 +1,7 @@
 """Freezes all programs of some fleets for a moment, so that their files can be copied.
 
 A copy of frozen programs' files is like the disk after a power failure, from which every database recovers.
-Backups rely on that.
+Backups rely on that, and so need to know no database's format.
 
 The rest of the fleet must not take a freeze for a failure. Requests wait in the queue, health checks that
 overlap the freeze do not count, and starts and stops wait for its end.

@@ -3,6 +3,9 @@
 The new version may be one that must not run twice, so a lower count cannot wait for the deployment to
 succeed, as a higher one does. The surplus replicas leave once that version has passed its page check, and
 return if the deployment fails later. Only a single `stop-first` replica needs them to leave before it starts.
+
+A version that cannot start therefore deletes no container. After a later failure, the surplus replicas return
+only once the deployment has ended, when no instance of its version is left.
 """
 
 from collections import Counter
