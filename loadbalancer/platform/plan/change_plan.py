@@ -256,7 +256,8 @@ class _ServicePlanner:
 
         change = _describe_update(name, keys, planned, get_spec(desired.expected_version))
         if change["keys"]:
-            change["edits"] = self._list_key_edits(change, entry, service, desired, planned)
+            if edits := self._list_key_edits(change, entry, service, desired, planned):
+                change["edits"] = edits
             self.changes.append(change)
 
         if planned is not None:

@@ -152,8 +152,8 @@ def _check_addresses(effects: Effects) -> Iterator[PlanNote]:
     has_hosts = _has_hosts(effects.after.values())
 
     for move in effects.moves:
-        # The sample makes way for the first real service, and nobody misses it.
-        old = move.old.name if move.old and not effects.before[move.old.name].is_sample else ""
+        # Nobody misses the sample, or a service that has only workers.
+        old = move.old.name if move.old and effects.before[move.old.name].has_site else ""
         new = move.new.name if move.new else ""
 
         # The note about a lost web process has named the addresses that are left without a service.

@@ -55,6 +55,11 @@ class ServiceState:
         return self.spec is not None and not self.spec.code and is_sample_or_variant(self.spec)
 
     @property
+    def has_site(self) -> bool:
+        """Whether it serves something of its own. A Procfile with only workers has routes, but no site."""
+        return self.spec is None or (bool(self.spec.has_web or self.spec.static) and not self.is_sample)
+
+    @property
     def serves_sample(self) -> bool:
         """Whether its web process is the sample program. It may still have its own files, workers or jobs."""
         spec = self.spec
@@ -142,8 +147,7 @@ def _find_web_loss(old: ServiceState, new: ServiceState) -> WebLoss | None:
         return None
 
     if new.serves_sample:
-        was_site = (old.spec.has_web or old.spec.static) and not (old.serves_sample or old.is_sample)
-        return WebLoss.SAMPLE if was_site else None
+        return WebLoss.SAMPLE if old.has_site and not old.serves_sample else None
     if new.spec.has_web or not old.spec.has_web:
         return None
 

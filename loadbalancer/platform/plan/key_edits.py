@@ -47,6 +47,9 @@ def list_key_edits(keys: Iterable[str], before: KeyValues, after: KeyValues) -> 
         # The default route comes and goes with the web process, although nobody has edited `path`.
         if key == "path" and old_spec.has_web != new_spec.has_web and old_file[key] == new_file[key]:
             continue
+        if key == "web":
+            edits += _list_web_edits(before.spec, after.spec)
+            continue
 
         # What runs is the better witness, but only the configuration has the keys outside a version.
         sources = (
@@ -57,6 +60,15 @@ def list_key_edits(keys: Iterable[str], before: KeyValues, after: KeyValues) -> 
         old, new = next((pair for pair in sources if pair[0] != pair[1]), (True, True))
         edits.append(_make_edit(key, old, new))
     return edits
+
+
+def _list_web_edits(old: ServiceSpec, new: ServiceSpec) -> list[KeyEdit]:
+    """Return what happens to the web process. A Procfile may have none, and a plan does not read it."""
+    if old.has_web == new.has_web:
+        return []
+    if old.has_web:
+        return [KeyEdit(key="web", action="remove")]
+    return [KeyEdit(key="procfile.web" if new.procfile and not new.command else "web", action="add")]
 
 
 def _strip_derived(spec: ServiceSpec) -> ServiceSpec:

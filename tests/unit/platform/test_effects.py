@@ -116,13 +116,33 @@ def test_an_image_that_is_yet_to_be_built_is_not_the_sample():
     assert label(edit("web = true\n" + COMMAND, "web = true\n", "build").notes) == []
 
 
-@pytest.mark.parametrize("after", [CRON, PROCFILE + "web = false"])
-def test_a_procfile_with_only_workers_does_not_gain_a_web_process(after, monkeypatch):
+@pytest.mark.parametrize("after", [CRON, WORKER, PROCFILE + "web = false"])
+def test_a_procfile_with_only_workers_has_no_web_process_to_lose(after, monkeypatch):
     monkeypatch.setattr(planned_server, "PROCFILE", "worker: python3 bot.py\n")
     outcome = edit(PROCFILE, after, "folder")
 
-    assert "web process (added)" not in outcome.edits
+    assert "web process" not in str((outcome.edits, outcome.notes))
+    assert "404" not in str(outcome.notes)
     assert not strip_procfile(outcome.server.get_spec("shop")).has_web
+
+
+def test_a_procfile_with_only_workers_has_no_requests_to_lose(monkeypatch):
+    monkeypatch.setattr(planned_server, "PROCFILE", "worker: python3 bot.py\n")
+    server = up(PlannedServer("process"), "folder", bot=PROCFILE).server
+
+    assert label(up(server, "folder", bot=PROCFILE, shop=COMMAND + HOST).notes) == []
+
+
+@pytest.mark.parametrize(
+    ("keys", "subject"),
+    [
+        (PROCFILE, "any web process in the Procfile"),
+        (PROCFILE + COMMAND, "web process"),
+        ("web = true\n", "web process"),
+    ],
+)
+def test_a_plan_does_not_promise_the_web_process_of_a_procfile(keys, subject):
+    assert f"{subject} (added)" in edit(CRON, keys + CRON, "folder").edits
 
 
 @pytest.mark.parametrize(

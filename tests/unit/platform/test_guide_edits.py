@@ -220,7 +220,8 @@ def list_surprises(server: PlannedServer, outcome: Outcome) -> Iterator[str]:
             if not was_sample and not is_told(notes, host, f"go to {new.service}", SAMPLE * is_sample):
                 yield f"{host}{path} goes to {new.service}"
         elif new.program != old.program:
-            is_added = (was_sample or "web process (added)" in outcome.edits) and not is_sample
+            is_announced = any("web process" in edit and edit.endswith("(added)") for edit in outcome.edits)
+            is_added = (was_sample or is_announced) and not is_sample
             if not is_added and not any(note["code"] == "loses_web_process" for note in notes):
                 yield f"{host}{path} gets {new.program} instead of {old.program}"
         elif old.data - new.data and not any(note["code"] == "detaches_data" for note in notes):
