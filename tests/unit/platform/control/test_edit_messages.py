@@ -53,6 +53,23 @@ async def test_apply_notes_a_postponed_release_command(world):
     assert find_notes(result, "does not run release-command")
 
 
+async def test_up_warns_of_a_service_without_code_only_when_it_becomes_one(world):
+    await world.start("", backend="process")
+    cron = {"cron": {"nightly": {"schedule": "@daily", "command": "1"}}}
+
+    async def is_warned(shop):
+        services = {"blog": {"options": {"command": "serve", "host": "blog.test"}}, "shop": {"options": shop}}
+        result = await world.admin_request("PUT", "/lb/projects/shop", {"services": services})
+        await world.settle()
+        return bool(find_notes(result[1], "without the code"))
+
+    assert await is_warned(cron)
+    assert not await is_warned(cron)
+
+    assert not await is_warned(cron | {"command": "serve"})
+    assert await is_warned(cron)
+
+
 async def test_apply_names_the_flags_that_override_an_edit(world):
     await world.start("replicas = 3\n", image="shop:1", replicas="1", env=("A=1",), compress=True)
 
