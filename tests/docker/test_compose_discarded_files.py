@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.support.docker.user_project import DOCKERFILE, UserProject
+from analysis.harness.docker_cli import docker
+from tests.support.docker.user_project import BASE_IMAGE, DOCKERFILE, UserProject
 from tests.support.harness import eventually, request
 
 COMPOSE_FILE = """\
@@ -95,6 +96,25 @@ def test_scale_to_zero_keeps_a_database_outside_a_volume(project: UserProject) -
     project.write("compose.override.yaml", "{}")
     project.loadbalancer("up")
     assert request(project.port, "GET", "/rows").json == []
+
+
+def test_status_names_the_container_to_copy_from(project: UserProject) -> None:
+    # Another project's container has the name of the replica.
+    hostname = f"{project.name}-1"
+    docker("create", "--name", hostname, BASE_IMAGE)
+    project.write("Dockerfile", DOCKERFILE + "WORKDIR /data\n")
+    project.write("compose.yaml", COMPOSE_FILE.replace("ledger", project.name))
+    project.loadbalancer("up")
+    project.add_row()
+
+    sleeps = "x-loadbalancer: {target-concurrency: 5, min-replicas: 0, sleep-after: 1}"
+    project.write("compose.override.yaml", sleeps)
+    project.loadbalancer("up", "--yes")
+    eventually(lambda: "docker cp" in project.loadbalancer("status"), "the container is kept")
+
+    (container,) = project.list_replicas(project.name, "{{.Names}}")
+    assert container != hostname
+    assert f"{container} has written data" in project.loadbalancer("status")
 
 
 def test_autoscaling_warns_of_a_second_writer_in_a_dry_run_too(project: UserProject) -> None:

@@ -82,16 +82,21 @@ class EngineReader(ContainerReader):
 
 
 async def inspect_container(
-    docker: Docker, container_id: str, name: str, rules: ContainerRules
+    docker: Docker, container_id: str, name: str, rules: ContainerRules, *, uses_own_name: bool = False
 ) -> ContainerData:
     """Return what a container has written. A failure is reported in the result, together with the files that
     had been found by then. A container that is gone has no files.
+
+    Args:
+        uses_own_name: Whether the result has the container's name on the engine instead of `name`.
     """
     written = None
     try:
         async with engine_call(f"read the files of {name}", INSPECTION_TIMEOUT_SECONDS):
             with ignore_not_found():
                 details = await engine_api.inspect_container(docker, container_id)
+                if uses_own_name:
+                    name = details["Name"].removeprefix("/")
                 written = WrittenContainerFiles(EngineReader(docker, container_id), details, rules)
                 return await written.inspect(name, await _date_volumes(docker, details, rules.anonymous))
     except BackendError as error:
