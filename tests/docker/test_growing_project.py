@@ -27,7 +27,9 @@ def test_a_compose_project_shows_its_plan_before_the_first_change(project: UserP
     cron = {"nightly": {"schedule": "0 3 * * *", "command": "web"}}
     keys = {"bake": 0, "host": "shop.test", "cron": cron, "access-log": True}
     site.write(SiteVersion("strict_settings", variables, keys))
-    assert_mentions(site.run("up", "--dry-run"), "host (added)", "cron.nightly (added)", "will get 404")
+    output = site.run("up", "--dry-run")
+    assert_mentions(output, "host (added)", "cron.nightly (added)", "will get 404")
+    assert "heartbeat-host" not in output
 
     # A failed migration ends `up` before the successor starts.
     model = json.loads((project.directory / "compose.yaml").read_text())

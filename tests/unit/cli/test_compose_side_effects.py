@@ -1,6 +1,7 @@
 """The warnings about a guide's keys in a Compose project. Each appears only in the change that causes it."""
 
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -8,6 +9,7 @@ from loadbalancer.cli.client import containers
 from loadbalancer.cli.compose.checks.side_effects import check_side_effects
 from loadbalancer.cli.compose.reading import tables
 from loadbalancer.cli.compose.reading.plan import build_plan
+from loadbalancer.cli.project.deployment import ProjectDeployment
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.platform.state.desired import DesiredFleet
@@ -78,6 +80,42 @@ def test_env_file_names_the_variables_that_it_overrides(tmp_path):
     saved = deploy(*edited)
     assert not check_side_effects(*edited, saved)
     assert check_side_effects(*read(tmp_path, settings, environment=environment | {"MODE": "staging"}), saved)
+
+
+@pytest.mark.parametrize(
+    ("settings", "keys", "planned", "previewed"),
+    [
+        ({"host": "a.test"}, ["heartbeat-host", "host"], ["host"], ["host"]),
+        ({"host": "a.test"}, ["heartbeat-host"], ["heartbeat-host"], ["heartbeat-host"]),
+        (
+            {"heartbeat-host": "a.test"},
+            ["heartbeat-host", "host"],
+            ["heartbeat-host", "host"],
+            ["heartbeat-host", "host"],
+        ),
+        ({"replicas": 2}, ["update-order", "replicas"], ["replicas"], ["replicas"]),
+        ({}, ["update-order"], ["update-order"], []),
+        ({"update-order": "stop-first"}, ["update-order"], ["update-order"], ["update-order"]),
+    ],
+)
+def test_plan_omits_a_key_that_only_follows_from_another(
+    tmp_path, capsys, settings, keys, planned, previewed
+):
+    _, _, table = read(tmp_path, settings)
+    edits = [{"key": key, "action": "update"} for key in keys]
+    change = {"service": "web", "action": "update", "keys": keys, "fields": [], "edits": edits}
+    result = {"plan": {"changes": [change], "notes": []}, "uploads": [], "dropped": []}
+
+    def format_line(names):
+        return f"web: {', '.join(f'{name} (changed)' for name in names)}\n" if names else ""
+
+    deployment = ProjectDeployment("shop", [table], ["web"], mock.MagicMock())
+    with mock.patch.object(deployment, "_send", return_value=result):
+        deployment.print_plan(builds=False)
+        assert capsys.readouterr().out == format_line(planned)
+
+        deployment.preview_settings(prints_keys=True)
+        assert capsys.readouterr().out == format_line(previewed)
 
 
 @pytest.mark.slow
