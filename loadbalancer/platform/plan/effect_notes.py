@@ -25,7 +25,7 @@ def list_effect_notes(effects: Effects) -> Iterator[PlanNote]:
         old = effects.before.get(name)
         if name not in effects.web_losses:
             yield from _check_unused_folder(old, new)
-        if old is None or old.spec is None or new.spec is None or old.spec is new.spec:
+        if old is None or old.spec is None or new.spec is None:
             continue
 
         if name in effects.web_losses:
@@ -84,7 +84,7 @@ def _advise_on_web_process(name: str, old: ServiceSpec, new: ServiceSpec) -> Rem
         line = _format_procfile_key(old)
     elif new.has_web:
         return Remedy("to keep the site, put `image` or `build` back")
-    elif new.static and not new.command:
+    elif new.static:
         return Remedy("to run a program beside the static files, set `command`")
     else:
         line = "web = true"
@@ -113,7 +113,7 @@ def _check_unused_folder(old: ServiceState | None, new: ServiceState) -> Iterato
 
 def _check_static_site(effects: Effects, name: str, old: ServiceSpec, new: ServiceSpec) -> Iterator[PlanNote]:
     """Yield a note if a service without a web process no longer has files for a URL prefix."""
-    if old.has_web or new.has_web or not new.static:
+    if new.has_web or not new.static:
         return
 
     kept = tuple(f"{prefix}/" for prefix, _ in new.static)

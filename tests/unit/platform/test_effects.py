@@ -5,6 +5,11 @@ import tomllib
 import pytest
 
 from loadbalancer.config.procfile import strip_procfile
+from loadbalancer.config.request_settings import RequestSettings
+from loadbalancer.platform.plan.effect_notes import list_effect_notes
+from loadbalancer.platform.plan.effects import ServiceState, compare_services
+from loadbalancer.platform.plan.key_edits import KeyValues, list_key_edits
+from loadbalancer.platform.state.desired import DesiredFleet
 from tests.support import planned_server
 from tests.support.planned_server import PlannedServer
 
@@ -183,6 +188,7 @@ def test_the_commands_of_a_lost_procfile_are_named(before, after, expected, remo
         ({"command": "python -m server likes"}, {}, [], ""),
         ({"static": "."}, {"static": {"/a": "."}}, ["note"], "except those for /a/"),
         ({"static": {"/a/b": "."}}, {"static": {"/a": "."}}, [], ""),
+        ({"static": "."}, {"static": {"/a": "."}, "command": "serve"}, [], ""),
     ],
 )
 def test_top_level_keys(before, after, expected, advice):
@@ -190,6 +196,36 @@ def test_top_level_keys(before, after, expected, advice):
 
     assert ["warning" if note.get("is_warning") else "note" for note in notes] == expected, notes
     assert all(advice in note["message"] for note in notes)
+
+
+def test_a_deleted_image_is_named_as_the_remedy():
+    (note,) = PlannedServer("docker").apply({"image": "shop:1"}).server.apply({"replicas": 3}).notes
+
+    assert "`image` or `build` back" in note["message"]
+
+
+def test_a_static_site_that_becomes_a_cron_job_gets_one_note():
+    assert label(edit(STATIC, CRON, "folder").notes) == ["note"]
+
+
+def test_requests_may_move_from_one_sample_to_another():
+    server = up(PlannedServer("process"), "folder", shop="web = true\n" + CRON).server
+    tables = {"shop": "web = true\n" + CRON, "api": "web = true\n" + API + CRON}
+
+    assert "question" not in label(up(server, "folder", **tables).notes)
+
+
+def test_a_service_without_a_version_has_no_web_process_to_lose():
+    site = up(PlannedServer("docker"), shop=IMAGE).server
+    (entry,), fleet = site.entries, site.fleets["shop"]
+    serving = {"shop": ServiceState.from_fleet(entry, fleet)}
+
+    for desired in (None, DesiredFleet(), fleet.retire()):
+        state = ServiceState.from_fleet(entry, desired)
+        assert (state.spec, state.serves_sample) == (None, False)
+
+        assert not [*list_effect_notes(compare_services({"shop": state}, serving))]
+        assert not [*list_effect_notes(compare_services(serving, {"shop": state}))]
 
 
 # Addresses
@@ -222,6 +258,15 @@ API = 'path = "/api"\n'
             [("note", "404"), ("warning", '`host = "shop.test"`')],
         ),
         ({"shop": "", "api": API}, {"shop": HOST, "api": HOST + API}, [("note", "404"), ("note", "404")]),
+        (
+            {"shop": "", "api": HOST + API},
+            {"shop": 'host = "b.test"', "api": HOST + 'path = "/v2"'},
+            [
+                ("note", "shop.test, except"),
+                ("note", "shop.test/api will get 404"),
+                ("note", "/v2 will go to api"),
+            ],
+        ),
         (
             {"shop": HOST, "api": HOST + API},
             {"shop": HOST, "api": HOST + 'path = "/v2"'},
@@ -272,6 +317,22 @@ def test_a_key_is_added_changed_or_removed(before, after, added, deleted):
 
     assert edit(before, after).edits == [added]
     assert edit(after, before).edits == [deleted]
+
+
+@pytest.mark.parametrize("key", ["path", "replicas"])
+def test_a_key_whose_values_are_unknown_is_only_called_changed(key):
+    site = up(PlannedServer("docker"), shop=IMAGE).server
+    values = KeyValues(site.entries[0], site.get_spec("shop"), RequestSettings())
+
+    assert list_key_edits([key], values, values) == [{"key": key, "action": "update"}]
+
+
+def test_the_first_upload_changes_the_code():
+    site = up(PlannedServer("process"), shop=COMMAND).server
+    before = KeyValues(site.entries[0], site.get_spec("shop"), RequestSettings())
+    after = before._replace(spec=up(site, "folder", shop=COMMAND).server.get_spec("shop"))
+
+    assert list_key_edits(["code"], before, after) == [{"key": "code", "action": "update"}]
 
 
 @pytest.mark.parametrize("key", ['env = "A=1"', "replicas = 1", "target-concurrency = 5"])

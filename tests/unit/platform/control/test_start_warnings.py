@@ -1,0 +1,84 @@
+"""What a start says about the options that differ from those of the last run."""
+
+import pytest
+from structlog.testing import capture_logs
+
+from loadbalancer.config.settings import Settings
+from loadbalancer.platform.control.start_warnings import check_start, log_warnings
+from loadbalancer.platform.plan.desired_state import DesiredServices
+from tests.support.planned_server import PlannedServer
+
+SHOP = {"command": "serve", "host": "shop.test"}
+JOBS = {"cron": {"nightly": {"schedule": "@daily", "command": "true"}}}
+DATA = {"command": "serve", "folder": ".", "persist": "data/"}
+
+
+def configure(table):
+    return PlannedServer("process").apply(table).server
+
+
+async def start(before, after, fleets=None):
+    """Return the notes, and the names of the services whose saved state was read."""
+    stored = DesiredServices(wanted=tuple(before.entries), services=tuple(before.entries))
+    merged = stored.with_services(after.entries, stored.given)
+    loaded = []
+
+    async def load_fleet(name):
+        loaded.append(name)
+        return (before.fleets if fleets is None else fleets).get(name)
+
+    settings = Settings.model_validate({"backend": "process"})
+    return await check_start(stored, merged, settings, (), load_fleet), loaded
+
+
+async def test_a_first_start_gets_no_note():
+    services = {"shop": SHOP, "api": {"command": "serve"}}
+
+    assert await start(PlannedServer("process"), configure({"service": services})) == ([], [])
+
+
+async def test_only_an_edited_service_that_may_lose_its_web_process_is_read():
+    before = {"shop": SHOP, "jobs": JOBS, "api": SHOP | {"path": "/api"}}
+    after = before | {"shop": SHOP | {"replicas": 1}, "api": JOBS, "new": JOBS}
+
+    _, loaded = await start(configure({"service": before}), configure({"service": after}))
+    assert loaded == ["api"]
+
+
+async def test_an_unreadable_state_gives_no_warning():
+    before, after = configure({"command": "serve"}), configure({"replicas": 1})
+
+    assert [note["code"] for note in (await start(before, after))[0]] == ["loses_web_process"]
+    assert (await start(before, after, fleets={}))[0] == []
+
+
+async def test_the_sample_makes_way_without_a_note():
+    notes, _ = await start(configure({"replicas": 1}), configure({"service": {"shop": {"command": "serve"}}}))
+
+    assert notes == []
+
+
+async def test_a_command_from_deploy_is_not_taken_for_the_sample():
+    before = configure({"replicas": 1})
+    deployed = configure({"command": "serve"}).fleets["default"]
+    fleet = deployed.model_copy(update={"applied": before.fleets["default"].applied})
+
+    assert (await start(before, configure({"replicas": 2}), {"default": fleet}))[0] == []
+
+
+@pytest.mark.parametrize(
+    ("services", "is_warned"),
+    [
+        ({"blog": DATA | {"host": "blog.test"}, "shop": DATA}, True),
+        ({"blog": DATA | {"host": "blog.test"}, "shop": DATA | {"renamed-from": "old"}}, False),
+        ({"blog": DATA | {"host": "blog.test"}}, False),
+    ],
+)
+async def test_a_new_name_that_leaves_data_behind_is_logged(services, is_warned, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    before = configure({"service": {"blog": services["blog"], "old": DATA}})
+    notes, _ = await start(before, configure({"service": services}))
+
+    with capture_logs() as lines:
+        log_warnings(notes)
+    assert ["stays with the service old" in line["reason"] for line in lines] == [True] * is_warned
