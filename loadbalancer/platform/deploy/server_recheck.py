@@ -3,14 +3,14 @@
 An ejection rests on earlier errors, and the server may have been repaired since. Its heartbeats cannot tell,
 because it has passed them all along. So one of its failed requests is sent to it again.
 
-A server that has had no success since its ejection ended is checked too, but causes at most a warning. It
-takes requests again, and may serve every page but the one that is repeated.
+A success proves little, because the visitor's query string, cookies and host are not repeated. So a list
+that is not refused always gets a warning. A server that has had no success since its ejection ended is
+checked too, but causes no refusal. It takes requests again, and may serve every page but that one.
 """
 
 import asyncio
 import string
 from dataclasses import dataclass
-from http import HTTPStatus
 from urllib.parse import quote
 
 from loadbalancer.config.service_spec import ServiceVersion
@@ -31,14 +31,12 @@ class Recheck:
     """What the ejected servers of a list do now.
 
     Args:
-        has_recovered: Whether one of them has served the request that it had failed.
-        failures: A description of each request that has failed again on a server that is still ejected.
-        doubts: For each server that may or may not serve visitors, the reason to doubt it.
+        findings: One sentence about each of them.
+        may_serve: False if each is still ejected, and has failed its request again.
     """
 
-    has_recovered: bool
-    failures: list[str]
-    doubts: list[str]
+    findings: list[str]
+    may_serve: bool
 
 
 async def recheck_ejected_servers(
@@ -65,27 +63,24 @@ async def recheck_ejected_servers(
 
     responses = await asyncio.gather(*(start_task(repeat(origin, path)) for origin, path in paths.items()))
 
-    has_recovered = False
-    failures: list[str] = []
-    doubts: list[str] = []
+    findings, failing = [], set()
     for (origin, path), response in zip(paths.items(), responses, strict=True):
         line, status = f"GET {mask_identifiers(path)}", response.status
         if status is None or response.is_server_error:
             result = status or f"no response: {response.error}"
-            findings = failures if servers[origin] in ejected else doubts
             findings.append(f"{line} has failed again on {origin.url} ({result})")
-        elif status < HTTPStatus.MULTIPLE_CHOICES:
-            has_recovered = True
+            failing.add(servers[origin])
         else:
-            # Without the visitor's login and query string, the request may never reach the code that failed.
-            doubts.append(f"{origin.url} was ejected, and may still fail: repeating {line} gave {status}")
+            findings.append(
+                f"{origin.url} was ejected, but now gives {status} to {line} without a query or cookies"
+            )
 
-    doubts += [
-        f"{origin.url} was ejected, and may still fail: none of its failed requests can be repeated"
+    findings += [
+        f"{origin.url} was ejected, and none of its failed requests can be repeated"
         for origin in servers
         if origin not in paths
     ]
-    return Recheck(has_recovered, failures, doubts)
+    return Recheck(findings, may_serve=not (failing & ejected).issuperset(servers.values()))
 
 
 def _find_failed_path(instance: Instance) -> str:

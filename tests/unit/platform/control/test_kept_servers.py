@@ -203,7 +203,10 @@ async def test_list_whose_ejected_server_was_repaired_is_accepted(world, hosts):
         await advance_time(2)
 
         assert await shop.change(hosts) == "done"
-        assert (shop.rechecks, shop.shares.keys(), await get_warning(world)) == ([(A, "/cart")], {A}, "")
+        assert (shop.rechecks, shop.shares.keys()) == ([(A, "/cart")], {A})
+
+        # The visitors' requests may have failed because of a query, which is not repeated.
+        assert_mentions(await get_warning(world), A, "GET /cart", "200")
 
 
 @pytest.mark.parametrize(("repaired", "is_refused"), [(set(), True), ({B}, False)])
@@ -217,6 +220,55 @@ async def test_one_repaired_server_is_enough(world, repaired, is_refused):
         await advance_time(0.2)
         assert sorted(shop.rechecks) == [(A, "/cart"), (B, "/cart")]
         assert ("GET /cart" in str(await world.call("GET", "/shop/deploy"))) is is_refused
+
+
+async def test_warning_names_the_server_that_still_fails_beside_a_repaired_one(world):
+    async with running_shop(world) as shop:
+        await shop.eject(A)
+        await shop.eject(B)
+        shop.failing.remove(A)
+        shop.is_visited = False
+
+        assert await shop.change([A, B]) == "done"
+        assert f"failed again on http://{B}" in await get_warning(world)
+
+
+@pytest.mark.parametrize("how", ["bake = 0", "rollback"])
+async def test_change_that_is_not_monitored_gets_the_warning_too(world, how):
+    options = OPTIONS.replace("bake = 10", "bake = 0") if how == "bake = 0" else OPTIONS
+    async with running_shop(world, options) as shop:
+        if how == "rollback":
+            await shop.change([A])
+            await shop.change([A, B])
+        await shop.eject(A)
+        shop.failing.clear()
+
+        if how == "rollback":
+            await world.call("POST", "/shop/rollback", {})
+            await world.settle()
+        else:
+            await shop.change([A], options)
+        assert_mentions(await get_warning(world), A, "GET /cart")
+
+
+@pytest.mark.parametrize(("how", "outcome"), [("abort", "rolled-back"), ("fix", "done")])
+async def test_repeated_request_that_hangs_delays_no_other_command(world, how, outcome):
+    async def hang(*_):
+        await asyncio.Event().wait()
+
+    async with running_shop(world, OPTIONS.replace("bake = 10", "bake = 0")) as shop:
+        await shop.eject(A)
+        with mock.patch.object(server_recheck, "request_page", hang):
+            await world.apply(table(A) + OPTIONS)
+            await advance_time(2)
+            if how == "abort":
+                await world.call("DELETE", "/shop/deploy")
+            else:
+                await world.apply(table(C) + "bake = 0\n")
+            await advance_time(6)
+
+            assert (await world.call("GET", "/shop/deploy"))["state"] == outcome
+            assert A not in shop.shares
 
 
 @pytest.mark.parametrize(
@@ -281,7 +333,7 @@ async def test_server_without_requests_since_its_ejection_ended_gets_at_most_a_w
         shop.failing = failing
 
         assert (await shop.change([A]), shop.rechecks) == ("done", [(A, "/cart")])
-        assert ("GET /cart" in await get_warning(world)) is bool(failing)
+        assert_mentions(await get_warning(world), "GET /cart", "500" if failing else "200")
 
 
 async def test_server_that_is_back_in_rotation_is_enough_beside_an_ejected_one(world):

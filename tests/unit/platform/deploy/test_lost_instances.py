@@ -15,8 +15,10 @@ from loadbalancer.platform.deploy import page_checker
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.deploy.runner import RolloutRunner
 from loadbalancer.platform.deploy.switch import SettingsSwitch
-from loadbalancer.platform.state.deployment import RollbackCause
+from loadbalancer.platform.state.deployment import Deployment, RollbackCause
+from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.telemetry.text_log import TextStyle, format_record
+from loadbalancer.util.clock_and_random import to_datetime
 from tests.support.assertions import assert_mentions
 from tests.support.control.process_types import process_table, running
 from tests.support.control.rig import service_table
@@ -655,12 +657,12 @@ def list_started_workers(backend, version):
 
 
 @asynccontextmanager
-async def deploying_workers(backend, update_order):
+async def deploying_workers(backend, update_order, bake=0):
     worker = ProcessSpec(name="worker", command="work", replicas=2, update_order=update_order)
     spec = ServiceSpec(image="shop", processes=(worker,))
     async with running_service(backend, replicas=1, spec=spec) as (service, _):
         await advance_time(10)
-        await service.deployer.deploy(DeploymentRequest(bake=0, canary=100, batch=1))
+        await service.deployer.deploy(DeploymentRequest(bake=bake, canary=100, batch=1))
         yield service, service.fleet.replica_set.workers[0]
 
 
@@ -784,7 +786,8 @@ async def test_rejected_worker_is_not_repaired_beside_a_successor_that_hangs():
         assert len(list_started_workers(backend, 2)) == 1
 
 
-async def test_rejected_worker_that_dies_after_a_failed_rollback_starts_the_old_version_with_backoff():
+@pytest.mark.parametrize("has_fix", [False, True])
+async def test_rejected_worker_that_dies_after_a_failed_rollback_starts_the_old_version_with_backoff(has_fix):
     backend = BootingBackend()
     worker = ProcessSpec(name="worker", command="work", health_command="check", health_interval=1)
     spec = ServiceSpec(image="shop", processes=(worker,))
@@ -804,6 +807,8 @@ async def test_rejected_worker_that_dies_after_a_failed_rollback_starts_the_old_
         await crash_old_workers(30)
         await wait_for_stage(service, "failed")
 
+        if has_fix:
+            await configure(service, spec.model_copy(update={"image": "shop:3"}), page_requests=())
         starts = len(list_started_workers(backend, 1))
         kill(backend, 2, replica.hostname)
         await crash_old_workers(30)
@@ -811,6 +816,48 @@ async def test_rejected_worker_that_dies_after_a_failed_rollback_starts_the_old_
 
         await advance_time(120)
         assert len(list_started_workers(backend, 2)) == 1
+
+
+@pytest.mark.parametrize(
+    ("stage", "current", "is_rejected"), [("failed", 3, True), ("failed", 2, False), ("done", 3, False)]
+)
+async def test_version_that_has_succeeded_or_stayed_is_not_rejected(stage, current, is_rejected):
+    record = Deployment(id=1, stage=stage, since=to_datetime(0), old=1, new=2)
+    assert DesiredFleet.model_construct(deployments=(record,), current=current).was_rejected(2) is is_rejected
+
+
+@pytest.mark.parametrize("fix", [SLOW, NEVER], ids=["works", "fails"])
+@pytest.mark.parametrize("update_order", ["start-first", "stop-first"])
+@pytest.mark.parametrize("ending", ["rejected", "superseded"])
+async def test_only_a_rejected_worker_stays_down_while_a_fix_is_deployed(ending, update_order, fix):
+    backend = BootingBackend()
+    async with deploying_workers(backend, update_order, bake=600 if ending == "superseded" else 0) as (
+        service,
+        worker,
+    ):
+        await wait_until(lambda: worker.serving_instance and worker.version.number == 2, within=30)
+        await advance_time(1)
+
+        # The workers return only after the web replicas, which take long.
+        web_seconds = {1: SLOW, 3: fix}
+        backend.boot_seconds = lambda one: (
+            QUICK if one.identity.is_worker else web_seconds[one.version.number]
+        )
+        if ending == "rejected":
+            await start_rollback(service)
+        spec = service.fleet.running_spec.model_copy(update={"image": "shop:3"})
+        await configure(service, spec, page_requests=())
+        await advance_time(1)
+
+        started = len(list_started_workers(backend, 2))
+        kill(backend, 2, worker.hostname)
+        await advance_time(2)
+        assert backend.list_versions(worker.hostname) == ([1] if ending == "rejected" else [2])
+
+        await wait_for_stage(service, "done" if fix == SLOW else "rolled-back", within=200)
+        await advance_time(10)
+        assert backend.list_versions(worker.hostname) == [3 if fix == SLOW else 1]
+        assert len(list_started_workers(backend, 2)) - started == (ending == "superseded")
 
 
 async def test_worker_that_was_stopped_first_does_not_start_a_version_that_was_rejected_meanwhile():
