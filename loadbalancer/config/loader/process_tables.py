@@ -157,10 +157,13 @@ def _names_web_process(settings: Settings, provided: Collection[str], is_named: 
 
 def _check_process(process: ProcessOptions, settings: Settings, location: TableLocation) -> None:
     if process.command is None and process.container_template is None and not settings.procfile:
+        # `up` reads a folder's Procfile only until the service has a table. For an image, that key would
+        # also take the web process from the image's own command.
+        advice = "set it"
+        if settings.effective_backend() == "process":
+            advice += ', or, if a Procfile has the command, give the service procfile = "Procfile"'
         raise SettingsError(
-            f"{location.describe('command')}: is missing; set it, or, if a Procfile has the command, give "
-            'the service procfile = "Procfile"',
-            code=ErrorCode.MISSING_OPTION,
+            f"{location.describe('command')}: is missing; {advice}", code=ErrorCode.MISSING_OPTION
         )
     if process.replicas > settings.max_replicas:
         raise SettingsError(

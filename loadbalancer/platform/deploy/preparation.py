@@ -21,6 +21,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.procfile import describe_lost_web_line, describe_postdeploy
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
+from loadbalancer.config.services import is_sample
 from loadbalancer.config.static_data import UPLOADS_ADVICE, is_persistent
 from loadbalancer.config.values.types import parse_weights
 from loadbalancer.errors import BackendError
@@ -191,7 +192,7 @@ class VersionPreparation:
 
         self._warn_about_skipped_commands(new, carried.rebuild_note)
         self._warn_about_moved_weights(new, desired)
-        self._warn_about_lost_web_line(new.spec, get_spec(base))
+        self._warn_about_lost_web_line(new.spec, base)
         await self._warn_about_entry_point(new.spec, get_spec(base))
         await self._seed_volumes(new, config.options.disposable)
         await self._run_build_and_release(new, desired, config, before, timeout)
@@ -291,9 +292,12 @@ class VersionPreparation:
             log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
             self._add_note(note)
 
-    def _warn_about_lost_web_line(self, new: ServiceSpec, running: ServiceSpec) -> None:
+    def _warn_about_lost_web_line(self, new: ServiceSpec, base: ServiceVersion | None) -> None:
+        if base is None or is_sample(base.spec):
+            return
+
         # The plan cannot say this, because it is made before the new Procfile is uploaded.
-        if note := describe_lost_web_line(running, new):
+        if note := describe_lost_web_line(base.spec, new):
             log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
             self._add_note(note)
 

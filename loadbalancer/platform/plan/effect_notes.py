@@ -32,6 +32,7 @@ def list_effect_notes(effects: Effects) -> Iterator[PlanNote]:
             yield _describe_web_loss(effects, name, old.spec, new.spec)
         else:
             yield from _check_static_site(effects, name, old.spec, new.spec)
+        yield from _check_new_procfile(old, new.spec)
         yield from _check_lost_procfile(effects, name, old.spec, new.spec)
 
     yield from _check_addresses(effects)
@@ -119,6 +120,21 @@ def _check_static_site(effects: Effects, name: str, old: ServiceSpec, new: Servi
     kept = tuple(f"{prefix}/" for prefix, _ in new.static)
     if not all(f"{prefix}/".startswith(kept) for prefix, _ in old.static):
         yield make_note(name, "notice", _describe_404(effects, effects.after[name].entry.routes, kept))
+
+
+def _check_new_procfile(old: ServiceState, new: ServiceSpec) -> Iterator[PlanNote]:
+    """Yield a warning if a Procfile, which a plan does not read, takes over from an image's own command."""
+    spec = old.spec
+    if spec is None or not spec.has_web or spec.command or spec.upstream or old.serves_sample:
+        return
+
+    if new.procfile and new.has_web and not new.command:
+        problem = Problem(
+            "the Procfile's web line replaces the image's own command, and without that line the site will "
+            "have no web process",
+            "if the Procfile has only workers, set `command` to the image's own command",
+        )
+        yield _make_warning(old.entry.name, problem)
 
 
 def _check_lost_procfile(

@@ -50,6 +50,12 @@ def test_worker_without_a_command_names_the_procfile():
     assert load(f"{service}{line}\n{table}").services[-1].settings.web
 
 
+def test_image_is_not_advised_to_take_its_web_process_from_a_procfile():
+    with pytest.raises(SettingsError, match=r"command.*is missing") as caught:
+        load('[service.shop]\nimage = "shop"\n[service.shop.process.mail]\nreplicas = 2\n', backend="docker")
+    assert "procfile" not in str(caught.value)
+
+
 @pytest.mark.parametrize(
     ("key", "code"), [("path", ErrorCode.UNKNOWN_OPTION), ("compress", ErrorCode.UNSUPPORTED_BY_SERVER)]
 )

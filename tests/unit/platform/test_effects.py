@@ -391,6 +391,29 @@ def test_the_question_names_its_cause(after, cause):
     assert any(cause in note["message"] for note in notes if note["code"] == "loses_web_process")
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "is_warned"),
+    [
+        (IMAGE, PROCFILE, True),
+        (IMAGE, PROCFILE + COMMAND, False),
+        (IMAGE, PROCFILE + "web = false", False),
+        (IMAGE, "compress = true", False),
+        (IMAGE + COMMAND, PROCFILE, False),
+        (IMAGE + PROCFILE, PROCFILE + "compress = true", False),
+        (IMAGE + WORKER, PROCFILE, False),
+        ('upstream = "http://shop.test"', PROCFILE, False),
+    ],
+)
+def test_a_procfile_that_takes_over_from_the_command_of_an_image_warns(before, after, is_warned):
+    notes = up(up(PlannedServer("docker"), shop=before).server, shop=IMAGE + after).notes
+    assert any("web line" in note["message"] and note["is_warning"] for note in notes) is is_warned
+
+
+def test_a_procfile_that_takes_over_from_the_sample_does_not_warn():
+    server = PlannedServer("docker").apply({}).server
+    assert label(server.apply(tomllib.loads(IMAGE + PROCFILE)).notes) == []
+
+
 def test_a_procfile_that_replaces_a_command_is_not_the_sample():
     assert label(edit(COMMAND, PROCFILE, "folder").notes) == []
 

@@ -85,6 +85,18 @@ async def test_deploy_warns_if_the_procfile_loses_its_web_line(
 
 
 @pytest.mark.virtual_time
+@pytest.mark.parametrize(("image", "is_warned"), [('image = "shop:1"\n', True), ("", False)])
+async def test_procfile_with_only_workers_warns_unless_it_ends_the_sample(
+    world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch, image: str, is_warned: bool
+) -> None:
+    use_procfile(monkeypatch, "worker: work")
+    await world.start(f"replicas = 1\n{image}")
+    await world.apply('replicas = 1\nimage = "shop:1"\nprocfile = "Procfile"\n')
+    await world.settle()
+    assert ("no web line" in str(world.logged(LogCode.CONFIG_WARNING))) is is_warned
+
+
+@pytest.mark.virtual_time
 async def test_long_process_type_runs_if_its_hostnames_fit(
     world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
