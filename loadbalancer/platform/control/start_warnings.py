@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 import structlog
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.api.plan import PlanNote, format_note
+from loadbalancer.api.plan import DATA_NOTE_CODES, PlanNote, format_note
 from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.config.services import DEFAULT_SERVICE
@@ -27,7 +27,7 @@ log = structlog.get_logger(__name__)
 def log_warnings(notes: Iterable[PlanNote]) -> None:
     """Log those notes of a plan that are about a side effect."""
     for note in notes:
-        if note.get("is_warning") or note["code"] == "detaches_data":
+        if note.get("is_warning") or note["code"] in DATA_NOTE_CODES:
             log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=format_note(note))
 
 

@@ -1,6 +1,7 @@
 """Autoscaling destroys no data, and its end leaves no service stopped, in virtual time."""
 
 import asyncio
+import signal
 from pathlib import PurePath
 
 import pytest
@@ -222,6 +223,27 @@ async def test_up_asks_when_the_count_falls_to_its_default(world, containers, be
 
     notes = await plan(world, replicas=3, keep_versions=4)
     assert [note["needs_confirmation"] for note in notes] == questions
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "words"),
+    [
+        ({"replicas": 2}, {}, "/app/uploads/"),
+        ({}, {"image": "shop:2"}, "/app/uploads/"),
+        ({"update_order": "stop-first"}, {"update_order": "stop-first", "replicas": 2}, "at once"),
+        ({}, {"replicas": 2}, None),
+    ],
+)
+@pytest.mark.virtual_time
+async def test_reload_logs_the_warnings_of_apply(world, containers, before, after, words):
+    await world.start(shop(**before))
+    containers.files["shop-1"] = [UPLOAD]
+
+    world.file.write_text(shop(**after))
+    world.lb.signal(signal.SIGHUP)
+    await advance_time(2)
+    warnings = [line["reason"] for line in world.logged(LogCode.CONFIG_WARNING)]
+    assert [words in warning for warning in warnings] == [True] * bool(words)
 
 
 @pytest.mark.parametrize("how", ["apply", "deployment", "restart"])
