@@ -102,6 +102,7 @@ class PlannedServer:
         return DesiredFleet(
             versions=(ServiceVersion(spec=running),),
             current=1,
+            served={1: None},
             members=(MemberEntry(hostname=f"{entry.name}-1", number=1, version=1),)
             if running.has_web
             else (),

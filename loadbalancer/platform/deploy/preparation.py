@@ -192,7 +192,7 @@ class VersionPreparation:
 
         self._warn_about_skipped_commands(new, carried.rebuild_note)
         self._warn_about_moved_weights(new, desired)
-        self._warn_about_lost_web_line(new.spec, base)
+        self._warn_about_lost_web_line(new.spec, desired)
         await self._warn_about_entry_point(new.spec, get_spec(base))
         await self._seed_volumes(new, config.options.disposable)
         await self._run_build_and_release(new, desired, config, before, timeout)
@@ -292,12 +292,13 @@ class VersionPreparation:
             log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
             self._add_note(note)
 
-    def _warn_about_lost_web_line(self, new: ServiceSpec, base: ServiceVersion | None) -> None:
-        if base is None or is_sample(base.spec):
+    def _warn_about_lost_web_line(self, new: ServiceSpec, desired: DesiredFleet) -> None:
+        running = get_spec(desired.expected_version)
+        if not desired.served or is_sample(running):
             return
 
         # The plan cannot say this, because it is made before the new Procfile is uploaded.
-        if note := describe_lost_web_line(base.spec, new):
+        if note := describe_lost_web_line(running, new):
             log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
             self._add_note(note)
 

@@ -32,7 +32,7 @@ def list_effect_notes(effects: Effects) -> Iterator[PlanNote]:
             yield _describe_web_loss(effects, name, old.spec, new.spec)
         else:
             yield from _check_static_site(effects, name, old.spec, new.spec)
-        yield from _check_new_procfile(old, new.spec)
+        yield from _check_new_procfile(old, old.spec, new.spec)
         yield from _check_lost_procfile(effects, name, old.spec, new.spec)
 
     yield from _check_addresses(effects)
@@ -61,7 +61,7 @@ def _describe_web_loss(effects: Effects, name: str, old: ServiceSpec, new: Servi
     if loss is WebLoss.ORDERED:
         return make_note(name, "notice", summary)
 
-    # A site that its owner has stopped has no visitors to lose, so `up` does not ask about it.
+    # A site that is stopped has no visitors to lose, so `up` does not ask about it.
     code: NoteCode = "notice" if before.is_stopped else "loses_web_process"
     return _make_warning(name, Problem(summary, _advise_on_web_process(name, old, new)), code)
 
@@ -122,19 +122,19 @@ def _check_static_site(effects: Effects, name: str, old: ServiceSpec, new: Servi
         yield make_note(name, "notice", _describe_404(effects, effects.after[name].entry.routes, kept))
 
 
-def _check_new_procfile(old: ServiceState, new: ServiceSpec) -> Iterator[PlanNote]:
-    """Yield a warning if a Procfile, which a plan does not read, takes over from an image's own command."""
-    spec = old.spec
-    if spec is None or not spec.has_web or spec.command or spec.upstream or old.serves_sample:
+def _check_new_procfile(state: ServiceState, old: ServiceSpec, new: ServiceSpec) -> Iterator[PlanNote]:
+    """Yield a note if a site gets its web process from a Procfile, because a plan does not read that."""
+    if not old.has_web or state.is_stopped or state.serves_sample or WEB in dict(old.procfile_commands):
+        return
+    if not (new.procfile and new.has_web) or new.command:
         return
 
-    if new.procfile and new.has_web and not new.command:
-        problem = Problem(
-            "the Procfile's web line replaces the image's own command, and without that line the site will "
-            "have no web process",
-            "if the Procfile has only workers, set `command` to the image's own command",
-        )
-        yield _make_warning(old.entry.name, problem)
+    summary = "the Procfile's web line now runs the site, and without that line it will have no web process"
+    if old.command or old.upstream:
+        yield make_note(state.entry.name, "notice", summary)
+    else:
+        remedy = "if the Procfile has only workers, set `command` to the image's own command"
+        yield _make_warning(state.entry.name, Problem(summary, remedy))
 
 
 def _check_lost_procfile(

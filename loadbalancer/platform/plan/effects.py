@@ -29,7 +29,7 @@ class ServiceState:
     Args:
         entry: Its routes and options.
         spec: What it runs, or None if it has no version.
-        is_stopped: Whether it has been scaled to no web replica, and no request would start one.
+        is_stopped: Whether it has no web replica or has never served, and no request would start one.
         declines_web: Whether its table says `web = false`. The entry has that value also if it was inferred.
         is_built: Whether `up` builds its image. The spec names that image only after the upload.
     """
@@ -46,8 +46,8 @@ class ServiceState:
         if desired is None or desired.is_removed or (version := desired.expected_version) is None:
             return cls(entry)
 
-        is_stopped = version.spec.has_web and not (desired.members or entry.options.get("target_concurrency"))
-        return cls(entry, version.spec, is_stopped=is_stopped)
+        has_visitors = (desired.members and desired.served) or entry.options.get("target_concurrency")
+        return cls(entry, version.spec, is_stopped=version.spec.has_web and not has_visitors)
 
     @property
     def is_sample(self) -> bool:

@@ -51,6 +51,11 @@ def list_key_edits(keys: Iterable[str], before: KeyValues, after: KeyValues) -> 
             edits += _list_web_edits(before.spec, after.spec)
             continue
 
+        # A table without a command is no part of a version, and a Procfile may run a type without a table.
+        if key.startswith("process.") and _keeps_process(key.removeprefix("process."), before, after):
+            edits.append(KeyEdit(key=key, action="update"))
+            continue
+
         # What runs is the better witness, but only the configuration has the keys outside a version.
         sources = (
             (old_version.get(key), new_version.get(key)),
@@ -60,6 +65,10 @@ def list_key_edits(keys: Iterable[str], before: KeyValues, after: KeyValues) -> 
         old, new = next((pair for pair in sources if pair[0] != pair[1]), (True, True))
         edits.append(_make_edit(key, old, new))
     return edits
+
+
+def _keeps_process(name: str, before: KeyValues, after: KeyValues) -> bool:
+    return before.spec.get_process(name) is not None and name in after.entry.options.get("process", {})
 
 
 def _list_web_edits(old: ServiceSpec, new: ServiceSpec) -> list[KeyEdit]:
@@ -92,6 +101,7 @@ def _make_edit(key: str, old: Any, new: Any) -> KeyEdit:
         old, new = (_NUMERIC_DEFAULTS[key] if value is None else value for value in (old, new))
         return KeyEdit(key=key, action="update", old=old, new=new)
 
-    if key == "code" or (old is None) == (new is None):
+    # A version does not store `start-first`, so an order that seems to come or go has only changed.
+    if key in ("code", "update-order") or (old is None) == (new is None):
         return KeyEdit(key=key, action="update")
     return KeyEdit(key=key, action="add" if old is None else "remove")

@@ -296,6 +296,12 @@ def test_addresses(before, after, expected):
         ("", WORKER, "process.mail (added)", "process.mail (removed)"),
         ("", 'env = "KEY=s3cret"', "variable KEY (added)", "variable KEY (removed)"),
         ('env = "KEY=1"', 'env = "KEY="', "variable KEY (changed)", "variable KEY (changed)"),
+        (
+            'update-order = "stop-first"',
+            'update-order = "start-first"',
+            "update-order (changed)",
+            "update-order (changed)",
+        ),
         ("", "compress = true", "compress (added)", "compress (removed)"),
         ("", 'heartbeat-path = "/up"', "heartbeat-path (added)", "heartbeat-path (removed)"),
         ("", 'volume = "data:/data"', "volume (added)", "volume (removed)"),
@@ -392,21 +398,36 @@ def test_the_question_names_its_cause(after, cause):
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "is_warned"),
+    ("before", "after", "expected"),
     [
-        (IMAGE, PROCFILE, True),
-        (IMAGE, PROCFILE + COMMAND, False),
-        (IMAGE, PROCFILE + "web = false", False),
-        (IMAGE, "compress = true", False),
-        (IMAGE + COMMAND, PROCFILE, False),
-        (IMAGE + PROCFILE, PROCFILE + "compress = true", False),
-        (IMAGE + WORKER, PROCFILE, False),
-        ('upstream = "http://shop.test"', PROCFILE, False),
+        (IMAGE, PROCFILE, ["warning"]),
+        (IMAGE, PROCFILE + COMMAND, []),
+        (IMAGE, PROCFILE + "web = false", []),
+        (IMAGE, "compress = true", []),
+        (IMAGE + COMMAND, PROCFILE, ["note"]),
+        (IMAGE + COMMAND + PROCFILE, PROCFILE, ["note"]),
+        (IMAGE + PROCFILE, PROCFILE + "compress = true", []),
+        (IMAGE + WORKER, PROCFILE, []),
+        ('upstream = "http://shop.test"', PROCFILE, ["note"]),
     ],
 )
-def test_a_procfile_that_takes_over_from_the_command_of_an_image_warns(before, after, is_warned):
+def test_a_procfile_that_takes_over_the_web_process_is_announced(before, after, expected):
     notes = up(up(PlannedServer("docker"), shop=before).server, shop=IMAGE + after).notes
-    assert any("web line" in note["message"] and note["is_warning"] for note in notes) is is_warned
+    assert label(note for note in notes if "web line" in note["message"]) == expected
+
+
+@pytest.mark.parametrize(("after", "expected"), [(PROCFILE, []), (WORKER, ["warning"])])
+def test_an_image_that_has_never_served_has_no_site_to_lose(after, expected):
+    server = up(PlannedServer("docker"), shop=IMAGE).server
+    server.fleets["shop"] = server.fleets["shop"].model_copy(update={"served": {}})
+    assert label(up(server, shop=IMAGE + after).notes) == expected
+
+
+def test_a_worker_that_moves_between_its_table_and_the_procfile_is_only_changed():
+    table = IMAGE + COMMAND + 'process.worker.command = "work"\n'
+    procfile = IMAGE + COMMAND + PROCFILE
+    assert "process.worker (changed)" in edit(table, procfile + "process.worker.replicas = 2").edits
+    assert "process.worker (changed)" in edit(procfile, table).edits
 
 
 def test_a_procfile_that_takes_over_from_the_sample_does_not_warn():
@@ -415,7 +436,7 @@ def test_a_procfile_that_takes_over_from_the_sample_does_not_warn():
 
 
 def test_a_procfile_that_replaces_a_command_is_not_the_sample():
-    assert label(edit(COMMAND, PROCFILE, "folder").notes) == []
+    assert label(edit(COMMAND, PROCFILE, "folder").notes) == ["note"]
 
 
 def test_an_edited_path_is_shown_beside_a_removed_web_process():

@@ -63,6 +63,10 @@ async def test_up_warns_of_a_service_without_code_only_when_it_becomes_one(world
         await world.settle()
         return bool(find_notes(result[1], "without the code"))
 
+    # A service that has failed to start does not run that way yet.
+    for _ in range(2):
+        assert await is_warned({"process": {"mail": {"command": "crash"}}})
+
     assert await is_warned(cron)
     assert not await is_warned(cron)
 

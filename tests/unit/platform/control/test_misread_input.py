@@ -97,6 +97,20 @@ async def test_procfile_with_only_workers_warns_unless_it_ends_the_sample(
 
 
 @pytest.mark.virtual_time
+async def test_procfile_with_only_workers_does_not_warn_if_the_image_has_never_served(
+    world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    use_procfile(monkeypatch, "worker: work")
+    await world.start(service_table("blog"))
+    await world.apply(service_table("blog") + service_table("shop", image="bad"))
+    await world.settle()
+    await world.apply(service_table("blog") + service_table("shop", procfile="Procfile"))
+    await world.settle()
+    assert world.controllers["shop"].fleet.running_spec.get_process("worker")
+    assert "web line" not in str(world.logged(LogCode.CONFIG_WARNING))
+
+
+@pytest.mark.virtual_time
 async def test_long_process_type_runs_if_its_hostnames_fit(
     world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
