@@ -348,6 +348,14 @@ def test_monitoring_step_says_what_it_saw(capsys, requests, text):
     assert f"monitored version 2: {text}" in capsys.readouterr().err
 
 
+@pytest.mark.wording
+@pytest.mark.parametrize("cause", ["manual", None])
+def test_warning_after_a_rollback_names_the_version_to_return_to(capsys, cause):
+    evidence = {"requests": 0, "failures": 0, "warning": "GET /cart"}
+    DeploymentPrinter().show(make_deployment("done") | {"cause": cause, "evidence": evidence})
+    assert ("to version 1" in " ".join(capsys.readouterr().err.split())) is bool(cause)
+
+
 @pytest.mark.parametrize("stage", ["baking", "replacing"])
 def test_reason_for_waiting_and_warning_are_printed_once(capsys, stage):
     counts = {"requests": 987, "failures": 1}

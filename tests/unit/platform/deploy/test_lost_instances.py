@@ -786,8 +786,8 @@ async def test_rejected_worker_is_not_repaired_beside_a_successor_that_hangs():
         assert len(list_started_workers(backend, 2)) == 1
 
 
-@pytest.mark.parametrize("has_fix", [False, True])
-async def test_rejected_worker_that_dies_after_a_failed_rollback_starts_the_old_version_with_backoff(has_fix):
+@pytest.mark.parametrize("fix", [None, "rolls out", "prepares"])
+async def test_rejected_worker_that_dies_after_a_failed_rollback_starts_the_old_version_with_backoff(fix):
     backend = BootingBackend()
     worker = ProcessSpec(name="worker", command="work", health_command="check", health_interval=1)
     spec = ServiceSpec(image="shop", processes=(worker,))
@@ -807,8 +807,16 @@ async def test_rejected_worker_that_dies_after_a_failed_rollback_starts_the_old_
         await crash_old_workers(30)
         await wait_for_stage(service, "failed")
 
-        if has_fix:
+        async def pull_slowly(*args, resolve=backend.resolve, **options):
+            await asyncio.sleep(5)
+            return await resolve(*args, **options)
+
+        if fix == "prepares":
+            backend.resolve = pull_slowly
+        if fix:
             await configure(service, spec.model_copy(update={"image": "shop:3"}), page_requests=())
+            await advance_time(1)
+            assert (service.desired.preparing is not None) is (fix == "prepares")
         starts = len(list_started_workers(backend, 1))
         kill(backend, 2, replica.hostname)
         await crash_old_workers(30)
