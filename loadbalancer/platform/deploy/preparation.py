@@ -244,8 +244,7 @@ class VersionPreparation:
             log.warning("command skipped", code=LogCode.BEFORE_COMMAND_SKIPPED, reason=self.note)
 
         if hint := describe_postdeploy(version.spec):
-            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=hint)
-            self._add_note(hint)
+            self._warn(hint)
 
         if rebuild_note:
             log.warning("command skipped", code=LogCode.CONFIG_WARNING, reason=rebuild_note)
@@ -289,8 +288,7 @@ class VersionPreparation:
         if note := describe_moved_weights(
             old, new.spec, get_weights(desired.current), get_weights(new.number)
         ):
-            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
-            self._add_note(note)
+            self._warn(note)
 
     def _warn_about_lost_web_line(self, new: ServiceSpec, desired: DesiredFleet) -> None:
         running = get_spec(desired.expected_version)
@@ -299,14 +297,12 @@ class VersionPreparation:
 
         # The plan cannot say this, because it is made before the new Procfile is uploaded.
         if note := describe_lost_web_line(running, new):
-            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
-            self._add_note(note)
+            self._warn(note)
 
     async def _warn_about_entry_point(self, new: ServiceSpec, running: ServiceSpec) -> None:
         workers = list_new_workers(new, running)
         if workers and (note := describe_workers(workers, new, await self._find_image(new))):
-            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
-            self._add_note(note)
+            self._warn(note)
 
     async def _find_image(self, spec: ServiceSpec) -> ImageRecord | None:
         """Look up an image for a message, which must not fail if the engine does."""
@@ -314,6 +310,11 @@ class VersionPreparation:
             return await self._backend.find_image(spec) if spec.image else None
         except BackendError:
             return None
+
+    def _warn(self, note: str) -> None:
+        """Report a problem of the configuration in the log, and in the deployment's note."""
+        log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
+        self._add_note(note)
 
     def _add_note(self, note: str) -> None:
         self.note = f"{self.note}; {note}" if self.note else note
@@ -383,8 +384,7 @@ class VersionPreparation:
             return
 
         for note in describe_build(await folders.finish_build(folder)):
-            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=note)
-            self._add_note(note)
+            self._warn(note)
 
     async def _run_command(
         self, request: JobRequest, version: ServiceVersion, config: EffectiveConfig
