@@ -101,7 +101,7 @@ def _make_edit(key: str, old: Any, new: Any) -> KeyEdit:
         old, new = (_NUMERIC_DEFAULTS[key] if value is None else value for value in (old, new))
         return KeyEdit(key=key, action="update", old=old, new=new)
 
-    # A version does not store `start-first`, so an order that seems to come or go has only changed.
+    # A version does not store `start-first`, so a missing order does not mean that the key is missing.
     if key in ("code", "update-order") or (old is None) == (new is None):
         return KeyEdit(key=key, action="update")
     return KeyEdit(key=key, action="add" if old is None else "remove")

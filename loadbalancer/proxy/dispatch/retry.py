@@ -38,7 +38,7 @@ def can_retry(
 
     `is_body_replayable` says whether the part of the body that was already sent can be sent again.
     `may_run_late` says whether it is harmless if the first replica still runs the request afterwards.
-    It is not for a PUT: after the retry, the client may write a newer value, which the late run overwrites.
+    A late PUT is harmful, because it overwrites any value that the client has written since the retry.
     """
     if not is_body_replayable:
         return False
