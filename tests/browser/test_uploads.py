@@ -5,7 +5,6 @@ The sites install their packages from PyPI.
 
 import asyncio
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -18,7 +17,7 @@ from playwright.async_api import Page, expect
 from analysis.harness.docker_cli import docker, remove_fleet_state
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.django_tutorial import PAGE, find_block
-from tests.support.docker.engine import list_containers, new_fleet
+from tests.support.docker.engine import list_containers, new_fleet, skip_without_engine
 from tests.support.folders import write_files
 from tests.support.harness import LoadBalancer, loadbalancer
 
@@ -124,9 +123,7 @@ def serve(backend: str) -> Iterator[tuple[LoadBalancer, str]]:
             yield lb, "shop"
         return
 
-    if shutil.which("docker") is None or subprocess.run(["docker", "info"], capture_output=True).returncode:
-        pytest.skip("no Docker Engine answers")
-
+    skip_without_engine()
     with new_fleet() as fleet:
         try:
             with LoadBalancer("--backend", "docker", "--empty", "--fleet", fleet, replicas=None) as lb:

@@ -12,14 +12,15 @@ const dialog = document.getElementById("dialog");
  * @param {string|function(Object): string} question.confirm - the label of the confirm button, or a function that
  *   builds it from the field values
  * @param {boolean} [question.danger] - whether the action is destructive
+ * @param {Element} [question.warning] - shown above the buttons
  * @param {boolean} [question.mandatory] - whether the dialog cannot be cancelled
  * @param {Object[]} [question.fields] - each has a name, a label, and optionally a hint and input attributes
  */
-export function ask({ title, text, confirm, danger = false, mandatory = false, fields = [] }) {
+export function ask({ title, text, confirm, danger = false, warning = "", mandatory = false, fields = [] }) {
   return new Promise((resolve) => {
     const form = element("form", { method: "dialog" }, element("h2", { id: "dialog-title", text: title }));
     if (text) form.append(element("p", { text }));
-    form.append(...fields.map(makeField));
+    form.append(...fields.map(makeField), warning);
     const buttons = element("div", { class: "buttons" });
     if (!mandatory) buttons.append(element("button", { type: "button", value: "no", text: "Cancel" }));
     const confirmButton = element("button", { type: "submit", class: danger ? "danger" : "primary" });

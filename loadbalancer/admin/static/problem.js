@@ -25,7 +25,7 @@ export function formatReason(reason) {
 
 function renderRemedy({ advice, steps }) {
   const sentence = advice.text.charAt(0).toUpperCase() + advice.text.slice(1);
-  const commands = steps.flatMap((step, index) => [index ? ", then " : ": ", renderCommand(step.text)]);
+  const commands = steps.flatMap((step, index) => [index ? " then " : ": ", renderCommand(step.text)]);
   return element("p", { class: "remedy" }, ...withCode(sentence), ...commands);
 }
 

@@ -1,9 +1,13 @@
 """Names fleets on a real Docker Engine, and inspects their containers."""
 
+import shutil
+import subprocess
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+import pytest
 
 from analysis.harness.docker_cli import docker, remove_fleet_state, remove_networks
 from tests.support.harness import eventually
@@ -13,6 +17,11 @@ SERVER_IMAGE = "loadbalancer-server:latest"
 
 ID_FORMAT = "{{.ID}}"
 """The template of `docker ps` for ids."""
+
+
+def skip_without_engine() -> None:
+    if shutil.which("docker") is None or subprocess.run(["docker", "info"], capture_output=True).returncode:
+        pytest.skip("no Docker Engine answers")
 
 
 def list_containers(fleet: str, template: str = "{{.Names}}", label: str = "loadbalancer.fleet") -> list[str]:
