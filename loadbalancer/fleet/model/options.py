@@ -29,6 +29,7 @@ class FleetOptions:
         fail_open: Whether replicas get requests while all their heartbeats return an error status.
         persistent_paths: The entries of `persist`, which all process replicas share.
         is_sticky: Whether the service has sticky sessions.
+        limiting_option: The option that sets `capacity`.
     """
 
     make_snapshot: Callable[[Sequence[Upstream]], Snapshot]
@@ -43,6 +44,7 @@ class FleetOptions:
     fail_open: bool = False
     persistent_paths: tuple[str, ...] = ()
     is_sticky: bool = False
+    limiting_option: str = "--max-replicas"
 
     @property
     def size(self) -> int:
