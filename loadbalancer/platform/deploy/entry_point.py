@@ -1,7 +1,7 @@
 """Explains the commands that an image's entry point may never run. No I/O.
 
 A container passes its command to the entry point as arguments. A wrapper script runs them. But an entry point
-that is the server itself ignores them, so a release command or a worker becomes a second server.
+that is the server itself ignores them, so a job or a worker becomes a second server.
 """
 
 import shlex
@@ -34,20 +34,34 @@ def advise_on_timeout(spec: ServiceSpec, image: ImageRecord | None) -> list[str]
     return [_TIMEOUT_ADVICE, f"{condition}, {_ENTRY_POINT_ADVICE}"]
 
 
-def list_new_workers(spec: ServiceSpec, running: ServiceSpec) -> list[str]:
-    """Return the process types that `spec` adds, and that have no entry point of their own."""
+def has_new_commands(spec: ServiceSpec, running: ServiceSpec) -> bool:
+    """Return whether `spec` adds a worker or a cron job that the service's entry point would start."""
+    return bool(_list_new_workers(spec, running) or _list_new_cron_jobs(spec, running))
+
+
+def describe_new_commands(spec: ServiceSpec, running: ServiceSpec, image: ImageRecord | None) -> str:
+    """Return a note if the added workers or cron jobs would run the server instead, or else ""."""
+    if not _starts_server(spec, image):
+        return ""
+
+    workers, jobs = _list_new_workers(spec, running), _list_new_cron_jobs(spec, running)
+
+    # A cron table has no key `entrypoint`. Its remedy also helps the workers.
+    advice = _ENTRY_POINT_ADVICE if jobs else 'to run that command itself, add entrypoint = "" to its table'
+    return (
+        f"the image's entry point, {_find_program(spec, image)}, starts the server, and gets the command of "
+        f"{', '.join([*workers, *jobs])} only as arguments; {advice}"
+    )
+
+
+def _list_new_workers(spec: ServiceSpec, running: ServiceSpec) -> list[str]:
     added = (process for process in spec.processes if running.get_process(process.name) is None)
     return [process.name for process in added if process.entrypoint is None]
 
 
-def describe_workers(names: list[str], spec: ServiceSpec, image: ImageRecord | None) -> str:
-    """Return a note if these process types would run the server instead of their commands, or else ""."""
-    if not _starts_server(spec, image):
-        return ""
-    return (
-        f"the image's entry point, {_find_program(spec, image)}, starts the server, and gets the command of "
-        f'{", ".join(names)} only as arguments; to run that command itself, add entrypoint = "" to its table'
-    )
+def _list_new_cron_jobs(spec: ServiceSpec, running: ServiceSpec) -> list[str]:
+    known = {job.name for job in running.cron}
+    return [job.name for job in spec.cron if job.name not in known]
 
 
 def _find_program(spec: ServiceSpec, image: ImageRecord | None) -> str:

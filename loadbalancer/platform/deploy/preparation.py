@@ -30,7 +30,11 @@ from loadbalancer.fleet.model.container_data import RestartGuard
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
 from loadbalancer.fleet.model.external import describe_moved_weights
 from loadbalancer.platform.deploy.detached_data import DetachedData, find_detached_data
-from loadbalancer.platform.deploy.entry_point import advise_on_timeout, describe_workers, list_new_workers
+from loadbalancer.platform.deploy.entry_point import (
+    advise_on_timeout,
+    describe_new_commands,
+    has_new_commands,
+)
 from loadbalancer.platform.deploy.new_hosts import NewHostCheck
 from loadbalancer.platform.deploy.new_volumes import inherit_seeded_volumes, seed_volumes
 from loadbalancer.platform.deploy.static_files import StaticFilePublisher
@@ -183,6 +187,7 @@ class VersionPreparation:
             new = _inherit_from_base(new, base, desired)
             if new.replicas_of is not None:
                 self.note = None
+                await self._warn_about_entry_point(new.spec, base.spec)
                 return self._static_files.share_files(new, base)
 
         if new.spec.image:  # No command changes an image, so a mistake need not cost a migration.
@@ -300,8 +305,9 @@ class VersionPreparation:
             self._warn(note)
 
     async def _warn_about_entry_point(self, new: ServiceSpec, running: ServiceSpec) -> None:
-        workers = list_new_workers(new, running)
-        if workers and (note := describe_workers(workers, new, await self._find_image(new))):
+        if not has_new_commands(new, running):
+            return
+        if note := describe_new_commands(new, running, await self._find_image(new)):
             self._warn(note)
 
     async def _find_image(self, spec: ServiceSpec) -> ImageRecord | None:

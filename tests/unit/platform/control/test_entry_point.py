@@ -1,4 +1,4 @@
-"""A release command or a worker in an image whose entry point may be the server itself."""
+"""A release command, a cron job or a worker in an image whose entry point may be the server itself."""
 
 from unittest import mock
 
@@ -75,3 +75,21 @@ async def test_new_worker_that_would_start_the_server_gets_one_warning(
 
     logged = [record for record in world.logged(LogCode.CONFIG_WARNING) if "entry point" in str(record)]
     assert len(logged) == warnings
+
+
+@pytest.mark.parametrize(("has_command", "warnings"), [(False, 1), (True, 0)])
+@pytest.mark.parametrize("first_image", ["shop:1", "shop:2"])
+async def test_new_cron_job_that_would_start_the_server_gets_one_warning(
+    world, monkeypatch, has_command, warnings, first_image
+):
+    use_image(monkeypatch, SERVER, has_command)
+    await world.start(service_table("shop"))
+
+    job = '[service.shop.cron.report]\nschedule = "0 3 * * *"\ncommand = "report"'
+    for image in (first_image, "shop:3"):
+        await world.apply(service_table("shop", image=image) + job)
+        await world.settle()
+
+    logged = [record for record in world.logged(LogCode.CONFIG_WARNING) if "entry point" in str(record)]
+    assert len(logged) == warnings
+    assert all("ENTRYPOINT to CMD" in str(record) for record in logged)
