@@ -248,7 +248,9 @@ class StatusMonitor:
         if blocker == fleet.replica_set.problem:
             blocker = ""
 
-        has_web = spec.has_web or not (spec.processes or spec.cron) or snapshot.static is not None
+        # The plan also exists if only an earlier version has static files.
+        has_static_files = snapshot.static is not None and bool(snapshot.static.serving)
+        has_web = spec.has_web or not (spec.processes or spec.cron) or has_static_files
         is_stopped = fleet.version is not None and bool(spec.processes) and not (has_web or workers)
 
         return DiagnosisInputs(
@@ -287,7 +289,7 @@ class StatusMonitor:
             is_moved=fleet.replica_set.is_moved,
             stopped_process=spec.processes[0].name if is_stopped else "",
             is_external=bool(spec.upstream),
-            has_static_files=snapshot.static is not None,
+            has_static_files=has_static_files,
             workers_up=sum(worker.serving_instance is not None for worker in workers),
             failing_healthchecks=_list_failing_healthchecks(
                 replica for replica in members if replica.is_in_rotation

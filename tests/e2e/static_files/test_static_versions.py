@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 from loadbalancer.api.log_codes import LogCode
-from tests.support.deployments import assert_succeeds, deploy, url_of, versions
+from tests.support.deployments import FILE_SERVER, assert_succeeds, deploy, url_of, versions
 from tests.support.folders import write_files
 from tests.support.harness import LoadBalancer, eventually, loadbalancer, request
 
@@ -91,3 +91,18 @@ def test_site_is_stored_once_and_a_small_change_writes_little(tmp_path: Path) ->
         assert_succeeds(loadbalancer("rollback", "--url", url_of(lb)))
         wait_until_served(lb, b"1")
         assert request(lb.port, "GET", "/film").body == film
+
+
+def test_files_of_an_earlier_version_do_not_count_as_serving(tmp_path: Path) -> None:
+    site = write_files(tmp_path / "site", {"dist/index.html": "file"})
+    config = tmp_path / "lb.toml"
+    keys = f"folder = '{site}'\ncommand = '{FILE_SERVER}'\nreplicas = 1\nbake = 0\nskew-window = 0\n"
+    config.write_text(keys + "static = 'dist'")
+
+    with serve(tmp_path / "state", "--config", str(config)) as lb:
+        config.write_text(keys)
+        assert_succeeds(loadbalancer("apply", str(config), "--url", url_of(lb)))
+        assert_succeeds(loadbalancer("scale", "0", "--url", url_of(lb)))
+
+        assert request(lb.port, "GET", "/").status == 503
+        assert "scaled to 0" in loadbalancer("status", "--url", url_of(lb)).stderr
