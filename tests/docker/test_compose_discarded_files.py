@@ -1,5 +1,7 @@
 """What commands say about the files and containers that they remove from a Compose project."""
 
+import re
+
 import pytest
 
 from analysis.harness.docker_cli import docker
@@ -139,3 +141,29 @@ def test_a_lower_count_asks_about_a_database_outside_a_volume(project: UserProje
 
     project.write("compose.override.yaml", "x-loadbalancer: {replicas: 3}")
     assert LOSS not in project.loadbalancer("up", "--dry-run")
+
+
+def test_the_advised_volume_is_a_valid_edit_that_a_dry_run_cannot_compare(project: UserProject) -> None:
+    project.write("Dockerfile", DOCKERFILE + "WORKDIR /data\n")
+    project.write("compose.yaml", COMPOSE_FILE)
+    assert "does not compare" not in project.loadbalancer("up", "--dry-run")
+    project.loadbalancer("up")
+    assert "does not compare" not in project.loadbalancer("up", "--dry-run")
+    project.add_row()
+
+    advice = project.loadbalancer("restart", status=1)
+    mounts, declared = re.search(r"add (\[.*?\]) to the .* and `(.*?)` to the top-level", advice).groups()
+    project.write("compose.yaml", f"{COMPOSE_FILE}    volumes: {mounts}\nvolumes:\n  {declared}\n")
+    assert "does not compare" in project.loadbalancer("up", "--dry-run")
+    assert "does not compare" not in project.loadbalancer("up", "--yes")
+
+
+def test_a_dry_run_refuses_a_limit_below_the_count(project: UserProject) -> None:
+    project.write("compose.yaml", COMPOSE_FILE)
+    project.loadbalancer("up")
+    project.loadbalancer("scale", "2")
+
+    project.write("compose.override.yaml", "x-loadbalancer: {max-replicas: 1}")
+    assert "scale 1" in project.loadbalancer("up", "--dry-run", status=1)
+    project.loadbalancer("scale", "1")
+    project.loadbalancer("up")
