@@ -12,7 +12,7 @@ const dialog = document.getElementById("dialog");
  * @param {string|function(Object): string} question.confirm - the label of the confirm button, or a function that
  *   builds it from the field values
  * @param {boolean} [question.danger] - whether the action is destructive
- * @param {Element} [question.warning] - shown above the buttons
+ * @param {Element} [question.warning] - shown above the fields, where a long form cannot push it out of view
  * @param {boolean} [question.mandatory] - whether the dialog cannot be cancelled
  * @param {Object[]} [question.fields] - each has a name, a label, and optionally a hint and input attributes
  */
@@ -20,7 +20,7 @@ export function ask({ title, text, confirm, danger = false, warning = "", mandat
   return new Promise((resolve) => {
     const form = element("form", { method: "dialog" }, element("h2", { id: "dialog-title", text: title }));
     if (text) form.append(element("p", { text }));
-    form.append(...fields.map(makeField), warning);
+    form.append(warning, ...fields.map(makeField));
     const buttons = element("div", { class: "buttons" });
     if (!mandatory) buttons.append(element("button", { type: "button", value: "no", text: "Cancel" }));
     const confirmButton = element("button", { type: "submit", class: danger ? "danger" : "primary" });

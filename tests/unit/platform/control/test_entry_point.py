@@ -75,6 +75,7 @@ async def test_new_worker_that_would_start_the_server_gets_one_warning(
 
     logged = [record for record in world.logged(LogCode.CONFIG_WARNING) if "entry point" in str(record)]
     assert len(logged) == warnings
+    assert all("to its table" in str(record) for record in logged)
 
 
 @pytest.mark.parametrize(("has_command", "warnings"), [(False, 1), (True, 0)])
