@@ -3,7 +3,7 @@
 import { call } from "./api.js";
 import { ask } from "./dialog.js";
 import { count, element, time } from "./format.js";
-import { checkReplicas, checkRollback } from "./written-files.js";
+import { checkRemoval, checkReplacement, checkRollback } from "./written-files.js";
 
 const outcomes = document.getElementById("outcomes");
 
@@ -38,7 +38,7 @@ export const ACTIONS = {
       text: "Removed replicas drain their requests and stop. Their keys move to the remaining replicas.",
       confirm: (values) => (hostname ? "Remove" : `Remove ${toMembershipRequest(values).n || ""}`.trim()),
       danger: true,
-      warning: checkReplicas(hostname ? { hostnames: hostname, count: "0" } : { process: "web", count: "0" }),
+      warning: checkRemoval(hostname ? { hostnames: hostname } : { process: "web" }),
       fields: hostname ? [] : [amount, names("Optional, separated by commas. After these, replicas that are down are removed first, then the newest.")],
     },
     progress: (values) => `Removing ${hostname ?? count(toMembershipRequest(values).n, "replica")}`,
@@ -50,7 +50,7 @@ export const ACTIONS = {
       title: `Restart ${hostname}`,
       text: "A new replica of the same version starts and takes over when it is ready. No requests are dropped.",
       confirm: "Restart",
-      warning: checkReplicas({ hostnames: hostname }),
+      warning: checkReplacement({ hostnames: hostname }),
     },
     progress: () => `Restarting ${hostname}`,
     send: () => call("POST", `/lb/replicas/${encodeURIComponent(hostname)}/restart`),
@@ -61,7 +61,8 @@ export const ACTIONS = {
       title: `Scale ${name}`,
       text: "New workers start in parallel. Removed workers get SIGTERM, and may finish their jobs.",
       confirm: ({ replicas }) => `Scale to ${replicas}`,
-      warning: checkReplicas({ process: name, count: "0" }),
+      warning: checkRemoval({ process: name }),
+      warns: ({ replicas }) => Number(replicas) < desired,
       fields: [{ name: "replicas", label: "Workers", type: "number", min: 0, max: 1000, step: 1, value: desired, required: true }],
     },
     progress: ({ replicas }) => `Scaling ${name} to ${replicas}`,
@@ -83,7 +84,7 @@ export const ACTIONS = {
       title: "Deploy a version",
       text: "The new version is rolled out to all replicas. Leave the fields unchanged for a rolling restart.",
       confirm: "Deploy",
-      warning: checkReplicas({}),
+      warning: checkReplacement({}),
       fields: [
         ...(hasImage ? [{ name: "image", label: "Image", hint: "Leave empty to keep the current image." }] : []),
         { name: "command", label: "Command", hint: "Leave empty to keep the current command." },
@@ -103,7 +104,7 @@ export const ACTIONS = {
       text: version ? `All replicas are rolled back to version ${version}.` : "The deployment stops, and its replicas are removed.",
       confirm: "Roll back",
       danger: true,
-      warning: version ? checkRollback(Number(version)) : checkReplicas({}),
+      warning: version ? checkRollback(Number(version)) : checkReplacement({}),
     },
     progress: () => "Rolling back",
     send: () => call("DELETE", version ? `/lb/deploy?version=${version}` : "/lb/deploy"),

@@ -13,10 +13,11 @@ const dialog = document.getElementById("dialog");
  *   builds it from the field values
  * @param {boolean} [question.danger] - whether the action is destructive
  * @param {Element} [question.warning] - shown above the fields, where a long form cannot push it out of view
+ * @param {function(Object): boolean} [question.warns] - whether the warning applies to the field values
  * @param {boolean} [question.mandatory] - whether the dialog cannot be cancelled
  * @param {Object[]} [question.fields] - each has a name, a label, and optionally a hint and input attributes
  */
-export function ask({ title, text, confirm, danger = false, warning = "", mandatory = false, fields = [] }) {
+export function ask({ title, text, confirm, danger = false, warning = element("div"), warns = () => true, mandatory = false, fields = [] }) {
   return new Promise((resolve) => {
     const form = element("form", { method: "dialog" }, element("h2", { id: "dialog-title", text: title }));
     if (text) form.append(element("p", { text }));
@@ -26,9 +27,12 @@ export function ask({ title, text, confirm, danger = false, warning = "", mandat
     const confirmButton = element("button", { type: "submit", class: danger ? "danger" : "primary" });
     buttons.append(confirmButton);
     form.append(buttons);
-    const updateLabel = () => setText(confirmButton, typeof confirm === "function" ? confirm(getValues(form)) : confirm);
-    form.addEventListener("input", updateLabel);
-    updateLabel();
+    const update = () => {
+      setText(confirmButton, typeof confirm === "function" ? confirm(getValues(form)) : confirm);
+      warning.hidden = !warns(getValues(form));
+    };
+    form.addEventListener("input", update);
+    update();
     let result = null;
     form.addEventListener("submit", () => {
       result = getValues(form);

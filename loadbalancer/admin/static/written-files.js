@@ -1,5 +1,5 @@
 // @ts-check
-// The warning in a dialog whose action would delete containers that have written files.
+// The warning in a dialog whose action would leave written files behind.
 
 import { call } from "./api.js";
 import { element } from "./format.js";
@@ -7,15 +7,25 @@ import { renderProblem, withCode } from "./problem.js";
 
 /** @typedef {{code: string, message: string, problem?: Parameters<typeof renderProblem>[0]}} PlanNote */
 
+const DATA_NOTE_CODES = ["detaches_data", "shares_data", "leaves_files", "seeds_data"];
+
 /** A check that ends sooner shows no progress, so that the dialog does not flicker. */
 const PROGRESS_DELAY_MS = 300;
 
 /**
- * Return the warning for the removal or replacement of replicas.
+ * Return the warning for the replacement of replicas.
  * @param {Record<string, string>} query - selects them, as in `GET /lb/discarded-files`
  */
-export function checkReplicas(query) {
+export function checkReplacement(query) {
   return renderCheck(call("GET", `/lb/discarded-files?${new URLSearchParams(query)}`));
+}
+
+/**
+ * Return the warning for the removal of replicas, which the API describes as scaling them to 0.
+ * @param {Record<string, string>} query
+ */
+export function checkRemoval(query) {
+  return checkReplacement({ ...query, count: "0" });
 }
 
 /**
@@ -36,7 +46,7 @@ function renderCheck(response) {
   const timer = setTimeout(() => warning.append(progress), PROGRESS_DELAY_MS);
 
   response
-    .then(({ notes }) => renderNotes(notes.filter((note) => note.code === "leaves_files")))
+    .then(({ notes }) => renderNotes(notes.filter((note) => DATA_NOTE_CODES.includes(note.code))))
     .catch((error) => [element("p", { text: `Cannot look for files that would be lost: ${error.message}` })])
     .then((children) => {
       clearTimeout(timer);
@@ -52,5 +62,5 @@ function renderNotes(notes) {
   const paragraphs = notes.flatMap(({ message, problem }) =>
     problem ? renderProblem(problem) : [element("p", {}, ...withCode(message))],
   );
-  return [element("h3", { text: "A container’s files are deleted with it" }), ...paragraphs];
+  return [element("h3", { text: "Data at risk" }), ...paragraphs];
 }
