@@ -148,8 +148,10 @@ def test_the_advised_volume_is_a_valid_edit_that_a_dry_run_cannot_compare(projec
     project.write("compose.yaml", COMPOSE_FILE)
     assert "does not compare" not in project.loadbalancer("up", "--dry-run")
     project.loadbalancer("up")
-    assert "does not compare" not in project.loadbalancer("up", "--dry-run")
     project.add_row()
+
+    project.write("release", "two")
+    assert "does not compare" in project.loadbalancer("up", "--dry-run")
 
     advice = project.loadbalancer("restart", status=1)
     mounts, declared = re.search(r"add (\[.*?\]) to the .* and `(.*?)` to the top-level", advice).groups()
