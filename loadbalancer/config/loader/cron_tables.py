@@ -3,9 +3,11 @@
 import re
 from typing import Any
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.named_tables import DescribeError, iter_tables, validate_table
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.options.cron import CronOptions
+from loadbalancer.config.settings import Settings, resolve_field
 
 MAX_CRON_JOBS = 64
 """How many cron jobs a service may have."""
@@ -31,5 +33,14 @@ def parse_cron_tables(tables: Any, origin: str, describe_error: DescribeError) -
                 f"{location.describe()}: a name must be at most 40 lowercase letters, digits, hyphens and "
                 "underscores"
             )
+
+        # TOML gives a line at the end of a file to the last table, even if it was meant for the service.
+        for field in map(resolve_field, table):
+            if field in Settings.model_fields and field not in CronOptions.model_fields:
+                raise SettingsError(
+                    f"{location.describe(field)}: cannot be set for one cron job; move it to the service",
+                    code=ErrorCode.MISPLACED_OPTION,
+                )
+
         jobs[location.name] = validate_table(CronOptions, table, location, describe_error)
     return jobs

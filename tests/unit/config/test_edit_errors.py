@@ -41,6 +41,14 @@ def test_host_without_a_web_process_names_the_procfile(name):
     assert load(f"{service}{line}\n{table}").services[-1].settings.web
 
 
+@pytest.mark.parametrize("name", TABLES)
+@pytest.mark.parametrize("line", ['persist = ["data/"]', 'procfile = "Procfile"', "max-replicas = 2"])
+def test_key_of_the_service_below_a_table_is_told_to_move(name, line):
+    with pytest.raises(SettingsError, match="move it to the service") as error:
+        load(TABLES[name] + line)
+    assert error.value.code is ErrorCode.MISPLACED_OPTION
+
+
 def test_worker_without_a_command_names_the_procfile():
     service, table = "[service.shop]\n", "[service.shop.process.mail]\nreplicas = 2\n"
     line = 'procfile = "Procfile"'
