@@ -385,3 +385,20 @@ async def test_failure_returns_a_stopped_surplus_from_a_superseded_version(world
     await world.settle()
     await advance_time(30)
     assert running(world) == {("web", 1): 3}
+
+
+@pytest.mark.virtual_time
+async def test_failed_change_returns_to_a_version_without_a_web_process(world):
+    cron = '[service.shop.cron.report]\nschedule = "@daily"\ncommand = "report"'
+    await world.start(f'[service.shop]\nimage = "shop:1"\n{cron}')
+
+    # After the abort, the configuration has a web process, but the version that runs has none.
+    await world.apply(shop(1, "shop:2", bake=30))
+    await wait_for_bake(world)
+    await world.call("POST", "/shop/rollback")
+    await world.settle()
+
+    await world.apply(shop(1, "bad:3"), "?force=true")
+    await world.settle()
+    assert (await world.call("GET", "/shop/deploy"))["state"] == "rolled-back"
+    assert list_members(world) == []

@@ -61,9 +61,10 @@ async def test_advice_for_an_autoscaled_service_works_below_its_minimum(world):
     edit = {"target-concurrency": 5, "max-replicas": 2}
     code, message = await up(world, **edit)
     assert code is ErrorCode.CAPACITY_EXCEEDED
-    assert "target-concurrency = 0" in message
+    assert "target-concurrency = 0, replicas = 2" in message
 
-    await up(world, **{"target-concurrency": 0})
+    await up(world, **{"target-concurrency": 0, "replicas": 2})
+    assert count_replicas(world) == 2
     await scale(world, 2)
     code, result = await up(world, **edit)
     assert (code, result["failures"], count_replicas(world)) == (None, [], 2)
