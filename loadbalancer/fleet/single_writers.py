@@ -13,6 +13,15 @@ from loadbalancer.fleet.model.update_order import UpdateOrders, demands_stop_fir
 IF_SINGLE_WRITER = "if only one may write to its data"
 
 
+def advise_on_autoscaled_writer(min_replicas: int) -> Remedy:
+    """Return how to limit an autoscaled service to one replica. A higher minimum rules out a maximum of 1."""
+    if min_replicas > 1:
+        return Remedy(
+            f"{IF_SINGLE_WRITER}, remove target-concurrency and min-replicas, and set replicas to 1"
+        )
+    return Remedy(f"{IF_SINGLE_WRITER}, set max-replicas to 1")
+
+
 def is_single_writer(replica_set: ReplicaSet, process: str) -> bool:
     """Return whether a process type has `stop-first` and only one replica."""
     options = replica_set.options

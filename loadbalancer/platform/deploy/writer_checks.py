@@ -8,7 +8,11 @@ from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.model.update_order import demands_stop_first
 from loadbalancer.fleet.replica_count import compute_replica_count
-from loadbalancer.fleet.single_writers import IF_SINGLE_WRITER, make_scale_command
+from loadbalancer.fleet.single_writers import (
+    IF_SINGLE_WRITER,
+    advise_on_autoscaled_writer,
+    make_scale_command,
+)
 from loadbalancer.platform.state.desired import DesiredFleet
 
 
@@ -40,7 +44,7 @@ def check_rollback_writers(
 
         if name == WEB and replica_set.options.scaling is not None:
             cause = "autoscaling can give it"
-            remedy = Remedy(f"{IF_SINGLE_WRITER}, set max-replicas to 1")
+            remedy = advise_on_autoscaled_writer(replica_set.options.scaling.min_replicas)
         else:
             cause = "the rollback gives it"
             remedy = Remedy(f"{IF_SINGLE_WRITER}, run", make_scale_command(replica_set, [name]))

@@ -235,3 +235,22 @@ async def test_remedy_for_a_second_writer_suits_yaml_too(world, after):
     notes = (await world.apply(after, "?check=true"))["plan"]["notes"]
     (message,) = (note["message"] for note in notes if note["code"] == "shares_data")
     assert message.endswith("replicas to 1")
+
+
+@pytest.mark.parametrize(
+    ("minimum", "advice", "edit"),
+    [
+        (1, "set max-replicas to 1", {"target_concurrency": 5, "max_replicas": 1}),
+        (2, "remove target-concurrency and min-replicas", {}),
+    ],
+)
+@pytest.mark.virtual_time
+async def test_advice_leaves_an_autoscaled_service_one_writer(world, minimum, advice, edit):
+    await start(world, single())
+    result = await world.apply(single(target_concurrency=5, min_replicas=minimum))
+    await world.settle()
+    assert any(advice in note["message"] for note in result["plan"]["notes"])
+
+    await deploy(world, single(**edit))
+    assert world.running_images() == {"shop": ["shop:1"]}
+    assert not await world.get_config_errors()
