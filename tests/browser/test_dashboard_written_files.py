@@ -50,6 +50,7 @@ def lb(chromium, tmp_path_factory):
         ('tr[data-hostname="Server-1"] [data-act=remove]', "/uploads/", "jobs.db"),
         ("header [data-action=remove]", "/uploads/", "jobs.db"),
         ("[data-act=restart-worker]", "jobs.db", "/uploads/"),
+        ("[data-act=scale]", "jobs.db", "/uploads/"),
         ("header [data-action=deploy]", "/uploads/", "Server-2"),
         ("header [data-action=roll-back]", "/uploads/", "Server-2"),
     ],
@@ -65,17 +66,6 @@ async def test_dialog_names_the_data_of_its_replicas(page, lb, button, named, un
     await expect(warning).not_to_contain_text(unnamed)
     await expect(warning).to_be_in_viewport(ratio=1)
     await check_layout_and_accessibility(page)
-
-
-async def test_only_a_lower_count_of_workers_gets_the_warning(page, lb):
-    await open_dashboard(page, lb)
-    await page.locator("[data-act=scale]").click()
-
-    dialog = page.get_by_role("dialog")
-    await dialog.get_by_label("Workers").fill("0")
-    await expect(dialog.get_by_role("alert")).to_contain_text("jobs.db")
-    await dialog.get_by_label("Workers").fill("3")
-    await expect(dialog.get_by_role("alert")).to_be_hidden()
 
 
 async def test_replica_without_data_gets_no_warning(page, lb):

@@ -62,7 +62,6 @@ export const ACTIONS = {
       text: "New workers start in parallel. Removed workers get SIGTERM, and may finish their jobs.",
       confirm: ({ replicas }) => `Scale to ${replicas}`,
       warning: checkRemoval({ process: name }),
-      warns: ({ replicas }) => Number(replicas) < desired,
       fields: [{ name: "replicas", label: "Workers", type: "number", min: 0, max: 1000, step: 1, value: desired, required: true }],
     },
     progress: ({ replicas }) => `Scaling ${name} to ${replicas}`,

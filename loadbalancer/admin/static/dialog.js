@@ -13,11 +13,10 @@ const dialog = document.getElementById("dialog");
  *   builds it from the field values
  * @param {boolean} [question.danger] - whether the action is destructive
  * @param {Element} [question.warning] - shown above the fields, where a long form cannot push it out of view
- * @param {function(Object): boolean} [question.warns] - whether the warning applies to the field values
  * @param {boolean} [question.mandatory] - whether the dialog cannot be cancelled
  * @param {Object[]} [question.fields] - each has a name, a label, and optionally a hint and input attributes
  */
-export function ask({ title, text, confirm, danger = false, warning = element("div"), warns = () => true, mandatory = false, fields = [] }) {
+export function ask({ title, text, confirm, danger = false, warning = "", mandatory = false, fields = [] }) {
   return new Promise((resolve) => {
     const form = element("form", { method: "dialog" }, element("h2", { id: "dialog-title", text: title }));
     if (text) form.append(element("p", { text }));
@@ -27,12 +26,9 @@ export function ask({ title, text, confirm, danger = false, warning = element("d
     const confirmButton = element("button", { type: "submit", class: danger ? "danger" : "primary" });
     buttons.append(confirmButton);
     form.append(buttons);
-    const update = () => {
-      setText(confirmButton, typeof confirm === "function" ? confirm(getValues(form)) : confirm);
-      warning.hidden = !warns(getValues(form));
-    };
-    form.addEventListener("input", update);
-    update();
+    const updateLabel = () => setText(confirmButton, typeof confirm === "function" ? confirm(getValues(form)) : confirm);
+    form.addEventListener("input", updateLabel);
+    updateLabel();
     let result = null;
     form.addEventListener("submit", () => {
       result = getValues(form);
