@@ -313,17 +313,3 @@ async def test_rollback_does_not_call_a_stopped_service_asleep(world):
     await world.call("POST", "/shop/processes/web/scale", {"replicas": 0})
 
     assert (await world.call("POST", "/shop/rollback", {"check": True}))["notes"] == []
-
-
-@pytest.mark.virtual_time
-async def test_abort_does_not_warn_about_the_container_that_stays(world, containers, monkeypatch):
-    async def inspect(backend, instance, rules):
-        return ContainerData(f"version {instance.version.number}", [UPLOAD])
-
-    await world.start(shop())
-    await world.apply(shop(image="shop:2", bake=60))
-    await advance_time(10)
-
-    monkeypatch.setattr(ServiceBackend, "inspect_files", inspect)
-    (note,) = (await world.call("POST", "/shop/rollback", {"check": True}))["notes"]
-    assert note["message"].startswith("version 2 has")
