@@ -7,7 +7,10 @@ def docker(*args: str, stdin: str | None = None, timeout: float = 60) -> str:
     """Run a docker command, and return its output."""
     for _ in range(5):
         done = subprocess.run(["docker", *args], input=stdin, capture_output=True, text=True, timeout=timeout)
-        if "unable to freeze" not in done.stderr:  # On a busy kernel, the engine may time out.
+
+        # On a busy kernel, the engine may time out. Its list of images fails while one is being deleted.
+        has_failed_listing = done.returncode != 0 and args[0] == "images"
+        if "unable to freeze" not in done.stderr and not has_failed_listing:
             break
     assert done.returncode == 0, f"docker {' '.join(args)}: {done.stderr}"
     return done.stdout.strip()
