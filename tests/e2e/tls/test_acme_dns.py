@@ -93,6 +93,14 @@ async def test_renews_wildcard_after_hook_recovers(tmp_path: Path, pebble: Pebbl
     def clock() -> float:
         return wall_time() + passed
 
+    def present(subject: str, value: str) -> None:
+        nonlocal passed
+        hook.present(subject, value)
+
+        # The CA uses the real time. To a clock that stays ahead, the new certificate would be due at once,
+        # and the load balancer would read that as a failed order and place another.
+        passed = 0.0
+
     with make_lb(tmp_path, pebble, "--acme-host", WILDCARD) as lb:
         lb.wait_for(LogCode.CERTIFICATE_ISSUED, host=WILDCARD)
         (folder,) = (tmp_path / "certificates").iterdir()
@@ -109,7 +117,7 @@ async def test_renews_wildcard_after_hook_recovers(tmp_path: Path, pebble: Pebbl
             publish_challenge=storage.publish_challenge,
             clock=clock,
             has_http_port=False,
-            present_dns_record=hook.present,
+            present_dns_record=present,
         )
         cache = CertificateCache(storage)
         renewer = CertificateRenewer(
@@ -129,6 +137,7 @@ async def test_renews_wildcard_after_hook_recovers(tmp_path: Path, pebble: Pebbl
 
         (tmp_path / "present").unlink()
         await renewer.wait_for_orders()
+        assert [info.get_status(clock()) for info in renewer.list_info()] == ["valid"]
         eventually(lambda: read_served_certificate(lb, trust) != first, "the new certificate is served")
         assert_records_took_turns(tmp_path, 3)
 
