@@ -1,6 +1,7 @@
 """Adopting and rolling back a fleet that an earlier release created."""
 
 import json
+import time
 from pathlib import Path
 
 import pytest
@@ -91,7 +92,12 @@ def test_keeps_changes_made_during_downgrade(fleet: str, tmp_path: Path, commit:
     with DockerBalancer(fleet) as first:
         deploy(first, "two")
         first.kill()
+        killed_at = time.time()
         with make_old_load_balancer(fleet, tmp_path, commit) as old:
+            # Only a container that is newer than the saved state may reveal a release before 1.0, and Docker
+            # dates that state to the second.
+            eventually(lambda: time.time() > killed_at + 1, "the saved state is a second old")
+
             if deploys:
                 deploy(old, "three")
             assert old.call("DELETE", "/rm", {"n": 1, "hostnames": old.names[1:]}).status == 200
