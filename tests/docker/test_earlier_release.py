@@ -94,8 +94,8 @@ def test_keeps_changes_made_during_downgrade(fleet: str, tmp_path: Path, commit:
         first.kill()
         killed_at = time.time()
         with make_old_load_balancer(fleet, tmp_path, commit) as old:
-            # Only a container that is newer than the saved state may reveal a release before 1.0, and Docker
-            # dates that state to the second.
+            # A release before 1.0 that only scales leaves no record. The downgrade then shows in a container
+            # that is newer than the saved state, by more than the second to which Docker truncates its time.
             eventually(lambda: time.time() > killed_at + 1, "the saved state is a second old")
 
             if deploys:
