@@ -21,6 +21,6 @@ The modules, in reading order:
 
 from loadbalancer import compat
 
-__version__ = "1.14.0"
+__version__ = "2.0.0"
 
 compat.install(__name__)

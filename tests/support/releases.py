@@ -70,6 +70,9 @@ WITH_HEARTBEAT_PORT = "539ac3c0"
 WITH_ROUTE_TABLES = "ebfec980"
 """1.13.0, the first release with route tables."""
 
+BEFORE_2_0 = "478378cb"
+"""1.14.0, the last release that stored format 2."""
+
 WITH_HOT_RESTART = (
     WITH_PROJECTS,
     WITH_BACKUPS,
@@ -84,6 +87,7 @@ WITH_HOT_RESTART = (
     WITH_CRASH_SUSPECTS,
     WITH_HEARTBEAT_PORT,
     WITH_ROUTE_TABLES,
+    BEFORE_2_0,
 )
 """The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
 
