@@ -159,6 +159,7 @@ class ErrorCode(StrEnum):
     SINGLE_WRITER = "single_writer"
     START_TIMEOUT = "start_timeout"
     STATE_CORRUPTED = "state_corrupted"
+    STATE_TOO_NEW = "state_too_new"
     STATIC_DIRECTORY_EMPTY = "static_directory_empty"
     STATIC_DIRECTORY_NOT_FOUND = "static_directory_not_found"
     STATIC_FILES_UNAVAILABLE = "static_files_unavailable"

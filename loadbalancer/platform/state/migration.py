@@ -9,10 +9,9 @@ state again. Release 1.2.0 likewise gets the keys in which it expects the access
 from typing import Any
 
 from loadbalancer.config.access_controls import add_dropped_access, select_access
+from loadbalancer.migrations.formats import FORMAT
 
 Json = dict[str, Any]
-
-FORMAT = 2
 
 REQUIRED_KEYS = ("members", "replica_headers")
 """The lists that are written even if they are empty, because their absence marks an earlier format."""
@@ -24,48 +23,6 @@ _LEGACY_DEFAULTS = {"reason": None, "batch": 1, "canary": 10, "bake": 10.0}
 """Default values for the keys that earlier releases require in a deployment record."""
 
 _RUNNING_STAGES = ("replacing", "baking", "rolling-back")
-
-
-def upgrade(stored: Json) -> Json:
-    """Return the state in the current format. Raises `ValueError` if it is malformed."""
-    try:
-        return stored if "format" in stored else _upgrade(stored)
-    except (AttributeError, KeyError, TypeError) as error:
-        raise ValueError(f"unexpected structure: {type(error).__name__}") from None
-
-
-def _upgrade(stored: Json) -> Json:
-    good, last, members = stored.get("good", []), stored.get("deployment"), stored.get("members")
-    numbers = [version.get("number", 1) for version in stored.get("versions", ())]
-    current = numbers[-1] if numbers else 0
-    if members:
-        current = members[0]["version"]
-
-    is_manual = False
-    if last:
-        current = last["new" if last["stage"] == "done" else "old"]
-        is_manual = last.get("reason") == LEGACY_MANUAL_REASON
-        options = stored.get("bringing") if last["stage"] in _RUNNING_STAGES else None
-        last = {**last, "options": options, "cause": "manual" if is_manual else last.get("cause")}
-
-    # `good` is in the order of first service, so a user has rolled back those that follow the current one.
-    rejected = good[good.index(current) + 1 :] if current in good else []
-    if last and last["stage"] == "done" and {last["old"], current} <= {*good}:
-        # The deployment started from `old`, so a user had rolled back the versions between the two.
-        rejected = good[good.index(last["old"]) + 1 : good.index(current)] + rejected
-
-    served = sorted(good, key=lambda number: number == current)
-    return {
-        **stored,
-        "current": current,
-        "last_version": max(numbers, default=0),
-        "served": {number: stored.get("since", {}).get(str(number)) for number in served},
-        "rejected": rejected,
-        "is_rolled_back": is_manual,
-        "deployments": [last] if last else [],
-        "applied": stored.get("told"),
-        "applied_replicas": stored.get("asked", 0),
-    }
 
 
 def add_earlier_format(state: Json) -> Json:
