@@ -15,17 +15,12 @@ The modules, in reading order:
 - `report`: generates the report page from experiment results.
 - `bounded_loads`: the section of the report that compares hashing with and without bounded loads.
 - `coursework_results`: the request distributions that the coursework published.
-- `deprecated`: released names that nothing uses any more.
 """
 
 import shlex
 import shutil
 import sys
 from pathlib import Path
-
-from server import compat
-
-compat.install(__name__)
 
 CHECKOUT = Path(__file__).parents[1]
 IS_CLONE = (CHECKOUT / "tests" / "replicas").is_dir()

@@ -16,11 +16,6 @@ The modules, in reading order:
 - `errors`: the exceptions that users may see.
 - `local_response`: the responses that the load balancer generates itself.
 - `bundled`: runs the `server` and `analysis` packages from an installed wheel.
-- `compat`: keeps renamed modules, classes and functions importable under their old names.
 """
 
-from loadbalancer import compat
-
 __version__ = "2.0.0"
-
-compat.install(__name__)

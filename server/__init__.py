@@ -18,9 +18,4 @@ The modules, in reading order:
 - `request_limit`: stops buffering a request body at its size limit.
 - `rejection`: the exception and error messages for rejected requests.
 - `container_health_check`: the `HEALTHCHECK` of the image.
-- `compat`: keeps renamed modules, classes and functions importable under their old names.
 """
-
-from server import compat
-
-compat.install(__name__)

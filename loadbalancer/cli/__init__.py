@@ -12,5 +12,4 @@ The modules, in reading order:
 - `errors`: the errors with which a command fails.
 - `build_info`: tells whether the data path is compiled, and how to compile it.
 - `shared_options`: option helpers that several commands share.
-- `deprecated`: the functions of earlier releases.
 """

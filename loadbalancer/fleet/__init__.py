@@ -32,5 +32,4 @@ The modules, in reading order:
 - `ring_history`: remembers the latest changes of the hash ring.
 - `member_list_announcer`: sends the member list to each replica.
 - `resource_usage`: measures the memory and CPU of replicas on demand.
-- `adapters`: runs backends and probers that were written against an earlier release.
 """

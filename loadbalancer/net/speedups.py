@@ -24,10 +24,8 @@ header name that it has not cached, and gets one of the four actions below. The 
 summary serves as a cache key.
 """
 
-import os
-import sys
 from importlib import import_module
-from importlib.machinery import PathFinder
+from importlib.util import find_spec
 from typing import Any, Final
 
 IGNORE: Final = 0
@@ -49,10 +47,8 @@ ScannedResponse = tuple[bytes, bytes, int]
 
 
 def _import_extension() -> Any:
-    # A failed import would make `compat` load its table of old names.
     name = "loadbalancer.net._speedups"
-    is_built = name in sys.modules or PathFinder.find_spec(name, [os.path.dirname(__file__)]) is not None
-    return import_module(name) if is_built else None
+    return import_module(name) if find_spec(name) else None
 
 
 SPEEDUPS: Final = _import_extension()

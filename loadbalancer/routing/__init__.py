@@ -28,7 +28,6 @@ The modules, in reading order:
 - `draws`: random sampling of upstreams.
 - `latency_policies`: peak EWMA and Prequal.
 - `latency`: the latency estimators for those two policies.
-- `deprecated`: released members that the load balancer no longer uses.
 """
 
 from loadbalancer.routing.placement import linear, quadratic

@@ -19,6 +19,6 @@ The modules, in reading order:
 - `printable`: escapes untrusted text for a terminal.
 - `urls`: formats the URLs that users are shown.
 - `capabilities`: keeps children from inheriting Linux capabilities.
-- `deprecation`: keeps the old names of arguments and attributes working.
 - `systemd`: talks to the service manager.
+- `interfaces`: completes an object that implements only a part of an interface.
 """

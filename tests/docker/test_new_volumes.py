@@ -260,18 +260,3 @@ async def test_marker_of_release_1_4_0_is_resolved(replicas: Replicas, stage: st
     if stage == "partly filled":
         (unfinished,) = set(await replicas.list_volumes()) - {volume, copy}
         assert await replicas.read(unfinished) == make_files(first="o", later="upload")
-
-
-async def test_seeder_can_be_called_as_in_release_1_4(replicas):
-    await replicas.add(make_files(notes="first"))
-    await replicas.add(make_files(notes="second"))
-    seeder, spec = replicas.seeder, replicas.make_spec()
-
-    assert [mount.source for mount in await seeder.list_new_volumes(spec)] == [replicas.volume]
-    with pytest.deprecated_call():
-        assert await seeder.list_volumes_to_seed(spec, ()) == [replicas.volume]
-    with pytest.deprecated_call():
-        (copy,) = await seeder.seed(spec, (), guard=nullcontext)
-
-    assert await replicas.read() == make_files(notes="first")
-    assert await replicas.read(copy) == make_files(notes="second")

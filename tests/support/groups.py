@@ -9,12 +9,7 @@ GROUPS = {
     "docker": ("docker",),
     "swarm": ("swarm",),
     "browser": ("browser",),
-    "promises": (
-        "e2e/install",
-        "unit/test_compat.py",
-        "unit/test_public_api.py",
-        "unit/test_released_examples.py",
-    ),
+    "promises": ("e2e/install",),
     "samples": (
         *("bookings", "e2e/analysis", "e2e/samples", "e2e/simulation"),
         *("unit/server", "unit/simulation"),

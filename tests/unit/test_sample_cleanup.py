@@ -1,7 +1,6 @@
 """Which fleets and volumes the cleanup of the samples considers. `tests/docker` runs it on an engine."""
 
 import re
-import runpy
 
 import pytest
 
@@ -15,13 +14,6 @@ def test_every_env_file_is_known():
     text = "".join(file.read_text() for file in ROOT.glob("server/*/*.env"))
     assert {"", *re.findall(r"^FLEET_SUFFIX=(.+)", text, re.MULTILINE)} == set(SAMPLE_SUFFIXES)
     assert SAMPLE_SERVICES == CLIENTS
-
-
-def test_entry_point_of_earlier_compose_files_still_cleans(monkeypatch, capsys):
-    monkeypatch.setattr("sys.argv", ["sample_cleanup", "--help"])
-    with pytest.raises(SystemExit):
-        runpy.run_path(str(ROOT / "loadbalancer/app/sample_cleanup.py"), run_name="__main__")
-    assert "--also" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

@@ -5,5 +5,4 @@
 - `measurement`: runs scenarios.
 - `static_files`: requests the files of each served page.
 - `report`: the tables and the chart.
-- `deprecated`: released names that the benchmark no longer uses.
 """

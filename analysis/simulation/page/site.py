@@ -90,8 +90,7 @@ def build(folder: Path, *, solutions: bool = True) -> None:
     with zipfile.ZipFile(folder / "simulator.zip", "w", zipfile.ZIP_DEFLATED) as archive:
         for package, part in BUNDLED_PACKAGES:
             package_dir = Path(str(package.__file__)).parent
-            top_level = {package_dir / "__init__.py", *package_dir.glob("renamed.toml")}
-            for path in sorted({*top_level, *(package_dir / part).rglob("*")}):
+            for path in sorted({package_dir / "__init__.py", *(package_dir / part).rglob("*")}):
                 if path.suffix in (".py", ".toml") and path not in hidden:
                     archive.write(path, path.relative_to(package_dir.parent).as_posix())
 

@@ -23,7 +23,6 @@ from dataclasses import dataclass, field
 
 from loadbalancer.config.values.masked_names import is_base64_line, is_full_base64_line
 from loadbalancer.config.values.validators import RESERVED_VARIABLES, is_variable_name
-from loadbalancer.util.deprecation import removed_argument
 
 MAX_ENV_FILE_BYTES = 2 * 1024 * 1024
 """By default, Linux cannot start a program with a larger environment. Parsing a file takes many times its
@@ -100,7 +99,6 @@ class ParsedEnvFile:
     commands: list[str] = field(default_factory=list)
     base64_lines: list[int] = field(default_factory=list)
 
-    @removed_argument("warn_about_quotes")
     def list_warnings(self, file: str) -> list[str]:
         """Return warnings about values and lines that may surprise. Each warning starts with `file`."""
         warnings = []

@@ -32,5 +32,4 @@ The modules, in reading order:
 - `shared_secret`: the secret shared by the replicas and the load balancer.
 - `container_data`: the files that a container has written outside its named volumes.
 - `backup_driver`: how a backup reaches the images and volumes of a backend.
-- `deprecated`: members that `Backend`, `Instance` and `Replica` had in earlier releases.
 """

@@ -11,5 +11,4 @@ The modules, in reading order:
 - `exit_reasons`: messages that explain why an instance exited.
 - `page_check`: judges a page of a new version against the old one.
 - `member_list_delivery`: tracks the delivery of the member list to each replica.
-- `deprecated`: released rules that the fleet no longer applies.
 """

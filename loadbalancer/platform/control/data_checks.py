@@ -11,7 +11,6 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_sp
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.errors import BackendError, LoadBalancerError
-from loadbalancer.fleet.adapters import adapt_seeder
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.platform.control.replica_notes import check_interrupted_work, check_switch_writers
 from loadbalancer.platform.deploy.detached_data import add_implied_volumes
@@ -84,8 +83,7 @@ class DataInspector:
 
     async def _inspect_volumes(self, entry: ServiceEntry, names: Collection[str]) -> ServiceData:
         service = self._services.get(entry.name)
-        disposable = entry.raw.disposable
-        seeder = adapt_seeder(service.backend.volume_seeder(), disposable) if service else None
+        seeder = service.backend.volume_seeder() if service else None
         if service is None or seeder is None or (running := service.desired.expected_version) is None:
             return ServiceData()
 

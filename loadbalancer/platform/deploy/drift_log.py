@@ -9,7 +9,6 @@ from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.service_config import EffectiveConfig
-from loadbalancer.util.deprecation import renamed_argument
 
 log = structlog.get_logger(__name__)
 
@@ -27,7 +26,6 @@ def _list_drifted_options(
     return [*config_merge.diff_options(version.spec, config.spec), *size]
 
 
-@renamed_argument("options", "config")
 def log_restored_state(
     replica_set: ReplicaSet,
     config: EffectiveConfig,
@@ -83,7 +81,6 @@ def log_restored_state(
         )
 
 
-@renamed_argument("options", "config")
 def log_retained_state(
     replica_set: ReplicaSet, config: EffectiveConfig, version: ServiceVersion, reset_command: str
 ) -> None:

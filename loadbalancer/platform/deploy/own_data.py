@@ -4,10 +4,8 @@ from loadbalancer.api.plan import PlanNote, make_data_note
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.values.mounts import list_data_mounts
 from loadbalancer.platform.state.service_config import EffectiveConfig
-from loadbalancer.util.deprecation import renamed_argument
 
 
-@renamed_argument("options", "config")
 def has_own_data(spec: ServiceSpec, config: EffectiveConfig) -> bool:
     """Return whether a version writes to data that no other service shares."""
     for mount in list_data_mounts(spec.all_volumes):
@@ -18,7 +16,6 @@ def has_own_data(spec: ServiceSpec, config: EffectiveConfig) -> bool:
     return bool(config.options.persist) and not config.spec.has_web
 
 
-@renamed_argument("options", "config")
 def check_database_downgrade(
     running: ServiceVersion, target: ServiceVersion, config: EffectiveConfig
 ) -> list[PlanNote]:

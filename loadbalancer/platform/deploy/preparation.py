@@ -48,7 +48,6 @@ from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.service_config import EffectiveConfig
 from loadbalancer.platform.state.shared_replicas import inherit_replicas
-from loadbalancer.util.deprecation import renamed_argument
 from loadbalancer.util.waiting import wait_for_first
 
 MAX_OUTPUT_LINES = 200
@@ -62,7 +61,6 @@ BEFORE_SKIPPED_NOTE = (
 log = structlog.get_logger(__name__)
 
 
-@renamed_argument("options", "config")
 def plan_commands(
     config: EffectiveConfig,
     version: ServiceVersion,
@@ -156,7 +154,6 @@ class VersionPreparation:
             else None
         )
 
-    @renamed_argument("options", "config")
     async def run(
         self,
         new: ServiceVersion,
@@ -199,7 +196,7 @@ class VersionPreparation:
         self._warn_about_moved_weights(new, desired)
         self._warn_about_lost_web_line(new.spec, desired)
         await self._warn_about_entry_point(new.spec, get_spec(base))
-        await self._seed_volumes(new, config.options.disposable)
+        await self._seed_volumes(new)
         await self._run_build_and_release(new, desired, config, before, timeout)
         await self._store_static_files(new)
         return new
@@ -255,8 +252,8 @@ class VersionPreparation:
             log.warning("command skipped", code=LogCode.CONFIG_WARNING, reason=rebuild_note)
             self._add_note(rebuild_note)
 
-    async def _seed_volumes(self, version: ServiceVersion, disposable: Sequence[str]) -> None:
-        if note := await seed_volumes(self._backend, version, disposable, self._restart_guard):
+    async def _seed_volumes(self, version: ServiceVersion) -> None:
+        if note := await seed_volumes(self._backend, version, self._restart_guard):
             self._add_note(note)
 
     async def _run_build_and_release(

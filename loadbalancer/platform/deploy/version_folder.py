@@ -11,12 +11,10 @@ from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.fleet.model.container_data import RestartGuard
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.service_config import EffectiveConfig
-from loadbalancer.util.deprecation import renamed_argument
 
 MAX_LISTED_FILES = 3
 
 
-@renamed_argument("options", "config")
 async def take_over_data(
     backend: FullBackend, config: EffectiveConfig, current: ServiceSpec, guard: RestartGuard
 ) -> list[PurePath]:
@@ -62,7 +60,6 @@ def needs_rebuild(running: ServiceSpec, new: ServiceSpec, build_command: str) ->
     return bool(build_command and running.files) and dict(running.env) != dict(new.env)
 
 
-@renamed_argument("options", "config")
 async def renew_folder(
     backend: FullBackend, config: EffectiveConfig, new: ServiceVersion, base: ServiceVersion | None
 ) -> tuple[ServiceVersion, str]:

@@ -7,5 +7,4 @@ The modules, in reading order:
 - `startup`: loads the saved state, or creates the first one.
 - `event_recorder`: writes events to the log, the event stream and the metrics.
 - `failure_streak`: decides which of a replica's repeated failures are logged. No I/O.
-- `deprecated`: the constructors `Service` and `Fleet` of earlier releases.
 """

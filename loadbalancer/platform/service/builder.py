@@ -10,11 +10,10 @@ from loadbalancer.artifacts.folders.procfile_reader import check_procfile_hostna
 from loadbalancer.artifacts.static.manager import StaticCache
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.values.validators import parse_size
-from loadbalancer.fleet.adapters import adapt_backend, adapt_probe
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.fleet.core import Fleet, FleetObserver
 from loadbalancer.fleet.health.monitor import HealthProbe
-from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.backend import Backend, complete_backend
 from loadbalancer.fleet.model.dependencies import ListDependencies
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica_set import ReplicaObserver, ReplicaSet
@@ -38,6 +37,7 @@ from loadbalancer.platform.service.startup import ServiceStartup
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.service_config import EffectiveConfig, ResolveConfig
 from loadbalancer.util.clock_and_random import WallClock, wall_time
+from loadbalancer.util.interfaces import add_defaults
 
 
 class ServiceObserver(ReplicaObserver, FleetObserver, DeploymentObserver, CronObserver, Protocol):
@@ -85,18 +85,17 @@ def build_service(
     context: ServiceContext | None = None,
     *,
     name: str = "",
-    service_factory: Callable[..., Service] = Service,
 ) -> Service:
     """Return a service that is ready for `Service.open`.
 
     Args:
         config: The initial configuration.
         name: The service name, which prefixes generated hostnames. It is empty for the unnamed service.
-        service_factory: Creates the service from its parts, as the constructor of `Service` does.
     """
     context = context or ServiceContext()
     wall_clock = context.wall_clock
-    backend = adapt_backend(backend)
+    backend = complete_backend(backend)
+    add_defaults(probe, HealthProbe)
 
     # Some parts call back into the service, which is created last. None does so before the service opens.
     async def apply_state() -> None:
@@ -163,7 +162,7 @@ def build_service(
 
     fleet = Fleet(
         backend,
-        adapt_probe(probe),
+        probe,
         observer,
         replica_set,
         store,
@@ -177,7 +176,7 @@ def build_service(
         list_jobs=jobs.list_instances,
     )
 
-    service: Service = service_factory(
+    service: Service = Service(
         backend, fleet, startup, deployer, rollouts, static_files, jobs, cron, logs, wall_clock
     )
     return service

@@ -29,7 +29,6 @@ from loadbalancer.platform.state.upgrade import SavedFleet, complete_version, up
 from loadbalancer.platform.state.version_plan import plan_version
 from loadbalancer.platform.state.version_settings import VersionSettings
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
-from loadbalancer.util.deprecation import renamed_argument
 
 _FIXABLE_BY_DEPLOY_CODES = (
     ErrorCode.CODE_NOT_UPLOADED,
@@ -107,7 +106,6 @@ class ServiceStartup:
         failure = Reason.from_source(latest.reason or "")
         return failure.wrap("its first deployment has failed: ", code=ReasonCode.AWAITING_DEPLOYMENT)
 
-    @renamed_argument("new_options", "new_config")
     async def load_state(
         self,
         serving: Collection[str],
@@ -150,7 +148,6 @@ class ServiceStartup:
             return None
         return upgrade_state(saved, self._switch.effective, to_datetime(self._wall_clock()))
 
-    @renamed_argument("options", "config")
     async def create_state(
         self, config: EffectiveConfig, request: ServiceChangeRequest, *, may_wait: bool
     ) -> tuple[DesiredFleet, BackendError | None]:

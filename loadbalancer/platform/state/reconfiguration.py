@@ -24,7 +24,6 @@ from loadbalancer.platform.state.version_plan import (
     plan_version,
 )
 from loadbalancer.platform.state.version_settings import VersionSettings
-from loadbalancer.util.deprecation import renamed_argument
 
 _CAUSES_BEFORE_SERVING = (
     RollbackCause.PREPARATION_FAILED,
@@ -97,7 +96,6 @@ def needs_first_bake(spec: ServiceSpec, project: str) -> bool:
     return bool(project) and any(process.replicas for process in spec.processes)
 
 
-@renamed_argument("options", "config")
 def request_options(config: EffectiveConfig) -> ServiceChangeRequest:
     """Return a request for options that do not come from an entry in the list of services."""
     return ServiceChangeRequest(spec=config.spec, fingerprint="", config=config.stored)

@@ -21,5 +21,4 @@ The modules, in reading order:
 - `file_channel`: reads a static file in threads, or sends it with `sendfile`.
 - `tunnel`: relays bytes after a protocol upgrade.
 - `context`: the state that all connections of a proxy server share.
-- `deprecated`: released names that the proxy no longer uses.
 """

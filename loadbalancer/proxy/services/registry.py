@@ -28,7 +28,6 @@ from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.snapshot_publisher import SnapshotPublisher, SnapshotSwitch
 from loadbalancer.telemetry.metrics import MetricFamilies, ServiceMetrics, collect_all
-from loadbalancer.util.deprecation import renamed_attribute
 
 SERVICES_PER_ITERATION = 10
 """Number of services that `set_services_gradually` prepares before it yields to the event loop."""
@@ -117,7 +116,6 @@ class RegisteredService:
         return self._proxied[stripped]
 
 
-@renamed_attribute("build_route_table", "build_router")
 class ServiceRegistry:
     """The services that this process proxies, from which it builds its router.
 

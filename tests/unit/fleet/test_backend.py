@@ -8,13 +8,12 @@ import pytest
 
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.health.probe.prober import HeartbeatOutcome
-from loadbalancer.fleet.model.backend import Backend
+from loadbalancer.fleet.model.backend import ArtifactSupport, Backend, complete_backend
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.platform.service.builder import ServiceContext, build_service
 from loadbalancer.platform.service.core import Service
-from loadbalancer.routing.server_kind import ServerKind
 from tests.support.fleet.fakes import (
     FakeEventRecorder,
     make_options,
@@ -43,9 +42,6 @@ class MinimalBackend(Backend):
         self.running.remove(instance)
         instance.mark_exited("stopped")
 
-    async def identify(self, host: str, port: int, spec: ServiceSpec) -> ServerKind:
-        return ServerKind.UNKNOWN
-
     async def probe(self, host: str, port: int, spec: ServiceSpec) -> HeartbeatOutcome:
         return None
 
@@ -71,6 +67,18 @@ async def test_minimal_backend_runs_fleet() -> None:
     await wait_until(lambda: backend.started == 4 and upstream_names(service.fleet) == present, within=5)
     await service.close()
     assert backend.running == []
+
+
+class Images(ArtifactSupport):
+    async def free_space(self, retained):
+        return True
+
+
+@pytest.mark.parametrize("bases", [(MinimalBackend, Images), (Images, MinimalBackend)])
+async def test_backend_keeps_its_own_members_and_gets_the_other_defaults(bases):
+    backend = complete_backend(type("Cloud", bases, {})())
+    assert await backend.free_space(()) is True
+    assert (backend.volume_seeder(), backend.can_exec) == (None, False)
 
 
 class CrashingBackend(MinimalBackend):

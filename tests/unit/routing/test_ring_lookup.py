@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.routing.keys import ClientKey, RandomKey
+from loadbalancer.routing.penalty import PenaltyCause
 from loadbalancer.routing.policies import ConsistentHash
 from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.ring_lookup import RingLookup, make_ring_lookup
@@ -54,7 +55,7 @@ def test_matches_snapshot(
             holder.acquire()
             holder.add_background(object(), sent_at=0.0)
         if number > 250:
-            rng.choice(snapshot.upstreams).penalize(float, is_failure=True)
+            rng.choice(snapshot.upstreams).add_penalty(float, PenaltyCause.FAILURES)
             if rng.random() < 0.4:
                 rng.choice(snapshot.upstreams).penalty = None
 

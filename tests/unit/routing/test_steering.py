@@ -26,8 +26,9 @@ class Rotation:
         self.snapshot = make_snapshot(list(self.upstreams.values()))
 
     def penalize(self, *numbers, times=FAILING_STREAK, is_failure=True):
+        cause = PenaltyCause.FAILURES if is_failure else PenaltyCause.UNANSWERED
         for number in numbers * times:
-            self.upstreams[number].penalize(lambda: self.now, is_failure=is_failure)
+            self.upstreams[number].add_penalty(lambda: self.now, cause)
 
     def fail_own_keys(self, *numbers, times=FAILING_STREAK):
         for number in numbers * times:

@@ -119,20 +119,6 @@ async def test_successor_that_is_launched_after_the_crash_gets_its_head_start():
         assert (list_serving(service), len(backend.started)) == ([2], 2)
 
 
-async def test_replica_keeps_the_properties_of_earlier_releases():
-    backend = BootingBackend()
-    async with deploying(backend) as service:
-        (replica,) = service.fleet.replica_set.replicas
-        old, successor = replica.instances
-        with pytest.warns(DeprecationWarning, match="Replica"):
-            assert (replica.own_instances, replica.outdated_lost_instance) == ([old, successor], None)
-
-        kill(backend, 1)
-        await advance_time(1)
-        with pytest.warns(DeprecationWarning, match="Replica"):
-            assert (replica.own_instances, replica.outdated_lost_instance) == ([], old)
-
-
 # The race between the two versions
 
 

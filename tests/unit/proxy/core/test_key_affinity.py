@@ -5,6 +5,7 @@ import uuid
 
 import pytest
 
+from loadbalancer.routing.penalty import PenaltyCause
 from loadbalancer.routing.snapshot import snapshot_maker
 from tests.support.proxy.rig import TRACE, parse_request, proxy_rig
 
@@ -70,7 +71,7 @@ async def test_new_long_id_reaches_its_owner_in_spite_of_the_failures_of_others(
         proxy.source.publish(make_snapshot(proxy.upstreams))
         proxy.upstreams[0].acquire()
         for _ in range(20):
-            proxy.upstreams[1].penalize(float, is_failure=True)
+            proxy.upstreams[1].add_penalty(float, PenaltyCause.FAILURES)
 
         for key in (f"{number:032x}" for number in range(60)):
             request = parse_request(f"GET / HTTP/1.1\r\nHost: x\r\nX-Request-Id: {key}\r\n\r\n".encode())

@@ -109,18 +109,3 @@ def test_strips_path_prefix(target: bytes, asked: bytes) -> None:
     head = b"GET %b HTTP/1.1\r\nHost: a\r\nX-Forwarded-Prefix: /mine\r\nA: b\r\n\r\n"
     told = b"GET %b HTTP/1.1\r\nx-forwarded-prefix: /api\r\nHost: a\r\nA: b\r\n\r\n"
     assert prefix.rewrite_head(head % target, forwarded=True) == told % asked
-
-
-async def test_the_earlier_names_of_the_router_still_work() -> None:
-    first, second = Router(()), Router(())
-    accounting = RequestAccounting(ServiceMetrics())
-    async with ProxyServer(
-        route_table=first, settings=SETTINGS, accounting=accounting, admin_socket=""
-    ) as server:
-        with pytest.warns(DeprecationWarning, match="set_router"):
-            server.set_route_table(route_table=second)
-        with pytest.warns(DeprecationWarning, match="router"):
-            assert server.route_table is second
-        with pytest.warns(DeprecationWarning, match="router"):
-            server.route_table = first
-        assert server.router is first
