@@ -28,15 +28,12 @@ def serve_app(
     port: int,
     *,
     on_listening: Callable[[], None] = lambda: None,
-    use_uvicorn: bool = True,
 ) -> None:
     """Serve `app` until SIGTERM or SIGINT, then give in-flight requests `GRACE_PERIOD_SECONDS` to finish.
 
     Args:
         on_listening: Called once the port accepts connections.
-        use_uvicorn: Accepted for compatibility. It has no effect, because each connection selects its server.
     """
-    del use_uvicorn
     config = uvicorn.Config(
         app,
         host=host,

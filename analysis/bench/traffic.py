@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from analysis.bench.compared_proxies import ComparedProxy
-from analysis.bench.posts import BODY_BYTES as BODY_BYTES
+from analysis.bench.posts import BODY_BYTES
 from analysis.bench.turns import run_generator
 
 WRK_SCRIPT = Path(__file__).with_name("varied.lua")

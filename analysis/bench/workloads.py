@@ -39,6 +39,7 @@ from analysis.bench.compared_proxies import (
     list_peers,
     running_peers,
 )
+from analysis.bench.posts import BODY_BYTES
 from analysis.bench.turns import PAUSE_SECONDS, GeneratorTimeoutError
 
 PLAIN = ComparisonSetup()
@@ -438,7 +439,7 @@ ROWS: dict[str, BenchmarkWorkload] = {
         connections=(PAGE_CONNECTIONS,),
     ),
     "posts": ThroughputWorkload(
-        f"POST requests whose {traffic.BODY_BYTES}-byte body arrives 3 ms after the head. The Python "
+        f"POST requests whose {BODY_BYTES}-byte body arrives 3 ms after the head. The Python "
         "clients limit the throughput, so compare the CPU time.",
         traffic.send_split_posts,
         setup=ComparisonSetup(buffers=True),
@@ -543,7 +544,7 @@ ROWS: dict[str, BenchmarkWorkload] = {
         connections=(HTTP2_CONNECTIONS,),
     ),
     "http2-posts": ThroughputWorkload(
-        f"HTTP/2 over TLS with {traffic.BODY_BYTES}-byte request bodies, {traffic.STREAMS_PER_CONNECTION} "
+        f"HTTP/2 over TLS with {BODY_BYTES}-byte request bodies, {traffic.STREAMS_PER_CONNECTION} "
         "concurrent streams per connection (h2load).",
         traffic.send_http2_posts,
         setup=WITH_TLS,

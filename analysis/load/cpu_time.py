@@ -2,7 +2,6 @@
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from analysis.load.metrics import TIMEOUT_SECONDS as TIMEOUT_SECONDS
 from analysis.load.metrics import MetricsError, fetch_metrics
 
 

@@ -22,7 +22,6 @@ from analysis.scenarios.bookings_clients import BookingHistory, BookingScenarioC
 from analysis.scenarios.sessions import ScenarioSession
 from analysis.scenarios.webhook_receiver import ConfirmationReceiver
 from analysis.scenarios.workload import OTHER_VERSIONS, UNFINISHED_DEPLOYMENTS, run_workload
-from analysis.scenarios.workload import format_result as format_result
 from analysis.simulation.checkers.history import Operation, split_by_key
 from analysis.simulation.checkers.linearizability import TooManyConfigurationsError, check
 from analysis.simulation.checkers.models import Seats

@@ -16,7 +16,6 @@ import aiohttp
 from analysis.scenarios import ScenarioOptions
 from analysis.scenarios.replicated import has_violations, run_replicated_workload
 from analysis.scenarios.sessions import ClientObservations, ScenarioSession, wait_think_time
-from analysis.scenarios.workload import format_result as format_result
 
 TOPICS = 4
 READ_FRACTION = 0.5

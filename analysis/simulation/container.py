@@ -20,7 +20,8 @@ from server.cluster.surroundings import CallHandle, Envelope, Surroundings, Task
 from server.lazy.errors import LogFullError, ReplicaBehindError
 from server.lazy.messages import Value
 from server.lazy.timestamps import part_name
-from server.replicated.node import MembershipView, ReplicaStage, ReplicatedNode, UnderReplicatedError
+from server.replicated.gossip import MembershipView, ReplicaStage
+from server.replicated.node import ReplicatedNode, UnderReplicatedError
 
 TOLERATED_FAULTS = 1
 """Number of replicas that may be lost at once."""

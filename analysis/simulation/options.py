@@ -8,8 +8,9 @@ from typing import Any
 import click
 
 from analysis.simulation import algorithm as algorithms
-from analysis.simulation import delays, exercises, faults, ordered_world, run, script
+from analysis.simulation import delays, exercises, faults, ordered_world, script
 from analysis.simulation.click_helpers import combine_options, option
+from analysis.simulation.clients import CHECKS
 from analysis.simulation.delays import DelayDistribution
 from analysis.simulation.faults import Draws, Fault, Storage
 from analysis.simulation.settings import Role, Settings
@@ -157,13 +158,12 @@ client_options = combine_options(
         "Steps without clients and faults before `converges` compares the nodes.",
     ),
     option(
-        "--check", click.Choice(run.CHECKS), None, "Consistency check. Defaults to the algorithm's guarantee."
+        "--check", click.Choice(CHECKS), None, "Consistency check. Defaults to the algorithm's guarantee."
     ),
     click.option("--script", default="", help="Operations of each client: n1:write/n2:read,n3:read."),
     click.option("--order", default="", help="Order of all events, as printed by an exhaustive search."),
     click.option(
         "--require-responses",
-        "--answered",
         "answered",
         is_flag=True,
         help="Require every operation to succeed, or those that the exercise names.",

@@ -14,7 +14,6 @@ from analysis.simulation.algorithm import Algorithm, AlgorithmError
 from analysis.simulation.checkers import convergence
 from analysis.simulation.checkers.history import HOLDS, Operation, Verdict, Violation
 from analysis.simulation.checkers.linearizability import TooManyConfigurationsError
-from analysis.simulation.clients import CHECKS
 from analysis.simulation.counterexample import find_concurrent_operations, minimize_counterexample
 from analysis.simulation.error_messages import describe_error
 from analysis.simulation.exercises.availability import check_availability
@@ -318,15 +317,3 @@ def collect_states(world: World) -> dict[str, Any]:
             world.algorithm.client.state_of(machine.node) if machine.node else to_json_value(machine.stored)
         )
     return node_states
-
-
-__all__ = [
-    "CHECKS",
-    "CheckResult",
-    "Settings",
-    "SimulationOutcome",
-    "check_world",
-    "collect_states",
-    "resolve_check",
-    "simulate",
-]

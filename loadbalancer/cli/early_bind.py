@@ -9,8 +9,7 @@ import socket
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 
-from loadbalancer.api.defaults import DEFAULT_HOST as DEFAULT_HOST
-from loadbalancer.api.defaults import DEFAULT_PORT as DEFAULT_PORT
+from loadbalancer.api.defaults import DEFAULT_HOST, DEFAULT_PORT
 from loadbalancer.app.hot_restart.inheritance import get_inherited_sockets
 from loadbalancer.net.listeners import ListenError, ListeningPort, open_port
 

@@ -10,8 +10,9 @@ from loadbalancer.config.access_controls import ACCESS_CONTROLS
 from loadbalancer.config.notices import AccessNotice
 from loadbalancer.config.options.access_rules import Options
 from loadbalancer.config.options.route_tables import RouteTableOptions
+from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.route_owners import RouteOwners
-from loadbalancer.config.services import RoutedService, RouteKey, ServiceSettings, format_route
+from loadbalancer.config.services import RoutedService, ServiceSettings, format_route
 from loadbalancer.config.stored_routes import ROUTE_OPTION, format_route_key, get_routes, list_main_keys
 from loadbalancer.config.values.lists import to_list
 from loadbalancer.config.values.route_paths import is_below, may_cover

@@ -8,7 +8,7 @@ from itertools import count, islice
 from typing import Generic
 
 from loadbalancer.config.service_spec import WEB, ServiceVersion
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.process_plan import choose_versions
 from loadbalancer.fleet.model.replica_health import (
     sort_for_keeping,

@@ -30,18 +30,7 @@ The modules, in reading order:
 - `latency`: the latency estimators for those two policies.
 """
 
-from loadbalancer.routing.placement import linear, quadratic
-from loadbalancer.routing.policy_file import ReplicaView
-from loadbalancer.routing.ring import PRESETS, Ring, RingFullError, RingPreset
+from loadbalancer.routing.ring import Ring
 from loadbalancer.routing.weighted_ring import apply_weights
 
-__all__ = [
-    "PRESETS",
-    "ReplicaView",
-    "Ring",
-    "RingFullError",
-    "RingPreset",
-    "apply_weights",
-    "linear",
-    "quadratic",
-]
+__all__ = ["Ring", "apply_weights"]

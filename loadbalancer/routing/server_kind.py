@@ -20,8 +20,6 @@ class ServerKind(IntEnum):
     """It is gunicorn or Django's development server. These may keep connections open, and announce each
     close. But a slow client occupies a thread all the same, and Django takes a chunked body for empty.
     """
-    GUNICORN = WSGI
-    """An earlier name of `WSGI`."""
 
 
 BUFFERED_KINDS = frozenset({ServerKind.UNKNOWN, ServerKind.CLOSING, ServerKind.WSGI})

@@ -14,7 +14,8 @@ The state itself cannot live in that volume, because standbys share it, and a us
 import os
 from pathlib import Path
 
-from loadbalancer.config.services import DEFAULT_SERVICE, is_sample_or_variant
+from loadbalancer.api.defaults import DEFAULT_SERVICE
+from loadbalancer.config.services import is_sample_or_variant
 from loadbalancer.platform.plan.desired_state import DesiredServices
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.util.clock_and_random import new_token

@@ -12,11 +12,9 @@ from server.cluster.endpoints import endpoint
 from server.lazy.errors import ReplicaBehindError
 from server.lazy.messages import ExecutedId
 from server.replicated.fault_injection import FaultInjectionNode
-from server.replicated.gossip import MembershipView, Pull, ReplicaStage
+from server.replicated.gossip import Pull
 from server.replicated.joining import JoiningNode
 from server.replicated.progress import GetProgress, Progress
-
-__all__ = ["MembershipView", "ReplicaStage", "ReplicatedNode", "UnderReplicatedError"]
 
 FETCH_DELAY_SECONDS = 0.02
 """Seconds to wait for missing updates, which are usually in transit, before requesting them."""

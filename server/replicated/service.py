@@ -18,9 +18,10 @@ from server.lazy.messages import Value
 from server.log_codes import LogCode
 from server.rejection import RequestRejectedError
 from server.replicated.fault_injection import OFFLINE, SetStatus, is_last_serving
+from server.replicated.gossip import MembershipView, ReplicaStage
 from server.replicated.gossip_log import LoggingNode
 from server.replicated.inspection import InspectableNode, Inspector
-from server.replicated.node import MembershipView, ReplicaStage, ReplicatedNode
+from server.replicated.node import ReplicatedNode
 from server.replicated.progress import compare_progress, count_last_copies
 from server.replicated.saved_members import MemberFile
 from server.replicated.settings import ReplicationSettings

@@ -8,7 +8,8 @@ import pytest
 from analysis.harness.docker_cli import docker, remove_fleet_state
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from tests.support.docker.anonymous_volumes import list_markers, remove_anonymous_volumes
 from tests.support.docker.backend import open_backend
 from tests.support.docker.engine import SERVER_IMAGE

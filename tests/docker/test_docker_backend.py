@@ -17,7 +17,8 @@ from analysis.harness.docker_cli import docker
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.shared_secret import FleetToken
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode

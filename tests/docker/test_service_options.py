@@ -16,7 +16,8 @@ from loadbalancer.config.image_record import ImageOrigin
 from loadbalancer.config.loader.sources import load_settings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.assertions import assert_mentions, raises_code
 from tests.support.docker.backend import DockerBackendRig, StartTrigger, open_backend, wait_for_exit

@@ -21,8 +21,9 @@ from statistics import median, quantiles
 import pytest
 
 from analysis.harness.docker_cli import docker
+from loadbalancer.api.defaults import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY, ImageLayer, ImageUpload, ImageUploadResult
+from loadbalancer.artifacts.image import ImageLayer, ImageUpload, ImageUploadResult
 from loadbalancer.artifacts.uploads import CorruptedUploadError, UploadStore, compress_chunk, compute_blob
 from loadbalancer.backends.docker import client as engine
 from loadbalancer.backends.docker.backend import DockerBackend

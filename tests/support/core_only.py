@@ -17,9 +17,10 @@ from loadbalancer.admin.app import create_admin_app
 from loadbalancer.admin.auth.token_auth import AdminAuth
 from loadbalancer.admin.common.service_context import bind_service
 from loadbalancer.admin.server import create_internal_server
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion
-from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
+from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.core import Fleet
 from loadbalancer.fleet.health.probe.http2 import MultiProtocolProber

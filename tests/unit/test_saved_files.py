@@ -12,6 +12,7 @@ from structlog.testing import capture_logs
 
 from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.cli.client import upload
+from loadbalancer.cli.shared_options import ArtifactOptions
 from loadbalancer.errors import BadRequestError
 from loadbalancer.local_response import LocalResponse
 from loadbalancer.proxy.message.error_pages import CACHE_SECONDS, ErrorPages, negotiate_error_response
@@ -109,6 +110,6 @@ def test_an_ignore_file_that_git_cannot_read_is_reported_before_the_upload(
     for name in ("web/app.py", "web/.env"):
         (tmp_path / name).write_text("A=1")
     (tmp_path / ".gitignore").write_text(".env\r\n", encoding)
-    upload._select_files(tmp_path / folder, upload.ArtifactOptions())
+    upload._select_files(tmp_path / folder, ArtifactOptions())
     warnings = capsys.readouterr().err.splitlines()
     assert [Path(warning.split()[1]).name for warning in warnings] == named

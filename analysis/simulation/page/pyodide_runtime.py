@@ -5,7 +5,6 @@ from pathlib import Path
 from analysis.simulation.page.downloads import NpmPackage, unpack_package
 
 PYODIDE_VERSION = "314.0.8"
-PYODIDE_ARCHIVE = f"pyodide-{PYODIDE_VERSION}.tgz"
 PYODIDE_SHA512 = (
     "ef85aad645ce0be08213301fc6e4403bbd359c070230b8dff0daf0bd6a6ef12e"
     "35755317c1798b434e5d601f85e1ee3a01d9c6a34a2aed81d2554a47b286ab2d"

@@ -4,8 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from loadbalancer.config.lints.placeholders import is_placeholder_token
 from loadbalancer.config.options.global_options import GlobalOptions
-from loadbalancer.config.values.types import STRONG_TOKEN_LENGTH as STRONG_TOKEN_LENGTH
-from loadbalancer.config.values.types import parse_listen
+from loadbalancer.config.values.types import STRONG_TOKEN_LENGTH, parse_listen
 from loadbalancer.net.hostnames import is_loopback
 
 ADMIN_TOKEN_HINT = (

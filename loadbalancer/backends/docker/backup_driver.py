@@ -27,7 +27,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.values.mounts import list_data_mounts
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backup_driver import BackupDriver, DataLookup, look_up_path
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 
 EXPORT_IDLE_TIMEOUT_SECONDS = 1800.0
 """The classic image store copies a whole image to disk before it sends the first byte."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from aiodocker import Docker
 
-from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY
+from loadbalancer.api.defaults import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.backends.docker import engine_api
 from loadbalancer.backends.docker.client import (
     CALL_TIMEOUT_SECONDS,

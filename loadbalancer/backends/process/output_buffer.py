@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import AsyncIterator
 from itertools import islice, repeat
 
-from loadbalancer.fleet.model.instance import Lines, OutputSource
+from loadbalancer.fleet.model.inspector import Lines, OutputSource
 
 MAX_LINES, MAX_BYTES = 2048, 2**20
 """The buffer's capacity, in lines and in characters. The largest batch must fit, with the line that marks the

@@ -24,7 +24,8 @@ from loadbalancer.backends.swarm.task_watcher import (
 )
 from loadbalancer.backends.swarm.tracker import TaskTracker
 from loadbalancer.backends.swarm.volume_records import LocalMounts
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.shared_secret import FleetToken
 
 

@@ -16,10 +16,11 @@ from weakref import WeakSet
 import structlog
 from aiodocker import Docker
 
+from loadbalancer.api.defaults import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.disk import READ_BLOCK_BYTES, run_disk_io
-from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY, ImageReuse, ImageUpload, ImageUploadResult
+from loadbalancer.artifacts.image import ImageReuse, ImageUpload, ImageUploadResult
 from loadbalancer.artifacts.uploads import SharedUploads, UploadStore
 from loadbalancer.backends.docker import engine_api
 from loadbalancer.backends.docker.client import engine_call

@@ -18,7 +18,7 @@ from loadbalancer.backends.swarm.poller import ClusterSnapshot, SwarmPoller
 from loadbalancer.backends.swarm.service_spec import is_named_anonymous_volume, select_anonymous_volumes
 from loadbalancer.backends.swarm.volume_records import LocalMounts, VolumeRecord
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 
 
 class LocalVolumes:

@@ -11,7 +11,7 @@ from typing import Any
 from loadbalancer.backends.swarm.placement import SwarmNode
 from loadbalancer.backends.swarm.poller import ClusterSnapshot
 from loadbalancer.backends.swarm.task_watcher import TERMINAL_STATES
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 
 LABEL_OWNER = "loadbalancer.owner"
 """The container label with the result of `format_owner`. A task does not show its service's labels."""

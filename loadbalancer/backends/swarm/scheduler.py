@@ -19,7 +19,8 @@ from loadbalancer.backends.swarm.services import SwarmServiceManager
 from loadbalancer.backends.swarm.task_watcher import NoEligibleNodeError
 from loadbalancer.backends.swarm.volume_records import LocalMounts, VolumeRecord
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 
 SUSPECT_NODE_SECONDS = 30.0

@@ -26,7 +26,7 @@ from loadbalancer.backends.swarm.volume_records import LocalMounts
 from loadbalancer.config.service_spec import HEALTH_COMMAND_RETRIES, ServiceSpec, ServiceVersion
 from loadbalancer.config.values.validators import parse_size
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.shared_secret import FleetToken
 
 LABEL_SEQUENCE = "loadbalancer.turn"

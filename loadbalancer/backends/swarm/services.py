@@ -16,7 +16,7 @@ from loadbalancer.backends.docker.containers.config import LABEL_VERSION
 from loadbalancer.backends.swarm.client import create_service, update_service
 from loadbalancer.backends.swarm.service_spec import LABEL_SEQUENCE, SwarmService
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.util.clock_and_random import new_token
 
 SwarmServiceConfig = dict[str, Any]

@@ -25,7 +25,8 @@ from loadbalancer.backends.swarm.task_watcher import (
     get_container_id,
 )
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.instance import Instance, InstanceInspector
+from loadbalancer.fleet.model.inspector import InstanceInspector
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules import exit_reasons
 
 

@@ -23,7 +23,7 @@ from typing import Any, Self
 from loadbalancer.api.advice import cite_page
 from loadbalancer.backends.swarm.placement import SwarmNode
 from loadbalancer.config.values.mounts import list_data_mounts
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 
 LABEL_SOURCE = "loadbalancer.volume"
 """The label of a record with the volume's name or the host path. The config's content is the ID of the node,

@@ -11,16 +11,11 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Any
 
+from loadbalancer.api.defaults import ENV_PREFIX
 from loadbalancer.cli.address import SERVER_SOCKET
 from loadbalancer.config.raw_options import RawOptions
 from loadbalancer.config.services import Configuration
-from loadbalancer.config.settings import (
-    ENV_PREFIX,
-    SECRET_OPTIONS,
-    SERVICE_ENV_PREFIX,
-    to_env_name,
-    to_option_name,
-)
+from loadbalancer.config.settings import SECRET_OPTIONS, SERVICE_ENV_PREFIX, to_env_name, to_option_name
 from loadbalancer.util.systemd import STOP_TIMEOUT_SECONDS, UNIT_VARIABLE
 
 ENV_FILE_PATH = "/etc/loadbalancer.env"

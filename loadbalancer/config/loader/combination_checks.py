@@ -7,14 +7,9 @@ from collections.abc import Collection
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.lints.paths import describe_asset_path
 from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsError
+from loadbalancer.config.options.global_options import IN_IMAGE_VARIABLE
 from loadbalancer.config.options.static import split_mount
-from loadbalancer.config.settings import (
-    BACKEND_OPTIONS,
-    DEPENDENT_OPTIONS,
-    IN_IMAGE_VARIABLE,
-    Settings,
-    to_option_name,
-)
+from loadbalancer.config.settings import BACKEND_OPTIONS, DEPENDENT_OPTIONS, Settings, to_option_name
 from loadbalancer.config.static_data import check_static_data
 from loadbalancer.config.values.traits import AppliesIf, collect_traits
 from loadbalancer.config.values.validators import check_mounts

@@ -8,7 +8,7 @@ from difflib import get_close_matches
 from typing import Any
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.settings import RENAMED_OPTIONS, resolve_field
+from loadbalancer.config.settings import DOCUMENTED_NAMES, resolve_field
 from loadbalancer.config.values.lists import to_list
 from loadbalancer.errors import BadRequestError
 
@@ -84,7 +84,7 @@ def suggest_name(name: str, known: Iterable[str]) -> str:
     known = [*known]
     if FOREIGN_NAMES.get(name) in known:
         name = FOREIGN_NAMES[name]
-    names = [RENAMED_OPTIONS.get(field, field) for field in known]
+    names = [DOCUMENTED_NAMES.get(field, field) for field in known]
     singular = name.removesuffix("s")  # Fuzzy matching finds `hosts` as close to `hsts` as to `host`.
     matches = [singular] if singular in names else get_close_matches(name, names, n=1)
     return f"; did you mean {matches[0].replace('_', '-')}?" if matches else ""

@@ -4,6 +4,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.memory_checks import check_memory_restart
 from loadbalancer.config.loader.named_tables import DescribeError, TableLocation, iter_tables, validate_table
@@ -18,7 +19,7 @@ from loadbalancer.config.options.process import ProcessOptions
 from loadbalancer.config.options.routes import ROUTE_FIELDS
 from loadbalancer.config.procfile import MAX_TYPE_NAME_LENGTH, PROCESS_NAME_PATTERN
 from loadbalancer.config.service_spec import MAX_WORKER_PREFIX_LENGTH, WEB, format_worker_prefix
-from loadbalancer.config.services import DEFAULT_SERVICE, ConfigWarning, ServiceSettings
+from loadbalancer.config.services import ConfigWarning, ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.config.values.traits import NeedsBackend, NeedsOption, collect_traits
 

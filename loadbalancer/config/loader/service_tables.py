@@ -2,7 +2,7 @@
 
 import re
 from collections import ChainMap
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -10,6 +10,7 @@ from typing import Any
 from yarl import URL
 
 from loadbalancer.api.commands import Command, Message
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.admin_paths import is_admin_target
 from loadbalancer.config.loader.option_origins import (
@@ -22,11 +23,11 @@ from loadbalancer.config.loader.option_origins import (
 from loadbalancer.config.options.routes import ROUTE_FIELDS
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.raw_options import RawOptions
-from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
+from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import (
+    DOCUMENTED_NAMES,
     FILE_ONLY_OPTIONS,
     GLOBAL_OPTIONS,
-    RENAMED_OPTIONS,
     SERVICE_ENV_PREFIX,
     UPLOADED_OPTIONS,
     Settings,
@@ -44,11 +45,6 @@ PATH_PATTERN = re.compile(r"/|(/[A-Za-z0-9._~!$&'()*+,=:@-]+)+/?")
 
 SERVICE_FIELDS = ServiceOptions.model_fields.keys() - UPLOADED_OPTIONS
 """The field names of the per-service options."""
-
-_AMBIGUOUS_OPTIONS = ("build_command", "release_command", "upstream_host", "asset_path")
-"""Options whose variables have another meaning in earlier releases. `LB_SERVICE_DOCS_BUILD_COMMAND` is still
-the `command` of the service `docs-build`, unless something else defines `docs` and nothing else `docs-build`.
-"""
 
 
 def collect_service_sources(
@@ -73,7 +69,7 @@ def collect_service_sources(
             f"service in {file}: must be tables such as [service.api]", code=ErrorCode.INVALID_CONFIG_FILE
         )
 
-    variables = _collect_service_variables(environ, table)
+    variables = _collect_service_variables(environ)
     for key in [*table, *(name for name in variables if name not in table)]:
         name = key.replace("_", "-")
         if name == DEFAULT_SERVICE:
@@ -185,33 +181,18 @@ def check_option_names(values: Mapping[str, Any], location: str) -> None:
             )
 
 
-def _collect_service_variables(
-    environ: Mapping[str, str], tables: Iterable[str]
-) -> dict[str, dict[str, Any]]:
+def _collect_service_variables(environ: Mapping[str, str]) -> dict[str, dict[str, Any]]:
     """Parse the `LB_SERVICE_*` variables into a mapping from service name to options. For example,
     `LB_SERVICE_API_REPLICAS=2` gives `{"api": {"replicas": "2"}}`.
-
-    Args:
-        tables: The names of the services in the file.
     """
-    parsed = [
-        (*_parse_variable_name(variable), text)
-        for variable, text in environ.items()
-        if variable.startswith(SERVICE_ENV_PREFIX) and text
-    ]
-
-    defined = {key.replace("_", "-") for key in tables}
-    defined |= {name for name, option, _ in parsed if option not in _AMBIGUOUS_OPTIONS}
-
     by_service: dict[str, dict[str, Any]] = {}
-    for name, option, text in parsed:
-        if option in _AMBIGUOUS_OPTIONS:
-            word, _, shorter = option.partition("_")
-            if f"{name}-{word}" in defined or name not in defined:
-                name, option = f"{name}-{word}", shorter
+    for variable, text in environ.items():
+        if not (variable.startswith(SERVICE_ENV_PREFIX) and text):
+            continue
 
+        name, option = _parse_variable_name(variable)
         values = by_service.setdefault(name, {})
-        if option not in RENAMED_OPTIONS or option not in values:  # The new name takes precedence.
+        if option not in DOCUMENTED_NAMES or option not in values:  # The documented name takes precedence.
             values[resolve_field(option)] = text
 
     return by_service
@@ -220,7 +201,7 @@ def _collect_service_variables(
 def _parse_variable_name(variable: str) -> tuple[str, str]:
     """Split the name of an `LB_SERVICE_*` variable into a service name and the longest option that fits."""
     names = SERVICE_FIELDS - FILE_ONLY_OPTIONS
-    options = sorted([*names, *ROUTE_FIELDS, *RENAMED_OPTIONS.values()], key=len, reverse=True)
+    options = sorted([*names, *ROUTE_FIELDS, *DOCUMENTED_NAMES.values()], key=len, reverse=True)
     rest = variable.removeprefix(SERVICE_ENV_PREFIX).lower()
     option = next((candidate for candidate in options if rest.endswith(f"_{candidate}")), None)
     if option is None:
@@ -232,10 +213,10 @@ def _parse_variable_name(variable: str) -> tuple[str, str]:
 
 
 def describe_file_key(location: str, option: str) -> str:
-    return f"{RENAMED_OPTIONS.get(option, option).replace('_', '-')} in {location}"
+    return f"{DOCUMENTED_NAMES.get(option, option).replace('_', '-')} in {location}"
 
 
 def format_variable_name(name: str, option: str) -> str:
     return (
-        f"{SERVICE_ENV_PREFIX}{name.replace('-', '_').upper()}_{RENAMED_OPTIONS.get(option, option).upper()}"
+        f"{SERVICE_ENV_PREFIX}{name.replace('-', '_').upper()}_{DOCUMENTED_NAMES.get(option, option).upper()}"
     )

@@ -10,6 +10,7 @@ from typing import Any
 from pydantic import BaseModel, SecretStr
 from pydantic.fields import FieldInfo
 
+from loadbalancer.api.defaults import ENV_PREFIX
 from loadbalancer.config.access_controls import ACCESS_CONTROLS, select_access
 from loadbalancer.config.lints.paths import is_outside_routes
 from loadbalancer.config.lints.placeholders import describe_placeholder
@@ -19,7 +20,7 @@ from loadbalancer.config.notices import AccessNotice
 from loadbalancer.config.options.process import ProcessOptions
 from loadbalancer.config.options.routes import ROUTE_FIELDS
 from loadbalancer.config.raw_options import RawOptions
-from loadbalancer.config.settings import ENV_PREFIX, TABLE_OPTIONS, Settings, resolve_field
+from loadbalancer.config.settings import TABLE_OPTIONS, Settings, resolve_field
 from loadbalancer.config.values.traits import (
     Data,
     HoldsPairs,

@@ -3,18 +3,18 @@
 from collections.abc import Iterable, Iterator, Mapping
 from difflib import get_close_matches
 
+from loadbalancer.api.defaults import DEFAULT_SERVICE, ENV_PREFIX
 from loadbalancer.config.access_controls import ACCESS_CONTROLS
 from loadbalancer.config.loader.option_origins import FOREIGN_NAMES
 from loadbalancer.config.loader.service_tables import format_variable_name
 from loadbalancer.config.loader.value_notices import ACCESS_KEYS, ALL_KEYS
 from loadbalancer.config.notices import AccessNotice
 from loadbalancer.config.options.access_rules import Exemption
-from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
+from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import (
-    ENV_PREFIX,
+    DOCUMENTED_NAMES,
     FLAG_OPTIONS,
     PATH_OPTIONS,
-    RENAMED_OPTIONS,
     UPLOADED_OPTIONS,
     resolve_field,
     strip_option_variables,
@@ -61,7 +61,7 @@ def check_unknown_variables(environ: Mapping[str, str]) -> Iterator[str]:
 
 
 def _find_meant_option(name: str) -> str | None:
-    keys = [RENAMED_OPTIONS.get(key, key) for key in ALL_KEYS - UPLOADED_OPTIONS]
+    keys = [DOCUMENTED_NAMES.get(key, key) for key in ALL_KEYS - UPLOADED_OPTIONS]
     stem = name.removesuffix("_file")
     candidates = [
         *(key for key in keys if key in (FOREIGN_NAMES.get(name), stem, name.removesuffix("s"))),

@@ -73,7 +73,6 @@ class ParsedEnvFile:
     Args:
         values: The variables, in file order.
         changed: Variables whose value parsing has changed, and for which python-dotenv reads another one.
-        only_unquoted: Deprecated and empty, because a loss of quotes alone does not count as `changed`.
         unset_lines: The numbers of the lines that have only the name of an unset variable.
         reserved: Variables that were ignored because the load balancer sets them.
         unset_braced: Variables whose value refers to an unset `${NAME}`, which was replaced with an empty
@@ -88,7 +87,6 @@ class ParsedEnvFile:
 
     values: dict[str, str] = field(default_factory=dict)
     changed: list[str] = field(default_factory=list)
-    only_unquoted: list[str] = field(default_factory=list)
     unset_lines: list[int] = field(default_factory=list)
     reserved: list[str] = field(default_factory=list)
     unset_braced: list[str] = field(default_factory=list)

@@ -9,7 +9,7 @@ too, it is recognized by the heartbeat's `User-Agent` instead.
 import re
 
 from loadbalancer.fleet.health.probe.prober import USER_AGENT
-from loadbalancer.fleet.model.instance import Lines
+from loadbalancer.fleet.model.inspector import Lines
 from loadbalancer.util.printable import make_printable
 
 _GOOD_STATUS = re.compile(r"(?<![\w.])[234]\d\d(?![\w.])")

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from itertools import count, islice
 
 from loadbalancer.config.service_spec import ServiceVersion, format_worker_prefix
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_health import has_per_replica_data, rank_for_keeping
 from loadbalancer.fleet.model.update_order import demands_stop_first, has_shared_storage

@@ -85,12 +85,6 @@ class DataExporter:
         self._removed = removed
         self._move: _Move | None = None
 
-    def is_in_maintenance_for_move(self, name: str) -> bool:
-        """Return whether only a move has put a service into maintenance mode."""
-        controller = self._controllers.get(name)
-        move = None if controller is None else controller.service.desired.move
-        return move is not None and not move.had_maintenance
-
     async def export(
         self, *, is_move: bool, excluded: Collection[str] = (), move_id: str = ""
     ) -> AsyncGenerator[bytes]:

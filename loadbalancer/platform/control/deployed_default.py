@@ -7,7 +7,8 @@ have replaced that sample since. The same configuration must not remove the appl
 from collections.abc import Iterable
 from dataclasses import replace
 
-from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, find_route_conflict, is_sample
+from loadbalancer.api.defaults import DEFAULT_SERVICE
+from loadbalancer.config.services import ServiceSettings, find_route_conflict, is_sample
 from loadbalancer.platform.plan.desired_state import LoadedConfig, ServiceEntry, index_by_name
 from loadbalancer.platform.state.desired import DesiredFleet
 

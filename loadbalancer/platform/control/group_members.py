@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Mapping
 
-from loadbalancer.config.services import DEFAULT_SERVICE
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.plan.change_groups import (
     REMOTE_MEMBER,

@@ -2,7 +2,9 @@
 
 from collections.abc import Mapping, Sequence
 
-from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey, ServiceSettings
+from loadbalancer.api.defaults import DEFAULT_SERVICE
+from loadbalancer.config.options.routes import RouteKey
+from loadbalancer.config.services import ServiceSettings
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.plan.desired_state import ServiceEntry

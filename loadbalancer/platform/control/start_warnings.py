@@ -7,11 +7,11 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 
 import structlog
 
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.api.plan import DATA_NOTE_CODES, PlanNote, format_note
 from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.config.options.global_options import GlobalOptions
-from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.platform.plan import renaming
 from loadbalancer.platform.plan.change_plan import list_edits
 from loadbalancer.platform.plan.desired_state import DesiredServices, index_by_name

@@ -8,13 +8,13 @@ from typing import IO
 import structlog
 
 from loadbalancer.api.commands import Command
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.static.manager import StaticCache, StaticFileManager, get_image_record
 from loadbalancer.artifacts.static.store import StaticManifest
 from loadbalancer.config.access_controls import select_dropped_access
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
-from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import ArtifactSupport
 from loadbalancer.fleet.rules.page_check import PageRequest

@@ -29,7 +29,9 @@ from loadbalancer.errors import BackendError, ConflictError, LoadBalancerError, 
 from loadbalancer.fleet.api_views import format_timestamp
 from loadbalancer.fleet.model.backend import FoundJob, FullBackend
 from loadbalancer.fleet.model.freeze_gate import FreezeGate
-from loadbalancer.fleet.model.instance import Instance, Lines, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.inspector import Lines
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.job_streams import Attachment
 from loadbalancer.fleet.rules import exit_reasons
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode

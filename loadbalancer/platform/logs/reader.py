@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import replace
 
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.instance import Lines
+from loadbalancer.fleet.model.inspector import Lines
 from loadbalancer.fleet.model.output_tail import read_instance_tail
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_health import get_display_reason

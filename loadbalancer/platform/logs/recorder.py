@@ -15,7 +15,8 @@ from loadbalancer.backends.output_logger import OutputLogger
 from loadbalancer.config.services import is_sample_or_variant
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.health.log_filter import HeartbeatLogFilter
-from loadbalancer.fleet.model.instance import Instance, OutputSource
+from loadbalancer.fleet.model.inspector import OutputSource
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.output_feed import NANOSECONDS_PER_SECOND, OutputFeed, TimedLine
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.rules.exit_reasons import strip_log_tail

@@ -16,8 +16,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.plan import SharedChangeStage
-from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey
+from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.platform.deploy.group_decision import GroupDecision
 from loadbalancer.platform.plan.desired_state import (
     ChangeGroup,

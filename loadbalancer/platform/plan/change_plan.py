@@ -11,13 +11,13 @@ from collections.abc import Collection, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from loadbalancer.api.commands import Command
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import Action, KeyEdit, NoteCode, PlanNote, ServiceChange, list_details, list_keys
 from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import WEB, ServiceSpec, get_spec
-from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.config.values.types import parse_weights
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan import data_notes, projects, volume_notes

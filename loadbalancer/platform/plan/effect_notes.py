@@ -8,13 +8,14 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
 from loadbalancer.api.advice import cite_page
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.plan import NoteCode, PlanNote, make_note
 from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.config.access_controls import ACCESS_CONTROLS
 from loadbalancer.config.notices import AccessNotice, to_plan_note
+from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.procfile import RELEASE, strip_procfile
 from loadbalancer.config.service_spec import WEB, ServiceSpec
-from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey
 from loadbalancer.platform.plan.access_notes import check_moves
 from loadbalancer.platform.plan.effects import Effects, Move, ServiceState, WebLoss, may_imply_procfile
 

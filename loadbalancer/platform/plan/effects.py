@@ -11,10 +11,11 @@ from enum import Enum, auto
 from functools import cached_property
 from typing import NamedTuple, Self
 
+from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.config.services import RouteKey, is_sample_or_variant
+from loadbalancer.config.services import is_sample_or_variant
 from loadbalancer.config.settings import Settings
 from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.state.desired import DesiredFleet

@@ -7,12 +7,14 @@ configuration, which `apply`, SIGHUP and a start change. Its project is then the
 from collections.abc import Collection, Sequence
 
 from loadbalancer.api.commands import Command, Message
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.config.image_record import ImageRecord
+from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.options.uploaded import UploadedCode
 from loadbalancer.config.service_spec import HEARTBEAT_FIELDS, ServiceSpec, ServiceVersion, get_spec
-from loadbalancer.config.services import DEFAULT_SERVICE, RouteKey, format_route
+from loadbalancer.config.services import format_route
 from loadbalancer.config.values.data_paths import FormerName
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.platform.plan import renaming

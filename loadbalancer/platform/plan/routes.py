@@ -9,8 +9,8 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
+from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.route_owners import list_covering_routes
-from loadbalancer.config.services import RouteKey
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,8 +11,9 @@ from collections.abc import Callable
 import aiohttp
 from pydantic import BaseModel, ConfigDict, Field
 
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.config.options.service_options import ServiceOptions
-from loadbalancer.config.services import DEFAULT_SERVICE, is_default_sample
+from loadbalancer.config.services import is_default_sample
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.control.service_controller import ServiceController

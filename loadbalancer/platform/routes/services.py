@@ -18,9 +18,9 @@ from loadbalancer.admin.common.service_context import (
 )
 from loadbalancer.admin.error_handlers import respond_to_error
 from loadbalancer.api.commands import Message
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.status import ServiceList, ServiceState
-from loadbalancer.config.services import DEFAULT_SERVICE
 from loadbalancer.errors import BadRequestError, UnknownReplicaError
 from loadbalancer.fleet.api_views import describe_version
 from loadbalancer.platform.control.control import Control

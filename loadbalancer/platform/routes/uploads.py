@@ -15,7 +15,7 @@ from loadbalancer.admin.common.service_context import (
     get_current_service_name,
 )
 from loadbalancer.admin.common.validation import validate_fields
-from loadbalancer.api.defaults import DEFAULT_SERVICE
+from loadbalancer.api.defaults import DEFAULT_SERVICE, get_state_folder
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.uploads import (
     FolderRoot,
@@ -28,7 +28,6 @@ from loadbalancer.artifacts.disk import run_disk_io
 from loadbalancer.artifacts.folders.manager import FolderUpload
 from loadbalancer.artifacts.image import ImageReuse, ImageUpload
 from loadbalancer.artifacts.uploads import Blob, UploadStore
-from loadbalancer.config.settings import get_state_folder
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.platform.routes.context import current_service

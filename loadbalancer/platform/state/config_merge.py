@@ -16,15 +16,10 @@ from loadbalancer.api.advice import format_keys
 from loadbalancer.api.commands import Command
 from loadbalancer.api.defaults import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.config.procfile import strip_procfile
-from loadbalancer.config.service_spec import (
-    NameValuePairs,
-    ProcessSpec,
-    ServiceSpec,
-    ServiceVersion,
-    get_spec,
-)
+from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.settings import FILE_ONLY_OPTIONS, VERSION_OPTIONS, Settings, to_option_name
 from loadbalancer.config.values.masked_names import find_masks
+from loadbalancer.config.values.validators import NameValuePairs
 from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
 
 OPTION_BY_FIELD = {

@@ -15,7 +15,8 @@ from loadbalancer.api.defaults import DEFAULT_BATCH_SIZE, DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.access_controls import list_stricter_controls
 from loadbalancer.config.options.middleware import to_key
-from loadbalancer.config.services import RouteKey, format_route
+from loadbalancer.config.options.routes import RouteKey
+from loadbalancer.config.services import format_route
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
 from loadbalancer.platform.state import config_merge

@@ -8,6 +8,7 @@ from mypy_extensions import mypyc_attr
 
 from loadbalancer.errors import LoadBalancerError, UpstreamProtocolError
 from loadbalancer.local_response import LocalResponse
+from loadbalancer.net.tcp_transport import LINGER_SECONDS
 from loadbalancer.proxy.core.context import ProxyContext
 from loadbalancer.proxy.core.handler import handle_request
 from loadbalancer.proxy.core.session import (
@@ -28,7 +29,6 @@ from loadbalancer.proxy.message.response import (
     to_response_chunk,
 )
 from loadbalancer.proxy.message.websocket_handshake import compute_websocket_accept
-from loadbalancer.proxy.transport.lingering_close import LINGER_SECONDS
 from loadbalancer.proxy.upstream.channel import HandlerSteps
 
 TUNNEL_LINGER_SECONDS: Final = 10.0

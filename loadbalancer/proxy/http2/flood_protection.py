@@ -46,8 +46,6 @@ class FloodKind(Enum):
     HANDSHAKES = "handshakes"
     PINGS = "pings"
     REFUSED_STREAMS = "refused streams"
-    CANCELLED_REQUESTS = "cancelled requests"
-    """Deprecated; use `CANCELLED_STREAMS`."""
 
 
 _STREAM_KINDS: Final = (FloodKind.REFUSED_STREAMS, FloodKind.CANCELLED_STREAMS, FloodKind.CLOSED_STREAMS)

@@ -13,8 +13,9 @@ from contextlib import suppress
 from dataclasses import replace
 from weakref import WeakValueDictionary
 
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.config.options.service_options import ServiceOptions
-from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings, list_certificate_hosts
+from loadbalancer.config.services import ServiceSettings, list_certificate_hosts
 from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
 from loadbalancer.proxy.message.strip_prefix import StripPrefix
 from loadbalancer.proxy.middleware.chain import build_middleware_chain

@@ -10,8 +10,8 @@ from pathlib import Path
 
 from yarl import URL
 
+from loadbalancer.api.defaults import get_state_folder
 from loadbalancer.config.options.global_options import GlobalOptions
-from loadbalancer.config.settings import get_state_folder
 from loadbalancer.net.hostnames import is_ip_address
 from loadbalancer.proxy.tls.certificate import ChallengeType
 from loadbalancer.proxy.tls.context import CertificateSelector, KeyPair

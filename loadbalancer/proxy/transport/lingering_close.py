@@ -10,8 +10,7 @@ from typing import Any
 
 from mypy_extensions import mypyc_attr
 
-from loadbalancer.net.tcp_transport import LINGER_SECONDS as LINGER_SECONDS
-from loadbalancer.net.tcp_transport import get_undelivered_size
+from loadbalancer.net.tcp_transport import LINGER_SECONDS, get_undelivered_size
 
 MAX_LINGER_SECONDS = 30.0
 """After a response, further request data is discarded until no packet has arrived for `LINGER_SECONDS`, but

@@ -8,8 +8,8 @@ import structlog
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.local_response import failure_response
+from loadbalancer.net.tcp_transport import LINGER_SECONDS
 from loadbalancer.proxy.message.response import encode_closing_response
-from loadbalancer.proxy.transport.lingering_close import LINGER_SECONDS
 from loadbalancer.telemetry.throttled_log import ThrottledLog
 
 log = structlog.get_logger(__name__)

@@ -26,7 +26,8 @@ from loadbalancer.backends.process.ports import PORT_RANGE, PortAllocator, _can_
 from loadbalancer.backends.process.spawn import ChildProcess
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.harness import PYTHON, WAIT_TIMEOUT, LoadBalancer, eventually, wait_until
 

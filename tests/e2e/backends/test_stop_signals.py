@@ -10,7 +10,8 @@ import pytest
 from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.backends.procfs import is_group_alive
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from tests.support.harness import WAIT_TIMEOUT, eventually
 
 POOL = """

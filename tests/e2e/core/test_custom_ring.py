@@ -8,9 +8,10 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.cli.output import ring_chart
 from loadbalancer.config.loader.custom_ring import load_custom_preset, simulate_distribution
-from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.config.loader.option_origins import SettingsError
+from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.settings import Settings
-from loadbalancer.routing import quadratic
+from loadbalancer.routing.placement import quadratic
 from loadbalancer.routing.ring import Ring
 from tests.support.experiments import REQUESTS, run_analysis
 from tests.support.harness import LoadBalancer, loadbalancer

@@ -10,7 +10,8 @@ import pytest
 from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.health.probe.prober import HeartbeatConfig, HeartbeatProber
-from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.output_tail import read_instance_tail
 from loadbalancer.fleet.model.replica import Replica

@@ -17,7 +17,8 @@ from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.health.probe.prober import HeartbeatConfig, HeartbeatProber, HeartbeatUnsent
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, replica_command
 
 FAIL_ON_SIGUSR2 = """\

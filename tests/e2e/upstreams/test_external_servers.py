@@ -16,7 +16,8 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.health.probe.http2 import MultiProtocolProber
 from loadbalancer.fleet.health.probe.prober import HeartbeatConfig, HeartbeatMiss
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.page_check import PageRequest
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.deploy.page_request import request_page

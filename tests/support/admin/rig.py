@@ -11,7 +11,8 @@ from quart import Quart
 
 from loadbalancer.admin.app import create_admin_app
 from loadbalancer.admin.auth.token_auth import AdminAuth, IdentifySender
-from loadbalancer.config.services import DEFAULT_SERVICE, ServiceSettings
+from loadbalancer.api.defaults import DEFAULT_SERVICE
+from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.platform.certificates.manager import CertificateManager
 from loadbalancer.platform.control.memory_restarts import MemoryRestarter

@@ -7,9 +7,10 @@ from collections.abc import Iterable
 from typing import Any
 
 from loadbalancer.config.key_kinds import REQUEST_OPTIONS, UNVERSIONED_OPTIONS
+from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_spec import WEB, ServiceSpec
-from loadbalancer.config.services import RouteKey, ServiceSettings
+from loadbalancer.config.services import ServiceSettings
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.platform.control.service_settings import build_fleet_options
 from loadbalancer.routing.upstream import Upstream

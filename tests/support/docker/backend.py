@@ -11,7 +11,8 @@ from unittest import mock
 from loadbalancer.backends.docker.backend import DockerBackend
 from loadbalancer.backends.docker.containers import watcher as container_watcher
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.shared_secret import FleetToken
 from loadbalancer.fleet.rules.reason_codes import Reason
 from tests.support.docker.engine import SERVER_IMAGE

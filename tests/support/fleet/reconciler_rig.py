@@ -4,7 +4,7 @@ import random
 from contextlib import asynccontextmanager
 
 from loadbalancer.config.service_spec import WEB, ProcessSpec, ServiceSpec, ServiceVersion
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet

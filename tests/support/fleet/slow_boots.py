@@ -4,7 +4,7 @@ import asyncio
 import math
 from collections import Counter
 
-from loadbalancer.fleet.model.instance import InstanceInspector
+from loadbalancer.fleet.model.inspector import InstanceInspector
 from tests.support.fleet.fakes import FakeBackend, now
 
 QUICK, SLOW, NEVER = 0.5, 12.0, math.inf

@@ -4,7 +4,8 @@ import asyncio
 from typing import Any
 
 from server.likes.value import Likes
-from server.replicated.node import MembershipView, ReplicaStage, ReplicatedNode
+from server.replicated.gossip import MembershipView, ReplicaStage
+from server.replicated.node import ReplicatedNode
 from tests.support.server.world import FakeEnvironment, FakeNetwork
 
 LIKE = ["like", "x"]

@@ -18,9 +18,9 @@ from loadbalancer.admin.auth.sessions import (
     LoginThrottle,
     SessionStore,
 )
+from loadbalancer.api.defaults import get_state_folder
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.config.settings import get_state_folder
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.telemetry.event_stream import EventStream

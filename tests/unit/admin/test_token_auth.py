@@ -8,13 +8,13 @@ from pydantic import SecretStr
 from quart import Quart, Response
 from structlog.testing import capture_logs
 
-from loadbalancer.admin.auth.exposure_warning import STRONG_TOKEN_LENGTH
 from loadbalancer.admin.auth.sessions import MAX_LOGIN_BURST, SESSION_COOKIE, SESSION_TTL_SECONDS
 from loadbalancer.admin.auth.token_auth import MAX_LOGGED_PATH_LENGTH, AdminAuth, add_auth
 from loadbalancer.admin.common.body_limits import MAX_BODY_BYTES, MAX_CONFIG_BYTES
 from loadbalancer.admin.error_handlers import add_error_handlers
 from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.config.values.types import STRONG_TOKEN_LENGTH
 from loadbalancer.telemetry.throttled_log import PERIOD_SECONDS
 from tests.support.admin.rig import DirectPeer
 from tests.support.fleet.fakes import advance_time, now

@@ -92,10 +92,8 @@ def test_help_explains_commands_topics_and_options() -> None:
 
 
 @pytest.mark.slow
-def test_help_keeps_the_former_name_of_a_topic() -> None:
-    middleware = loadbalancer("help", "middleware").stdout
-    assert "LB_BASIC_AUTH" in middleware
-    assert loadbalancer("help", "front").stdout == middleware
+def test_help_lists_the_options_of_a_topic() -> None:
+    assert "LB_BASIC_AUTH" in loadbalancer("help", "middleware").stdout
     assert "LB_FLEET" in loadbalancer("help", "replicas").stdout
 
 

@@ -8,7 +8,8 @@ import pytest
 
 from loadbalancer.api.advice import format_keys
 from loadbalancer.cli.commands.serve_options import ServeOptionsCommand
-from loadbalancer.config.loader.sources import SettingsError, load_configuration, load_settings
+from loadbalancer.config.loader.option_origins import SettingsError
+from loadbalancer.config.loader.sources import load_configuration, load_settings
 from loadbalancer.config.settings import FLAG_OPTIONS, strip_option_variables, to_option_name
 from loadbalancer.platform.plan.desired_state import SERVICE_FIELDS, ServiceEntry
 

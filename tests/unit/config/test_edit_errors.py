@@ -7,7 +7,8 @@ import pytest
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.client.earlier_servers import explain_newer_keys
 from loadbalancer.cli.errors import CommandError
-from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.config.loader.option_origins import SettingsError
+from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.values.command_line import SPECIAL_SPACE_PROBLEM, format_program_hint
 
 TABLES = {

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.loader.sources import SettingsError, load_settings
+from loadbalancer.config.loader.option_origins import SettingsError
+from loadbalancer.config.loader.sources import load_settings
 from loadbalancer.config.values.env_file import parse_env_file
 from loadbalancer.config.values.masked_names import MASK, find_masks
 from tests.support.assertions import assert_mentions, expect_error

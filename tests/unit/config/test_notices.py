@@ -5,8 +5,9 @@ import tomllib
 import pytest
 
 from loadbalancer.admin.auth.exposure_warning import describe_admin_exposure
+from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
-from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.notices import AccessNotice
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.util.time_slicing import run_in_steps

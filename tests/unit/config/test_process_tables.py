@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.config.loader.option_origins import SettingsError
+from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.platform.plan.desired_state import ServiceEntry

@@ -15,8 +15,9 @@ from loadbalancer.config.access_controls import (
     list_stricter_controls,
     select_dropped_access,
 )
+from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
-from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.notices import AccessNotice
 from loadbalancer.config.options.route_tables import RouteTableOptions
 from loadbalancer.config.request_settings import RequestSettings

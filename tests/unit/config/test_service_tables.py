@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.config.loader.option_origins import SettingsError
+from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.services import Configuration
 from loadbalancer.platform.control.process_context import reload_configuration
 from tests.support.assertions import assert_mentions, expect_error
@@ -73,20 +74,10 @@ def test_variables_define_services(tmp_path: Path) -> None:
     assert [services[name].settings.max_replicas for name in ("api", "api-v2")] == [8, 7]
 
 
-@pytest.mark.parametrize(
-    ("defined", "owner", "option"),
-    [
-        ((), "docs-release", "command"),
-        (("docs", "docs-release"), "docs-release", "command"),
-        (("docs",), "docs", "release_command"),
-    ],
-)
-def test_variable_keeps_its_earlier_meaning(
-    tmp_path: Path, defined: tuple[str, ...], owner: str, option: str
-) -> None:
-    text = "".join(f'[service.{name}]\nhost = "{name}"\n' for name in defined)
+def test_variable_sets_the_longest_option_that_fits(tmp_path: Path) -> None:
+    text = '[service.docs]\nhost = "docs"\n[service.docs-release]\nhost = "release"'
     _, *services = load_config(tmp_path, text, LB_SERVICE_DOCS_RELEASE_COMMAND="true").services
-    assert [service.name for service in services if getattr(service.settings, option)] == [owner]
+    assert [service.name for service in services if service.settings.release_command] == ["docs"]
 
 
 def test_variables_override_file(tmp_path: Path) -> None:

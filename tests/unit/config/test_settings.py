@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.loader.sources import SettingsError
+from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.sources import load_settings as load
 from loadbalancer.config.settings import SECRET_OPTIONS, Settings
 from tests.support.assertions import assert_mentions, expect_error

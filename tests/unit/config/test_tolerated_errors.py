@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.config.loader.option_origins import SettingsError
+from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.procfile import wrap_in_shell
 from loadbalancer.config.services import Configuration
 from loadbalancer.config.values.env_file import MAX_ENV_FILE_BYTES

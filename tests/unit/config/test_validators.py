@@ -7,7 +7,8 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.api_errors import explain_api_error
-from loadbalancer.config.loader.sources import SettingsError, load_settings
+from loadbalancer.config.loader.option_origins import SettingsError
+from loadbalancer.config.loader.sources import load_settings
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.values.validators import format_memory, parse_memory, resolve_environment
 from tests.support.assertions import expect_error

@@ -4,7 +4,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode

@@ -7,7 +7,9 @@ from structlog.testing import capture_logs
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.fleet.model.instance import Instance, InstanceInspector, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.inspector import InstanceInspector
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.platform.logs.archive import LogArchive
 from loadbalancer.platform.logs.recorder import LogRecorder
 from server.bookings.tracing import RequestTrace, continue_trace

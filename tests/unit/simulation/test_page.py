@@ -143,7 +143,7 @@ def package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
                 archive.add(__file__, f"package/{name}")
         return hashlib.sha512((cache / archive_name).read_bytes()).hexdigest()
 
-    checksum = pack(pyodide_runtime.PYODIDE_ARCHIVE, pyodide_runtime.PYODIDE_FILES)
+    checksum = pack(f"pyodide-{pyodide_runtime.PYODIDE_VERSION}.tgz", pyodide_runtime.PYODIDE_FILES)
     monkeypatch.setattr(pyodide_runtime, "PYODIDE_SHA512", checksum)
     ace = ace_editor.ACE
     monkeypatch.setattr(ace_editor, "ACE", replace(ace, sha512=pack(ace.archive_name, ace.files)))

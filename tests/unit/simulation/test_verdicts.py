@@ -70,8 +70,8 @@ def test_concurrent_operations_overlap_the_start_of_the_last_conflicting_one() -
     assert find_concurrent_operations(dict(enumerate(history)), [2, 3]) == [1]
 
 
-def test_released_option_names_still_work() -> None:
+def test_patience_is_another_name_of_the_client_timeout() -> None:
     current = ["--client-timeout", "50", "--require-responses"]
-    settings = parse_settings("abd", ["--patience", "50", "--answered"])
+    settings = parse_settings("abd", ["--patience", "50", "--require-responses"])
     assert settings == parse_settings("abd", current)
     assert settings_to_args(settings) == current

@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadbalancer.telemetry.metrics import LATENCY_BUCKETS, ReplicaTotals, ServiceMetrics
+from loadbalancer.telemetry.metrics import ReplicaTotals, ServiceMetrics
 from loadbalancer.telemetry.rates import (
     LATENCY_WINDOW_SAMPLES,
     MAX_HISTORY_POINTS,
@@ -12,6 +12,7 @@ from loadbalancer.telemetry.rates import (
     RateTracker,
     estimate_quantile,
 )
+from loadbalancer.telemetry.request_counters import LATENCY_BUCKETS
 
 
 def histogram(**counts: int) -> list[int]:

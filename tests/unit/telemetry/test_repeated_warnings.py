@@ -7,7 +7,7 @@ import structlog
 from structlog.testing import capture_logs
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.platform.service.event_recorder import EventRecorder
 from loadbalancer.telemetry.event_stream import EventStream

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.loader.sources import SettingsError
+from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.settings import Settings
 from loadbalancer.platform.certificates.schedule import choose_challenge
 from loadbalancer.platform.certificates.setup import create_subject_provider

@@ -31,7 +31,8 @@ from loadbalancer.backends.interrupted_jobs import log_interrupted_job
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backend import FoundJob
-from loadbalancer.fleet.model.instance import PRE_DEPLOY_IDENTITY, Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import PRE_DEPLOY_IDENTITY, Instance
 from loadbalancer.fleet.model.shared_secret import FleetToken
 from loadbalancer.fleet.rules import exit_reasons
 from loadbalancer.util.tasks import BackgroundTasks

@@ -17,7 +17,8 @@ from loadbalancer.backends.docker.network import ReplicaNetwork
 from loadbalancer.backends.replica_env import build_replica_env, expand_variables
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, format_worker_prefix
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.shared_secret import TOKEN_ENV_VAR, FleetToken
 from loadbalancer.fleet.rules.names import lowest_free_number
 

@@ -17,7 +17,8 @@ from loadbalancer.backends.docker.containers.config import LABEL_FLEET
 from loadbalancer.backends.docker.engine_types import ContainerDetails
 from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.fleet.model.container_data import VolumeSeeder
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 
 POLL_SECONDS = 1.0

@@ -13,7 +13,7 @@ from loadbalancer.backends.docker import compose_labels
 from loadbalancer.backends.docker.engine_types import ContainerConfig, ContainerRequest, Endpoint, HostConfig
 from loadbalancer.config.container_template import COMPOSE_LABEL_PREFIX, ComposeService, ContainerTemplate
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 
 _ONE_OFF_NUMBER_OFFSET = 1000
 """`docker compose port` asks the container with the lowest number, which must be the load balancer."""

@@ -26,7 +26,8 @@ from loadbalancer.backends.docker.volumes.anonymous import find_anonymous_mounts
 from loadbalancer.backends.procfs import are_leaves_stopped
 from loadbalancer.config.container_template import build_healthcheck_command
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.instance import Instance, InstanceInspector
+from loadbalancer.fleet.model.inspector import InstanceInspector
+from loadbalancer.fleet.model.instance import Instance
 
 TOP_TIMEOUT_SECONDS = 1.0
 """Timeout for listing a container's processes. It is short because the next heartbeat waits for the result.

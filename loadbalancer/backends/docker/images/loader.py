@@ -12,12 +12,12 @@ from functools import partial
 import structlog
 from aiodocker import Docker
 
+from loadbalancer.api.defaults import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.disk import DiskFullError, run_disk_io
 from loadbalancer.artifacts.folders.manager import MAX_PENDING_FOLDERS
 from loadbalancer.artifacts.image import (
-    UNNAMED_IMAGE_REPOSITORY,
     ImageReuse,
     ImageUpload,
     ImageUploadResult,

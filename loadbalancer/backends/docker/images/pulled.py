@@ -15,8 +15,8 @@ from contextlib import asynccontextmanager, contextmanager
 import structlog
 from aiodocker import Docker
 
+from loadbalancer.api.defaults import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.backends.docker import engine_api
 from loadbalancer.backends.docker.client import engine_call
 from loadbalancer.backends.docker.engine_types import ImageSummary

@@ -12,10 +12,10 @@ import structlog
 from aiodocker import Docker
 from aiodocker.exceptions import DockerError
 
+from loadbalancer.api.defaults import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.api.problems import Problem
-from loadbalancer.artifacts.image import UNNAMED_IMAGE_REPOSITORY
 from loadbalancer.backends.docker import engine_api
 from loadbalancer.backends.docker.client import CONFLICT, NOT_FOUND, engine_call, ignore_not_found
 from loadbalancer.backends.docker.engine_types import (

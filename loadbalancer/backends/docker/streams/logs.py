@@ -6,7 +6,7 @@ from typing import Any
 from aiodocker.containers import DockerContainer
 
 from loadbalancer.backends.docker.client import engine_call, ignore_not_found
-from loadbalancer.fleet.model.instance import Lines, OutputSource
+from loadbalancer.fleet.model.inspector import Lines, OutputSource
 from loadbalancer.fleet.rules.exit_reasons import mask_exec_failure
 from loadbalancer.util.clock_and_random import wall_time
 

@@ -22,7 +22,8 @@ from loadbalancer.backends.docker.containers.config import get_labels
 from loadbalancer.backends.docker.engine_types import ContainerDetails, VolumeRequest
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.util.clock_and_random import wall_time
 
 LABEL_FLEET = "loadbalancer.volume.fleet"

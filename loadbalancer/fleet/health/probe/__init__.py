@@ -8,12 +8,3 @@ The modules, in reading order:
 - `keep_alive`: finds out whether a server keeps connections open.
 - `protocol_detection`: tells plain HTTP from TLS and FastCGI.
 """
-
-from loadbalancer.fleet.health.probe.prober import (
-    HeartbeatMiss,
-    HeartbeatNotReady,
-    HeartbeatOutcome,
-    HeartbeatUnsent,
-)
-
-__all__ = ["HeartbeatMiss", "HeartbeatNotReady", "HeartbeatOutcome", "HeartbeatUnsent"]

@@ -11,7 +11,7 @@ from hypercorn.events import Closed, Event, RawData, Updated
 from hypercorn.protocol.h11 import H2ProtocolAssumedError
 
 from loadbalancer.errors import LoadBalancerError
-from loadbalancer.net.tcp_transport import fail_unless_finished
+from loadbalancer.net.tcp_transport import LINGER_SECONDS, fail_unless_finished
 from loadbalancer.proxy.core.context import ProxyContext
 from loadbalancer.proxy.core.session import RequestStage
 from loadbalancer.proxy.downstream.asgi.http1 import HypercornHttp1
@@ -20,7 +20,6 @@ from loadbalancer.proxy.http2.frames import Http2ErrorCode, encode_goaway
 from loadbalancer.proxy.message.peer import DownstreamPeer
 from loadbalancer.proxy.message.response import encode_closing_response
 from loadbalancer.proxy.transport.lingering_close import (
-    LINGER_SECONDS,
     MAX_LINGER_SECONDS,
     DeliveryProgress,
     LingeringClose,

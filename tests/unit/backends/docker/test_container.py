@@ -5,7 +5,7 @@ from typing import Any
 from loadbalancer.backends.docker.containers.config import build_container_config, read_versions
 from loadbalancer.backends.docker.network import ReplicaNetwork
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 
 NETWORK = ReplicaNetwork("1", "front")
 

@@ -8,7 +8,7 @@ from loadbalancer.backends.docker.containers.config import build_aliases, needs_
 from loadbalancer.backends.docker.volumes.anonymous import list_anonymous_targets
 from loadbalancer.backends.swarm import service_spec as swarm
 from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 
 WEB, WORKER, JOB = (
     ReplicaIdentity("db-1", 1),

@@ -11,7 +11,7 @@ from loadbalancer.backends.docker.network import ReplicaNetwork
 from loadbalancer.config.container_template import CONTENT_DIGEST_KEY, ContainerTemplate
 from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 from tests.support.container_templates import SECRET, make_inspect_data
 
 WEB = ReplicaIdentity("web-1", 1)

@@ -14,7 +14,8 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker.containers import template_readiness
 from loadbalancer.backends.docker.containers.template_readiness import TemplateReadinessCheck, run_healthcheck
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.assertions import assert_mentions
 

@@ -6,7 +6,8 @@ import pytest
 
 from loadbalancer.backends.process.backend import choose_stop_signal
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 
 REPLICA = ReplicaIdentity("Server-1", 1)
 JOB = ReplicaIdentity("run", 0)

@@ -19,7 +19,7 @@ from loadbalancer.backends.swarm.volume_records import VolumeRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.backup_driver import VolumeUser
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 from tests.support.assertions import assert_mentions
 from tests.support.swarm.nodes import make_node
 

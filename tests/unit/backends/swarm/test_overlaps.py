@@ -4,7 +4,8 @@ import pytest
 
 from loadbalancer.backends.swarm.overlaps import LABEL_OWNER, find_lost_node, find_stopping_node, format_owner
 from loadbalancer.backends.swarm.poller import ClusterSnapshot
-from loadbalancer.fleet.model.instance import PRE_DEPLOY_IDENTITY, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import PRE_DEPLOY_IDENTITY
 from tests.support.swarm.nodes import make_node
 
 RELEASE = ReplicaIdentity("release", 0)

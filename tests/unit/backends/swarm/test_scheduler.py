@@ -19,7 +19,8 @@ from loadbalancer.backends.swarm.volume_records import (
     select_data_mounts,
 )
 from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.assertions import assert_mentions
 from tests.support.swarm.nodes import make_node

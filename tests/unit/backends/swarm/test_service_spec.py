@@ -18,7 +18,7 @@ from loadbalancer.backends.swarm.state_store import shorten_fleet_name
 from loadbalancer.backends.swarm.task_watcher import describe_task_exit
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
-from loadbalancer.fleet.model.instance import ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.rules.reason_codes import ReasonCode
 from tests.support.assertions import get_reason_code
 

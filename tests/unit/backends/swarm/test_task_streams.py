@@ -10,7 +10,8 @@ from typing import Any
 import pytest
 
 from loadbalancer.backends.swarm.task_streams import LINE_PART_BYTES, TaskStreams
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.job_streams import STDERR, STDOUT
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.fleet.rules.reason_codes import Reason

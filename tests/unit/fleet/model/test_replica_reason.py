@@ -1,7 +1,8 @@
 """Which instance a replica's reason reports."""
 
 from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica import Replica
 
 

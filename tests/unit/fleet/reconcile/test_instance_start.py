@@ -16,8 +16,8 @@ from loadbalancer.errors import BackendError
 from loadbalancer.fleet.freeze import freeze
 from loadbalancer.fleet.health.probe.prober import make_refused_miss
 from loadbalancer.fleet.model.dependencies import DependencyState
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.inspector import Healthcheck
-from loadbalancer.fleet.model.instance import ReplicaIdentity
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet

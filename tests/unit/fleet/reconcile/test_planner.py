@@ -12,8 +12,9 @@ import pytest
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.service_spec import WEB, ProcessSpec, ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.inspector import InstanceInspector, empty_output
-from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import MembershipState, Replica
 from loadbalancer.fleet.reconcile.planner import (
     ALL_FAILING_REASON,

@@ -9,7 +9,7 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.config.loader.sources import SettingsError
+from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.errors import BackendError
 from loadbalancer.routing.ring import preset_of
 from tests.support.assertions import assert_mentions, raises_code

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from loadbalancer.api.defaults import get_state_folder
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.app.config_merger import STATE_SERVICE_NAME
-from loadbalancer.config.settings import get_state_folder
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.platform.state.deployment import RollbackCause
 from loadbalancer.routing.ring import capacity

@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from analysis.product_simulation.engine import SimulatedContainer
-from loadbalancer.fleet.model.instance import Instance, InstanceInspector
+from loadbalancer.fleet.model.inspector import InstanceInspector
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.container_templates import make_inspect_data
 from tests.support.control.rig import ControlPlaneRig, ServiceBackend

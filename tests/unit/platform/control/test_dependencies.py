@@ -10,7 +10,8 @@ import pytest
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.app.stop_timeout import compute_stop_seconds
 from loadbalancer.config.dependencies import compute_stop_order
-from loadbalancer.config.loader.sources import SettingsError, load_configuration
+from loadbalancer.config.loader.option_origins import SettingsError
+from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.platform.control import service_manager

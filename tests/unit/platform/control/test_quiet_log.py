@@ -5,7 +5,7 @@ import pytest
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.process.output_buffer import OutputBuffer
 from loadbalancer.fleet.health.probe.prober import make_refused_miss
-from loadbalancer.fleet.model.instance import InstanceInspector
+from loadbalancer.fleet.model.inspector import InstanceInspector
 from loadbalancer.fleet.rules.exit_reasons import describe_kill
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from tests.support.control.process_types import start

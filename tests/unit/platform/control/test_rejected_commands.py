@@ -5,7 +5,7 @@ from unittest import mock
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.config.loader.sources import SettingsError
+from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.errors import BackendError
 from tests.support.control.rig import ControlPlaneRig, service_table
 

@@ -13,7 +13,8 @@ from loadbalancer.cli.follow.status_render import render_status
 from loadbalancer.fleet import resource_usage
 from loadbalancer.fleet.health.probe.prober import HeartbeatMiss
 from loadbalancer.fleet.model.backend import ResourceReading
-from loadbalancer.fleet.model.instance import Instance, InstanceInspector
+from loadbalancer.fleet.model.inspector import InstanceInspector
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.status.monitor import NO_OUTPUT
 from tests.support.control.external_servers import A, B, simulate_network, table

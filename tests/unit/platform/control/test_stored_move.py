@@ -7,7 +7,6 @@ import pytest
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.errors import BackendError
-from loadbalancer.platform.backup.data_export import DataExporter
 from loadbalancer.platform.status.ready_announcement import is_serving, is_starting
 from tests.support.control.moves import CRON, move, up
 from tests.support.control.process_types import JOBS, SHOP, running, start
@@ -57,9 +56,6 @@ async def test_backup_and_resume_keep_only_the_maintenance_of_the_user(world):
     await move(world)
     await world.restart("stop")
     await move(world)
-
-    exporter = DataExporter(world.controllers, mock.Mock())
-    assert list(filter(exporter.is_in_maintenance_for_move, ["shop", "db", "unknown"])) == ["shop"]
 
     driver = mock.AsyncMock(**{"list_compose_projects.return_value": [], "list_data.return_value": []})
     with (

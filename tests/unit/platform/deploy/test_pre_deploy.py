@@ -8,7 +8,8 @@ import pytest
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError, ConflictError
-from loadbalancer.fleet.model.instance import Instance, InstanceInspector, Lines
+from loadbalancer.fleet.model.inspector import InstanceInspector, Lines
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.rules.exit_reasons import describe_exit
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.platform.deploy.request import DeploymentRequest

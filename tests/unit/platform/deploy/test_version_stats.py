@@ -3,7 +3,8 @@
 import pytest
 
 from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.fleet.model.instance import Instance, InstancePhase, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.platform.deploy.version_stats import VersionStats

@@ -3,7 +3,8 @@
 import pytest
 
 from loadbalancer.fleet.health.probe.prober import HeartbeatMiss, HeartbeatNotReady, HeartbeatOutcome
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.platform.standby import fallback_discovery
 from loadbalancer.platform.standby.fallback_discovery import choose_instances, drop_unreachable

@@ -11,7 +11,8 @@ import pytest
 from loadbalancer.backends.docker.state.legacy import merge_legacy_state
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
-from loadbalancer.fleet.model.instance import Instance, ReplicaIdentity
+from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.platform.state import reconfiguration
 from loadbalancer.platform.state.changes import ChangeStage

@@ -9,7 +9,7 @@ import pytest
 from analysis.simulation.loop import VirtualTimeLoop
 from loadbalancer.proxy.dispatch.dispatcher import PAUSE_GRACE_SECONDS
 from loadbalancer.proxy.http2.frames import PREFACE, Http2ErrorCode
-from loadbalancer.proxy.upstream.http1_pool import FRESH_SECONDS
+from loadbalancer.proxy.upstream.idle_timeout import FRESH_SECONDS
 from tests.support.fleet.fakes import advance_time, make_snapshot, now, run
 from tests.support.proxy import http2_frames as frames
 from tests.support.proxy.rig import FakeTransport, ProxyRig, proxy_rig

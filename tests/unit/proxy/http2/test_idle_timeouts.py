@@ -2,10 +2,10 @@
 
 import pytest
 
+from loadbalancer.net.tcp_transport import LINGER_SECONDS
 from loadbalancer.proxy.downstream.stream import TUNNEL_LINGER_SECONDS
 from loadbalancer.proxy.http2.frames import PREFACE, Http2ErrorCode
 from loadbalancer.proxy.message.websocket_handshake import compute_websocket_accept
-from loadbalancer.proxy.transport.lingering_close import LINGER_SECONDS
 from tests.support.fleet.fakes import advance_time
 from tests.support.proxy.http2_frames import DATA, END_STREAM, POST, SETTINGS, frame, headers, parse_frames
 from tests.support.proxy.rig import parse_request, proxy_rig

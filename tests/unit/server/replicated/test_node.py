@@ -6,7 +6,8 @@ import pytest
 
 from server.lazy.errors import ReplicaBehindError
 from server.ratings.value import Ratings
-from server.replicated.node import MembershipView, ReplicaStage, ReplicatedNode, UnderReplicatedError
+from server.replicated.gossip import MembershipView, ReplicaStage
+from server.replicated.node import ReplicatedNode, UnderReplicatedError
 from tests.support.server.likes import LikesCluster, like, node_of
 
 
