@@ -46,6 +46,7 @@ class LogCode(StrEnum):
     CERTIFICATE_UNUSABLE_FOR_HTTP3 = "certificate_unusable_for_http3"
     CERTIFICATE_UPDATE_FAILED = "certificate_update_failed"
     CHANGE_FAILED = "change_failed"
+    CHANGE_QUEUED = "change_queued"
     CHANGE_REJECTED = "change_rejected"
     CHANGE_REQUESTED = "change_requested"
     CLIENTS_REJECTED = "clients_rejected"

@@ -10,6 +10,7 @@ condition that may clear. A `reason` explains an event, whether good or bad.
 The modules, in reading order:
 
 - `core`: the class `Fleet`, whose commands and queries other packages call. It wires the parts together.
+- `command_queue`: makes a command wait for the earlier ones on whose outcome it depends.
 - `replica_manager`: adds and removes replicas, for `/add`, `/rm` and scaling.
 - `worker_updater`: keeps the workers at their desired counts.
 - `replica_handover`: adopts the replicas at startup, and lets them go at shutdown.

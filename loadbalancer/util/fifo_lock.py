@@ -2,7 +2,8 @@
 
 Readers share the lock, and a writer holds it exclusively. The lock is granted in order of arrival, so neither
 readers nor writers starve. An update of the desired state is a writer that keeps the lock while the new state
-is saved, so that operations take effect in the order in which they arrived.
+is saved, so that operations take effect in the order in which they arrived. Nobody holds the lock while a
+replica starts or drains. A command that depends on that waits in `fleet.command_queue` before it comes here.
 
 Slow storage must not keep a dead replica from being replaced. If an update is still being saved
 `MAX_STORE_WAIT_SECONDS` after it arrived, it therefore releases the lock temporarily and lets other readers

@@ -21,6 +21,7 @@ _CORE = (
     "fleet/health/heartbeat.py",
     "fleet/health/heartbeat_sender.py",
     "fleet/reconcile",
+    "fleet/command_queue.py",
     "fleet/member_planner.py",
     "fleet/replica_handover.py",
     "fleet/replica_manager.py",

@@ -8,13 +8,14 @@ from typing import Any
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError
+from loadbalancer.fleet.command_queue import CommandKind, FleetCommand
 from loadbalancer.fleet.core import Fleet
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.util.waiting import wait_for_first
 
 MEMBERSHIP_TIMEOUT_SECONDS = 30.0
-"""How long a reset waits for an `/add` or an `/rm` that came before it."""
+"""How long a reset waits for replicas that are still leaving, as after autoscaling or a failed stop."""
 
 
 async def reset_sample(controller: ServiceController) -> None:
@@ -28,6 +29,14 @@ async def reset_sample(controller: ServiceController) -> None:
     fleet.replica_set.check_open()
     fleet.pauses.resume("the playground was reset")
 
+    # The removals and additions are one command, so that no other comes between them.
+    await fleet.run_command(FleetCommand("reset", CommandKind.EXCLUSIVE), lambda: _reset_replicas(fleet))
+
+    fleet.ring_history.changes.clear()
+    controller.sampler.clear()
+
+
+async def _reset_replicas(fleet: Fleet[Any]) -> None:
     if fleet.versions.is_running:
         raise ConflictError(
             "the replicas cannot be reset during a deployment; reset again when it has ended",
@@ -43,17 +52,14 @@ async def reset_sample(controller: ServiceController) -> None:
             if replica.is_member and replica.serving_instance and not _is_unused(replica):
                 await fleet.restart(replica.hostname)
 
-    fleet.ring_history.changes.clear()
-    controller.sampler.clear()
-
 
 async def _wait_for_membership(fleet: Fleet[Any]) -> None:
-    """Wait until no replica is joining or leaving, because such a replica holds a name and a number."""
+    """Wait until no replica is leaving, because such a replica holds a name and a number."""
     replica_set = fleet.replica_set
     settled = replica_set.wait_until(lambda: replica_set.size == len(replica_set.replicas))
 
     if not await wait_for_first(work=settled, timeout=MEMBERSHIP_TIMEOUT_SECONDS):
-        raise ConflictError("replicas are still being added or removed; reset again when that has ended")
+        raise ConflictError("replicas are still being removed; reset again when that has ended")
 
 
 async def _restore_replicas(fleet: Fleet[Any]) -> None:
