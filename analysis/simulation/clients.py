@@ -13,7 +13,7 @@ from typing import Any, ClassVar, NamedTuple, Protocol
 
 from analysis.simulation.checkers import causal, linearizability, sequential
 from analysis.simulation.checkers.history import HOLDS, UNKNOWN, Operation, Specification, Verdict, freeze
-from analysis.simulation.checkers.models import RegisterModel
+from analysis.simulation.checkers.models import Register
 from analysis.simulation.gateway import SimulatedGateway
 from analysis.simulation.loop import VirtualTimeLoop
 from analysis.simulation.messages import Read, Write
@@ -85,7 +85,7 @@ class ClientHost(Protocol):
 class Client:
     """A register client. Its `role` determines whether it reads, writes or does both."""
 
-    model: ClassVar[Specification] = RegisterModel()
+    model: ClassVar[Specification] = Register()
     """The sequential specification of the operations."""
     check: ClassVar[str] = "linearizable"
     """Name of the consistency check to run by default, which should be the one that the algorithm guarantees.

@@ -91,10 +91,7 @@ WITH_HOT_RESTART = (
 )
 """The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
 
-WITH_IMPORT_ALIASES = (WITH_MIDDLEWARE, WITH_PROCESS_TYPES, *WITH_HOT_RESTART)
-"""The releases whose internal names stay importable, oldest first."""
-
-WITH_SERVICES = (BEFORE_GLOBAL_STATE, *WITH_IMPORT_ALIASES)
+WITH_SERVICES = (BEFORE_GLOBAL_STATE, WITH_MIDDLEWARE, WITH_PROCESS_TYPES, *WITH_HOT_RESTART)
 """The releases that run several services, oldest first."""
 
 
@@ -154,11 +151,6 @@ def read_release(commit: str, *paths: str) -> dict[str, str]:
             if member.isfile() and (file := archive.extractfile(member)):
                 texts[member.name] = file.read().decode()
     return texts
-
-
-def read_variants(path: str, commits: Sequence[str]) -> list[str]:
-    """Return the distinct texts that a file has in some releases."""
-    return list(dict.fromkeys(read_release(commit, path)[path] for commit in commits))
 
 
 def _open_archive(commit: str, paths: Sequence[str]) -> tarfile.TarFile:

@@ -20,10 +20,10 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from analysis.simulation.checkers.history import HOLDS, Operation, Specification, Verdict, split_by_key
-from analysis.simulation.checkers.models import RegisterModel
+from analysis.simulation.checkers.models import Register
 from analysis.simulation.checkers.register_reads import explain_read
 
-DEFAULT_SPECIFICATION = RegisterModel()
+DEFAULT_SPECIFICATION = Register()
 
 MAX_CONFIGURATIONS = 200_000
 """Maximum number of candidate states (configurations) to track at once. The check aborts beyond this number,
@@ -191,7 +191,7 @@ class _LinearizabilitySearch:
 
     def _describe_violation(self, index: int) -> Verdict:
         operation = self._history[index]
-        if type(self._specification) is RegisterModel:
+        if type(self._specification) is Register:
             explained = explain_read(operation, self._history, self._specification.initial)
             if explained is not None:
                 return explained

@@ -24,7 +24,7 @@ class Model:
         return False
 
 
-class RegisterModel(Model):
+class Register(Model):
     """A register: `write(v)`, `read() -> v`, and `cas((old, new)) -> bool`."""
 
     def __init__(self, initial: Any = None) -> None:

@@ -26,7 +26,7 @@ const COLUMNS = {
 
 const FIGURES = new Set(["Requests/min", "Errors/min", "Rejected"]);
 
-/** The API reports `response-header` by its former name, because clients depend on that. */
+/** The API reports `response-header` by its alias, as the manual says. */
 const ruleName = (name) => (name === "answer-header" ? "response-header" : name);
 
 const find = (selector) => document.querySelector(selector);

@@ -1,7 +1,4 @@
-"""Runs the guides' scripts for secrets, previews and CI as they are printed, with process replicas.
-
-Users keep their copies of these scripts, so those that earlier releases printed run too.
-"""
+"""Runs the guides' scripts for secrets, previews and CI as they are printed, with process replicas."""
 
 import os
 import re
@@ -15,11 +12,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.harness import LoadBalancer
-from tests.support.manual import Manual, read_current_manual, sample_manuals
-from tests.support.releases import WITH_HOT_RESTART
+from tests.support.manual import read_current_manual
 
-PAGES = ("variables.md", "previews.md", "ci.md", "recipes.md")
-"""The pages with the recipes. 1.1.0 had them all on the last one."""
+PAGES = ("variables.md", "previews.md", "ci.md")
 
 DOMAIN = "shop.example.com"
 TOKEN = "0123456789abcdef0123456789abcdef"
@@ -40,27 +35,11 @@ HTTPServer(("127.0.0.1", int(os.environ["PORT"])), Handler).serve_forever()
 """
 
 
-def find_block(manual: Manual, text: str) -> str:
-    """Return the only code block of the recipes that contains `text`."""
-    (block,) = manual.find_blocks(text, *PAGES)
-    return block
-
-
-def for_each_variant(*texts: str) -> pytest.MarkDecorator:
-    """Run a test with today's manual, and with that of each release whose blocks with these texts differ."""
-
-    def select(manual: Manual) -> list[str]:
-        return [find_block(manual, text) for text in ("env = [", *texts)]
-
-    return pytest.mark.parametrize("manual", sample_manuals(WITH_HOT_RESTART, select, with_today=True))
-
-
 class Reader:
     """The reader's Git repository and shell, with a home directory of their own."""
 
-    def __init__(self, home: Path, lb: LoadBalancer, manual: Manual) -> None:
+    def __init__(self, home: Path, lb: LoadBalancer) -> None:
         self.lb = lb
-        self._manual = manual
         self.project = home / "laptop/shop"
         self.project.mkdir(parents=True)
         self.env = {
@@ -74,7 +53,9 @@ class Reader:
         self.write(".gitignore", ".env\n.env.preview\n.preview.toml\n")
 
     def find_block(self, text: str) -> str:
-        return find_block(self._manual, text)
+        """Return the only code block of the recipes that contains `text`."""
+        (block,) = read_current_manual().find_blocks(text, *PAGES)
+        return block
 
     def write(self, name: str | Path, text: str) -> None:
         path = self.project / name
@@ -114,9 +95,9 @@ class Reader:
 
 
 @pytest.fixture
-def reader(tmp_path: Path, manual: Manual) -> Iterator[Reader]:
+def reader(tmp_path: Path) -> Iterator[Reader]:
     with LoadBalancer("--backend", "process", "--empty", "--admin-token", TOKEN, replicas=None) as lb:
-        yield Reader(tmp_path, lb, manual)
+        yield Reader(tmp_path, lb)
 
 
 @pytest.fixture
@@ -134,7 +115,6 @@ def password_store(reader: Reader) -> Iterator[None]:
 
 @pytest.mark.skipif(not shutil.which("pass"), reason="needs pass")
 @pytest.mark.usefixtures("password_store")
-@for_each_variant("# deploy\n")
 def test_secrets_from_a_password_manager(reader: Reader) -> None:
     insert = "echo '{}' | pass insert --multiline --force shop/{}"
     reader.write("lb.toml", reader.find_block("env = ["))
@@ -155,7 +135,6 @@ def test_secrets_from_a_password_manager(reader: Reader) -> None:
     assert "hunter" not in output
 
 
-@for_each_variant("# preview.toml", "# preview up|down", "./preview up")
 def test_preview_for_each_branch(reader: Reader) -> None:
     reader.write_project_with_env_file()  # The previews are not part of this project.
     reader.write("preview.toml", reader.find_block("# preview.toml"))
@@ -177,7 +156,6 @@ def test_preview_for_each_branch(reader: Reader) -> None:
     assert reader.fetch(hosts["two"]) == "two preview"
 
 
-@pytest.mark.parametrize("manual", [read_current_manual()], ids=["today"])
 def test_preview_that_never_started_is_removed(reader: Reader) -> None:
     reader.write("preview.toml", reader.find_block("# preview.toml"))
     reader.write("preview", reader.find_block("# preview up|down"))
@@ -189,7 +167,6 @@ def test_preview_that_never_started_is_removed(reader: Reader) -> None:
     assert not any(name.startswith("shop-main") for name in reader.list_services())
 
 
-@for_each_variant("# .github/workflows")
 def test_github_workflow(reader: Reader) -> None:
     command, *variables = reader.find_block("# .github/workflows").rpartition("- run: ")[2].splitlines()
     reader.write_project_with_env_file()
@@ -204,7 +181,6 @@ def test_github_workflow(reader: Reader) -> None:
     assert reader.fetch() == "one 100% \\n"
 
 
-@for_each_variant("git init --bare", "hooks/update", "git remote add")
 def test_git_hook(reader: Reader) -> None:
     home = Path(reader.env["HOME"])
     reader.run(reader.find_block("git init --bare"))

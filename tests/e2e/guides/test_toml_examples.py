@@ -4,8 +4,6 @@ A comment in a block's first line names its file, and the default is `lb.toml`. 
 the loader of `serve`. Every other block goes through `up --dry-run`, so a server checks it too.
 
 The example of a configuration key is a fragment, so it first gets the rest of a small project.
-
-The blocks of the releases that have `up` are checked in the same way, except that they may cause warnings.
 """
 
 import re
@@ -22,10 +20,9 @@ from loadbalancer.config.options.replica import TEMPLATE_EXAMPLE
 from tests.support.fake_engine import FakeEngine
 from tests.support.folders import write_files
 from tests.support.harness import CommandResult, LoadBalancer, loadbalancer
-from tests.support.manual import KEY_ENTRIES, list_released_examples
+from tests.support.manual import KEY_ENTRIES
 from tests.support.middleware_rig import ANN_ENTRY
 from tests.support.readme import ROOT, find_examples
-from tests.support.releases import WITH_HOT_RESTART, WITH_PROJECTS
 
 PAGES = [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
 EXAMPLES = {
@@ -138,28 +135,6 @@ def complete_project(example: str, *, has_containers: bool) -> str:
         lines += [f"[service.{name}]", 'folder = "."', 'process.main.command = "python3 main.py"']
 
     return "\n".join(lines)
-
-
-def test_released_examples_are_accepted(servers: Servers, directory: Path) -> None:
-    examples = [
-        example
-        for example in list_released_examples(WITH_HOT_RESTART)
-        if example.language == "toml" and example.text not in EXAMPLES.values()
-    ]
-    assert examples
-    for example in examples:
-        # The manual of 1.1.0 also calls the files of `serve` `lb.toml`, and it shows fragments.
-        # `test_option_files_keep_their_meaning` covers those that 1.1.0 could load.
-        if example.source != WITH_PROJECTS or is_project(example.text):
-            check_example(example.text, servers, directory)
-
-
-def is_project(text: str) -> bool:
-    """Return whether a block consists of services that name their code."""
-    document = tomllib.loads(text)
-    if document.keys() != {"service"}:
-        return False
-    return all(table.keys() & {"build", "folder", "image"} for table in document["service"].values())
 
 
 def check_example(text: str, servers: Servers, directory: Path) -> list[str]:

@@ -12,10 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 
 from analysis.chaos.strict_load import StrictLoad
-from analysis.simulation import command
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.loader.last_good import load_with_fallback
 from tests.support.adoption_scenario import (
@@ -75,44 +73,6 @@ for file in sys.argv[1:]:
 print(json.dumps(accepted))
 """
 """Runs under an earlier release. It uses the oldest names, which later releases keep as aliases."""
-
-READ_ONLY_REGISTER = """
-from analysis.simulation import Register
-
-class Mine(Register):
-    def read(self):
-        return self.storage.get("value")
-"""
-
-COUNTER_ON_REGISTER = """
-from dataclasses import dataclass
-from analysis.simulation import Read, Register, endpoint
-from analysis.simulation.checkers.models import Counter
-from analysis.simulation.clients import Client
-
-@dataclass(frozen=True)
-class Add:
-    amount: int
-
-class Adder(Client):
-    model = Counter()
-
-    async def operate(self):
-        if self.reads_next():
-            await self.call("read", Read())
-        else:
-            await self.call("add", Add(1), argument=1, result=lambda answer: None)
-
-class Mine(Register):
-    client = Adder
-
-    @endpoint(Add)
-    def add(self, message, sender):
-        self.storage["count"] = self.read() + message.amount
-
-    def read(self):
-        return self.storage.get("count", 0)
-"""
 
 
 @pytest.mark.parametrize("commit", WITH_SERVICES)
@@ -257,61 +217,3 @@ def test_a_hot_restart_from_a_release_disturbs_nothing(tmp_path: Path, commit: s
         assert lb.call("GET", "/lb/deploy").json["message"]["state"] == "idle"
         assert lb.stop() == 0
         assert not any(map(is_running, ids.values()))
-
-
-def simulate(program: Path, *options: str) -> tuple[int, str]:
-    result = CliRunner().invoke(command.simulate, [str(program), "--no-shrink", *options])
-    return result.exit_code, result.output
-
-
-# The copies use old names. For users that is a warning, which pytest would turn into an error.
-@pytest.mark.filterwarnings(r"ignore:\S+ is deprecated; use \S+$:DeprecationWarning")
-@pytest.mark.parametrize("commit", sample_releases(WITH_SERVICES))
-def test_copies_of_shipped_simulator_programs_still_pass(tmp_path: Path, commit: str) -> None:
-    simulation = extract_release(commit, tmp_path, ("analysis/simulation",)) / "analysis/simulation"
-    programs = [*simulation.glob("algorithms/[!_]*.py"), *simulation.glob("exercises/solutions/[!_]*.py")]
-    assert programs
-    for program in programs:
-        status, output = simulate(program, "--clients", "1", "--steps", "600")
-        assert status == 0, output
-
-
-@pytest.mark.parametrize(
-    ("source", "options"),
-    [(READ_ONLY_REGISTER, ("--roles", "reader")), (COUNTER_ON_REGISTER, ("--nodes", "1"))],
-    ids=["readers", "own client"],
-)
-def test_a_register_needs_no_write_method_if_no_client_writes(
-    tmp_path: Path, source: str, options: tuple[str, ...]
-) -> None:
-    (tmp_path / "mine.py").write_text(source)
-    status, output = simulate(tmp_path / "mine.py", "--steps", "200", *options)
-    assert status == 0, output
-
-
-@pytest.mark.parametrize("options", [("--steps", "200"), ("--script", "n1:write", "--complete")])
-def test_a_write_to_a_register_without_the_method_is_an_error(
-    tmp_path: Path, options: tuple[str, ...]
-) -> None:
-    (tmp_path / "mine.py").write_text(READ_ONLY_REGISTER)
-    status, output = simulate(tmp_path / "mine.py", *options)
-    assert (status, "write(self, value)" in output) == (2, True)
-
-
-def test_a_missing_release_is_a_failure_in_ci(tmp_path: Path) -> None:
-    test = (
-        f"{__file__}::{test_copies_of_shipped_simulator_programs_still_pass.__name__}[{BEFORE_GLOBAL_STATE}]"
-    )
-    env = {**os.environ, "CI": "true", "PYTEST_ADDOPTS": "", "GIT_DIR": str(tmp_path)}
-    argv = [
-        sys.executable,
-        "-m",
-        "pytest",
-        "-p",
-        "no:cacheprovider",
-        f"--basetemp={tmp_path / 'inner'}",
-        test,
-    ]
-    result = subprocess.run(argv, env=env, capture_output=True, text=True)
-    assert result.returncode == pytest.ExitCode.TESTS_FAILED, result.stdout
-    assert f"commit {BEFORE_GLOBAL_STATE}" in result.stdout

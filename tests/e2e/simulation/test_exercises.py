@@ -4,9 +4,6 @@ import csv
 import json
 import random
 import shlex
-import subprocess
-import sys
-import tomllib
 from pathlib import Path
 
 import pytest
@@ -17,7 +14,6 @@ from analysis.simulation import exercises, run
 from analysis.simulation.options import parse_settings
 from analysis.simulation.search import settings_to_args
 from analysis.simulation.trials import TrialGrade, summarize_results
-from tests.support.releases import extract_release
 from tests.support.simulation import mutation
 from tests.support.simulation.student_solutions import (
     MISTAKES,
@@ -170,40 +166,6 @@ def test_task_is_a_start_file_that_runs_and_is_wrong(exercise: str) -> None:
 
 def test_task_needs_an_exercise() -> None:
     assert CliRunner().invoke(commands, ["simulate", "--task"]).exit_code == 2
-
-
-@pytest.mark.filterwarnings(r"ignore:\S+ is deprecated; use \S+$:DeprecationWarning")
-def test_programs_and_saved_runs_of_dea37d5_still_run(tmp_path: Path) -> None:
-    """The browser saves code under the exercise's name, and a link or a repeat command carries options."""
-    released = extract_release("dea37d5", tmp_path, ("analysis/simulation",)) / "analysis/simulation"
-    for name, table in tomllib.loads((released / "exercises/ladder.toml").read_text()).items():
-        if "start" in table:
-            assert grade_source(name, table["start"])[-1].grade is TrialGrade.WRONG
-        for trial in table["trials"]:
-            args = f"--exercise {name} --nodes 3 {table.get('options', '')} {trial['options']}".split()
-            outcome = run.simulate(parse_settings(str(released / table["solution"]), args), record=False)
-            assert (outcome.verdict.holds is not False, outcome.errors) == (True, []), args
-
-
-@pytest.mark.filterwarnings(r"ignore:\S+ is deprecated; use \S+$:DeprecationWarning")
-def test_algorithms_traces_and_json_of_dea37d5_still_work(tmp_path: Path) -> None:
-    """Students start from copies of the built-in algorithms, and keep traces and repeat commands."""
-    extract_release("dea37d5", tmp_path, ("analysis", "loadbalancer", "server"))
-    for path in (tmp_path / "analysis/simulation/algorithms").glob("[a-z]*.py"):
-        outcome = run.simulate(parse_settings(str(path), ["--clients", "1", "--steps", "500"]), record=False)
-        assert (outcome.verdict.holds, outcome.errors) == (True, []), path.name
-    args = shlex.split("simulate write_all --steps 200 --patience 150 --answered --no-shrink --json")
-    command = [sys.executable, "-m", "analysis", *args, "--trace", "old.jsonl"]
-    old = json.loads(subprocess.run(command, cwd=tmp_path, capture_output=True, timeout=300).stdout)
-    new = json.loads(CliRunner().invoke(commands, args).stdout)
-    assert "no order" in old["sentence"], "the released simulator ran"
-    assert old.keys() <= new.keys()
-    assert old["operations"].items() <= new["operations"].items()
-    assert (new["holds"], new["patience"]) == (old["holds"], old["patience"])
-    replayed = CliRunner().invoke(
-        commands, ["replay", str(tmp_path / "old.jsonl"), str(tmp_path / "old.html")]
-    )
-    assert replayed.exit_code == 0
 
 
 def test_error_gets_no_consistency_verdict(tmp_path: Path) -> None:

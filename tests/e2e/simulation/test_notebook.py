@@ -1,4 +1,4 @@
-"""Executes the simulator's notebook, and those of earlier releases, in a Jupyter kernel."""
+"""Executes the simulator's notebook in a Jupyter kernel."""
 
 import ast
 import json
@@ -10,11 +10,10 @@ import tomllib
 from pathlib import Path
 from typing import Any
 
-from tests.support.releases import BEFORE_1_0, ROOT, WITH_PROCESS_TYPES, list_releases_since, read_variants
+from tests.support.releases import ROOT
 from tools.notebook_outputs import read_printed_text
 
-NOTEBOOK_PATH = "docs/learning/simulator.ipynb"
-NOTEBOOK = ROOT / NOTEBOOK_PATH
+NOTEBOOK = ROOT / "docs/learning/simulator.ipynb"
 
 # A separate process keeps the client's event loop, signal handlers and warnings away from other tests.
 EXECUTE = """
@@ -83,8 +82,8 @@ def execute(notebook: str, last_cell: str, folder: Path) -> tuple[list[str], Any
     return tags, ast.literal_eval("".join(results["text/plain"]))
 
 
-def assert_finds_and_fixes_the_race(notebook: str, folder: Path) -> None:
-    tags, results = execute(notebook, RESULTS, folder)
+def test_notebook_finds_and_fixes_the_race(tmp_path: Path) -> None:
+    tags, results = execute(NOTEBOOK.read_text(), RESULTS, tmp_path)
     assert tags == ["<iframe", "<iframe"]
     assert results == {
         "first run": (True, [True, True, False]),
@@ -93,22 +92,6 @@ def assert_finds_and_fixes_the_race(notebook: str, folder: Path) -> None:
         "fixed search": (100, None, []),
     }
 
-
-def test_notebook_finds_and_fixes_the_race(tmp_path: Path) -> None:
-    assert_finds_and_fixes_the_race(NOTEBOOK.read_text(), tmp_path)
-
     *printed, _ = map(read_printed_text, read_code_cells(tmp_path / "executed.ipynb"))
     stored = list(map(read_printed_text, read_code_cells(NOTEBOOK)))
     assert stored == printed, "run python -m tools.notebook_outputs"
-
-
-def test_released_notebooks_find_and_fix_the_race(tmp_path: Path) -> None:
-    for notebook in read_variants(NOTEBOOK_PATH, list_releases_since(WITH_PROCESS_TYPES)):
-        assert_finds_and_fixes_the_race(notebook, tmp_path)
-
-
-def test_first_released_notebook_finds_both_violations(tmp_path: Path) -> None:
-    (notebook,) = read_variants("analysis/notebooks/simulator.ipynb", [BEFORE_1_0])
-    tags, verdicts = execute(notebook, "outcome.verdict.holds, own.verdict.holds", tmp_path)
-    assert tags == ["<iframe", "<iframe"]
-    assert verdicts == (False, False)

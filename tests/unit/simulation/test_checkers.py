@@ -17,11 +17,11 @@ from analysis.simulation.checkers.history import (
     Specification,
     freeze,
 )
-from analysis.simulation.checkers.models import Counter, Lock, Queue, RegisterModel, Seats
+from analysis.simulation.checkers.models import Counter, Lock, Queue, Register, Seats
 
 MODELS: dict[str, tuple[Specification, Sequence[tuple[str, Sequence[Any], Sequence[Any]]]]] = {
     "register": (
-        RegisterModel(0),
+        Register(0),
         [("read", [None], [0, 1, 2]), ("write", [1, 2], [None]), ("cas", [(0, 1), (1, 2)], [True, False])],
     ),
     "counter": (Counter(), [("read", [None], [0, 1, 2, 3]), ("add", [1, 2], [None, 1, 2, 3])]),
@@ -134,10 +134,10 @@ def register_history(operations: int, clients: int, seed: int) -> list[Operation
 @pytest.mark.slow
 def test_finds_single_bad_read_in_long_history() -> None:
     history = register_history(10_000, 10, 1)
-    assert linearizability.check(history, RegisterModel())
+    assert linearizability.check(history, Register())
     wrong = next(i for i, operation in enumerate(history) if i > 8_000 and operation.kind == "read")
     history[wrong] = replace(history[wrong], result=10)
-    verdict = linearizability.check(history, RegisterModel())
+    verdict = linearizability.check(history, Register())
     assert not verdict
     assert history[wrong] in verdict.operations
     assert history[wrong].describe_call() in verdict.reason
@@ -156,9 +156,9 @@ def test_keys_are_checked_independently() -> None:
         Operation("b", "write", None, None, 2, 3, key="x"),
         Operation("b", "read", None, None, 4, 5, key="x"),
     ]
-    assert linearizability.check(history, RegisterModel())
+    assert linearizability.check(history, Register())
     history[3] = replace(history[3], result=1)
-    assert not linearizability.check(history, RegisterModel())
+    assert not linearizability.check(history, Register())
 
 
 def test_check_aborts_at_configuration_limit(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -218,8 +218,8 @@ def test_linearizable_implies_weaker_models(seed: int) -> None:
             history.append(replace(operation, argument=current))
         else:
             history.append(replace(operation, result=current))
-    assert linearizability.check(history, RegisterModel())
-    assert sequential.check(history, RegisterModel())
+    assert linearizability.check(history, Register())
+    assert sequential.check(history, Register())
     assert causal.check(history)
 
 

@@ -230,3 +230,58 @@ def test_run_finishes_under_profiler() -> None:
     program = "from analysis.simulation.run import *; simulate(Settings('abd', steps=50))"
     profiled = f"import sys; sys.setprofile(lambda *_: None); {program}"
     subprocess.run([sys.executable, "-c", profiled], check=True, timeout=120)
+
+
+READ_ONLY_REGISTER = """
+from analysis.simulation import Register
+
+class Mine(Register):
+    def read(self):
+        return self.storage.get("value")
+"""
+
+COUNTER_ON_REGISTER = """
+from dataclasses import dataclass
+from analysis.simulation import Read, Register, endpoint
+from analysis.simulation.checkers.models import Counter
+from analysis.simulation.clients import Client
+
+@dataclass(frozen=True)
+class Add:
+    amount: int
+
+class Adder(Client):
+    model = Counter()
+
+    async def operate(self):
+        if self.reads_next():
+            await self.call("read", Read())
+        else:
+            await self.call("add", Add(1), argument=1, result=lambda answer: None)
+
+class Mine(Register):
+    client = Adder
+
+    @endpoint(Add)
+    def add(self, message, sender):
+        self.storage["count"] = self.read() + message.amount
+
+    def read(self):
+        return self.storage.get("count", 0)
+"""
+
+
+@pytest.mark.parametrize(
+    ("source", "options"),
+    [(READ_ONLY_REGISTER, ("--roles", "reader")), (COUNTER_ON_REGISTER, ("--nodes", "1"))],
+    ids=["readers", "own client"],
+)
+def test_a_register_needs_no_write_method_if_no_client_writes(tmp_path, source, options):
+    result = simulate(tmp_path, source, *options)
+    assert result.exit_code == 0, result.output
+
+
+@pytest.mark.parametrize("options", [(), ("--script", "n1:write", "--complete")])
+def test_a_write_to_a_register_without_the_method_is_an_error(tmp_path, options):
+    result = simulate(tmp_path, READ_ONLY_REGISTER, *options)
+    assert (result.exit_code, "write(self, value)" in result.output) == (2, True)
