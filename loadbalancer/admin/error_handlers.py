@@ -9,11 +9,13 @@ from quart import Quart, Response, request
 from werkzeug.exceptions import HTTPException, MethodNotAllowed
 from werkzeug.routing import RequestRedirect
 
+from loadbalancer import __version__
 from loadbalancer.admin.common.body_limits import get_body_limit
 from loadbalancer.admin.common.responses import to_quart_response
 from loadbalancer.api.commands import COMMANDS_HEADER, Message, list_commands
-from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ERROR_PREFIX, ErrorCode
+from loadbalancer.api.error_codes import ERROR_PREFIX, ErrorCode
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.api.release import RELEASE_HEADER
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.local_response import failure_response, response_for_error
 
@@ -86,10 +88,7 @@ async def _add_common_headers(response: Response) -> Response:
     response.headers.setdefault("Date", formatdate(usegmt=True))
     response.headers.setdefault("Cache-Control", "no-store")
     response.headers.setdefault("X-Content-Type-Options", "nosniff")
-
-    # The client takes an error without this header for that of a release that lists no commands.
-    if ERROR_CODE_HEADER in response.headers:
-        response.headers.setdefault(COMMANDS_HEADER, "[]")
+    response.headers[RELEASE_HEADER] = __version__
 
     # Werkzeug redirects paths with repeated slashes, for example. It does not see the client's scheme, so its
     # absolute URL may be wrong.

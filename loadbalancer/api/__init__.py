@@ -4,8 +4,7 @@ The documents are `TypedDict`s, because importing pydantic would slow down every
 `typing_extensions`, which pydantic requires before Python 3.12 to generate the OpenAPI document. That
 document publishes their names and docstrings.
 
-A type describes the `message` that this release sends. The client reads a field with `get` if a server of an
-earlier release omits it.
+A type describes the `message` of a response. An optional field is omitted where it does not apply.
 
 The modules, in reading order:
 
@@ -18,6 +17,7 @@ The modules, in reading order:
 - `backup`: the result of a restore.
 - `error_codes`: the stable codes of errors.
 - `log_codes`: the stable codes of log records.
+- `release`: the header with the sender's release.
 - `commands`: the commands that a message suggests.
 - `problems`: the parts of a problem: what has failed, the output and the remedies.
 - `advice`: the remedies that several messages suggest.

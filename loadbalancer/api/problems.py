@@ -1,6 +1,6 @@
 """The one shape of a problem: what has failed, the program's own lines, and the remedies. No I/O.
 
-The log, the saved state and earlier clients take a problem as one line of text. The command line and the
+The log and the saved state take a problem as one line of text. The command line and the
 dashboard show its parts, which a response has as `problem`, beside that text.
 
 Only the line is stored, so after a restart the remedies of a stored reason are part of its summary.

@@ -41,12 +41,12 @@ class ReplicaState(TypedDict):
     load: str
     reason: str | None
     node: str | None
-    weight: NotRequired[int]
-    """With 0, it gets new clients only while no other replica can. Servers up to 1.7.0 omit it."""
-    condition: NotRequired[str | None]
-    """A `ReplicaCondition`, which is shown in place of `state`. Servers up to 1.6.0 omit it."""
-    avoided: NotRequired[str | None]
-    """Why the replica gets fewer requests: `failures`, `rate_limits` or `unanswered`. 1.7.0 omits it."""
+    weight: int
+    """With 0, it gets new clients only while no other replica can."""
+    condition: str | None
+    """A `ReplicaCondition`, which is shown in place of `state`."""
+    avoided: str | None
+    """Why the replica gets fewer requests: `failures`, `rate_limits` or `unanswered`."""
 
 
 class FleetState(TypedDict):

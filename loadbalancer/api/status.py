@@ -60,9 +60,9 @@ class ServiceList(TypedDict):
     services: list[ServiceState]
     mistakes: list[str]
     retired: list[str]
-    owners: NotRequired[dict[str, ServiceOwner]]
-    backend: NotRequired[str]
-    """What runs the replicas: `process`, `docker` or `swarm`. Servers up to 1.2.0 omit it."""
+    owners: dict[str, ServiceOwner]
+    backend: str
+    """What runs the replicas: `process`, `docker` or `swarm`."""
 
 
 class CertificateState(TypedDict):
@@ -76,8 +76,8 @@ class CertificateState(TypedDict):
     renews: str | None
     trouble: str | None
     remedy: str | None
-    commands: NotRequired[list[SuggestedCommand]]
-    """The commands that `remedy` suggests. Servers up to 1.2.0 omit it."""
+    commands: list[SuggestedCommand]
+    """The commands that `remedy` suggests."""
 
 
 class CertificateList(TypedDict):
@@ -97,7 +97,7 @@ class TrafficStats(TypedDict):
     errors: int
     p50: float | None
     p99: float | None
-    abandoned: NotRequired[int]
+    abandoned: int
 
 
 class StatusProblem(TypedDict):
@@ -107,19 +107,19 @@ class StatusProblem(TypedDict):
     title: str
     trouble: str
     remedy: str
-    commands: NotRequired[list[SuggestedCommand]]
-    """The commands that `remedy` suggests. Servers up to 1.2.0 omit it."""
+    commands: list[SuggestedCommand]
+    """The commands that `remedy` suggests."""
     output: str
-    problem: NotRequired[ProblemSchema]
-    """The parts of `trouble`, `output` and `remedy`. Servers up to 1.5.0 omit it."""
+    problem: ProblemSchema
+    """The parts of `trouble`, `output` and `remedy`."""
     services: list[str]
-    logs: NotRequired[str | None]
+    logs: str | None
     """The path in the admin API of the output that explains the problem."""
-    replica: NotRequired[str | None]
+    replica: str | None
     """The hostname of the replica whose failure reason `trouble` quotes."""
-    deployment: NotRequired[int | None]
+    deployment: int | None
     """The ID of the service's deployment whose failure `trouble` describes."""
-    warning: NotRequired[str]
+    warning: str
     """Which access controls of a change that has not succeeded are not in effect."""
 
 
@@ -167,15 +167,15 @@ class ServiceSummary(TypedDict):
     """The project whose `up` has configured the service."""
     drift_advice: list[str]
     """Sentences that explain `drift` and say what to do, with commands in backticks."""
-    deploying: NotRequired[int | None]
+    deploying: int | None
     """The version that a running deployment or rollback is moving to."""
-    urls: NotRequired[list[str]]
-    """Where visitors reach the service. The host `*` stands for the server. Servers before 1.2.0 omit it."""
-    is_moved: NotRequired[bool]
-    """Whether `backup --move` keeps its replicas stopped. Servers before 1.5.0 omit it."""
-    retries: NotRequired[int]
-    """The number of retries in the last minute. Servers up to 1.6.0 omit it, and `hedges` too."""
-    hedges: NotRequired[int]
+    urls: list[str]
+    """Where visitors reach the service. The host `*` stands for the server."""
+    is_moved: bool
+    """Whether `backup --move` keeps its replicas stopped."""
+    retries: int
+    """The number of retries in the last minute."""
+    hedges: int
 
 
 class StatusReport(TypedDict):
@@ -183,8 +183,8 @@ class StatusReport(TypedDict):
 
     level: Severity
     verdict: str
-    verdict_commands: NotRequired[list[SuggestedCommand]]
-    """The commands that `verdict` suggests. Servers up to 1.2.0 omit it."""
+    verdict_commands: list[SuggestedCommand]
+    """The commands that `verdict` suggests."""
     problems: list[StatusProblem]
     services: list[ServiceSummary]
     certificates: list[CertificateState]
@@ -193,7 +193,7 @@ class StatusReport(TypedDict):
     release: str
     """The version of the load balancer's program."""
     image_build: NotRequired[Literal["compiled", "interpreted"]]
-    """The build in the load balancer's own image. It is omitted outside that image, and up to 1.2.0."""
+    """The build in the load balancer's own image. It is omitted outside that image."""
 
 
 class HotRestartResult(TypedDict):

@@ -50,10 +50,6 @@ class ConnectionLostError(AdminUnavailableError):
     """A connection was established and then broke, so the request may have taken effect."""
 
 
-class EndpointNotFoundError(CommandError):
-    """The load balancer has no such endpoint, usually because it is of an earlier release."""
-
-
 class OperationInProgressError(CommandError):
     """Another deployment has to finish first."""
 

@@ -7,7 +7,7 @@ The modules, in reading order:
 - `connection`: sends requests, and explains why they got no response.
 - `response`: chooses the error of a response by its code.
 - `ended_work`: names the workers and jobs that a command has ended.
-- `earlier_servers`: explains what the server of an earlier release refuses.
+- `server_release`: refuses a server from before 2.0.
 - `server_clock`: orders the server's events and this machine's by their ages.
 - `ssh`: runs commands on a server.
 - `dashboard_proxy`: serves the dashboard of any address on loopback.

@@ -1,7 +1,7 @@
 """Orders an event on the server and one on this machine, although their clocks may disagree by hours.
 
 Each clock is compared only with itself, which gives the age of each event. The server's present time comes
-from the `Date` header, which every release sends.
+from the `Date` header.
 """
 
 from email.utils import parsedate_to_datetime

@@ -8,7 +8,7 @@ from loadbalancer.api.commands import Command
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.connection_options import get_scope, select_service
-from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.cli.errors import CommandError
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,11 +24,7 @@ class ProcessTarget:
             self.list_hostnames(client)
             return
 
-        try:
-            names = [kind["name"] for kind in client.for_service(self.service).list_processes()["processes"]]
-        except EndpointNotFoundError:  # An earlier release has only web replicas.
-            return
-
+        names = [kind["name"] for kind in client.for_service(self.service).list_processes()["processes"]]
         if names and "web" not in names:
             prefix = f"{self.service}." if self.service and not client.service else ""
             raise CommandError(
@@ -38,14 +34,7 @@ class ProcessTarget:
 
     def list_hostnames(self, client: AdminClient) -> list[str]:
         """Return the hostnames of the target's replicas. Raise `CommandError` if the type does not exist."""
-        client = client.for_service(self.service)
-        try:
-            types = client.list_processes()["processes"]
-        except EndpointNotFoundError:  # An earlier release has only web replicas.
-            types = []
-            if not self.process:
-                return [*client.list_members()["replicas"]]
-
+        types = client.for_service(self.service).list_processes()["processes"]
         selected = [kind for kind in types if self.process in ("", kind["name"])]
         if self.process and not selected:
             known = ", ".join(kind["name"] for kind in types) or "none"
@@ -155,9 +144,6 @@ def _has_process_type(client: AdminClient, name: str) -> bool:
     """Return whether `name` is a process type of the service, and not the hostname of a replica too."""
     if name != name.lower():
         return False
-    try:
-        types = client.list_processes()["processes"]
-    except EndpointNotFoundError:
-        return False
+    types = client.list_processes()["processes"]
     hostnames = {replica["hostname"] for kind in types for replica in kind["replicas"]}
     return name not in hostnames and any(kind["name"] == name for kind in types)

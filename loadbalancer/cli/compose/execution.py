@@ -491,16 +491,13 @@ class Execution:
             print_version_plan(self._project, container, table, self._change.notes)
 
         with AdminClient(connection.build_container_url(container)) as client:
-            is_shared = len(self._plan.webs) > 1 and change.web.fleet in self._observed.saved
-            if is_shared and shared.is_supported_by(client):
+            if len(self._plan.webs) > 1 and change.web.fleet in self._observed.saved:
                 deployment = self._make_deployment(table, client)
                 with shared.taking_part(table.name, client, deployment.submit, deployment.follow):
                     shared.check()
                     yield
                 return
 
-            if is_shared:
-                print_warning(f"{table.name}: changes alone, because its load balancer is too old")
             self._deploy_alone(table, client)
         yield
 

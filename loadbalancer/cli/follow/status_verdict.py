@@ -116,7 +116,7 @@ class StatusJudge:
 def _without_workers(observation: Observation) -> Observation:
     """Return what concerns visitors. A worker that is down is a severe problem, but they are still served."""
     row = observation.row.copy()
-    if row.get("has_web", True):
+    if row["has_web"]:
         row["workers"] = []
     return replace(observation, row=row)
 

@@ -19,9 +19,8 @@ from loadbalancer.api.problems import (
     Problem,
     ProblemSchema,
     Remedy,
-    split_output,
 )
-from loadbalancer.cli.output.hints import complete_commands, name_keys
+from loadbalancer.cli.output.hints import complete_commands
 from loadbalancer.cli.output.messages import VERBATIM_INDENT, find_width, wrap_line
 from loadbalancer.util.printable import make_printable
 
@@ -45,12 +44,8 @@ def read_problem(schema: ProblemSchema, services: Sequence[str] = ()) -> Problem
 
 
 def read_status_problem(problem: StatusProblem) -> Problem:
-    """Return the parts of a problem of `/lb/status`. A server up to 1.5.0 sends its remedies as one text."""
-    if "problem" in problem:
-        return read_problem(problem["problem"], problem["services"])
-
-    remedy = complete_commands(problem["remedy"] or "", problem.get("commands"), problem["services"])
-    return Problem(name_keys(problem["trouble"]), remedy, output=split_output(problem["output"]))
+    """Return the parts of a problem of `/lb/status`."""
+    return read_problem(problem["problem"], problem["services"])
 
 
 def format_problem(problem: str, prefix: str = "", stream: IO[str] | None = None) -> str:

@@ -18,7 +18,6 @@ The modules, in reading order:
 - `ignore_file`: the `.dockerignore` that `init` writes.
 - `build_variables`: the warning about the variables that a build lacks without `.env`.
 - `file`: reads a project's file, and resolves its paths on the client.
-- `reused_marker`: the hint for a `build-command` that tests for `.reused`.
 - `destination`: keeps a destination from inheriting the secrets, data and names of production.
 - `dates`: rejects the TOML values that JSON lacks, for `apply` too.
 - `code`: the folder or image of a project's service.

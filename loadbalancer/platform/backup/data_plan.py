@@ -140,7 +140,7 @@ def _plan_saved(plan: DataPlan, destination: Destination, is_occupied: bool, asi
         plan.existing.append(found)
         plan.aside = aside
 
-    # The client of release 1.4.0 never asks for a replacement, but it has its user confirm `missing`.
+    # Unless the request has `replace_data`, the server's data stays, and the user must accept that.
     if is_occupied and not aside:
         plan.skipped.append(found)
         plan.missing.append(f"{found.describe()} already has data, which would stay instead of the backup's")

@@ -87,7 +87,7 @@ class BackupExporter:
                 problems.append(f"{entry.name}: its versions are missing, because it has not started")
             services.append(service)
 
-        # They are notes, so that the clients of earlier releases print them too, and so does `restore`.
+        # They are notes, so that `restore` prints them too.
         unsaved = await check_unsaved_data(self._manager.controllers)
         notes += (f"the backup has no reliable copy of some files of {format_note(note)}" for note in unsaved)
 

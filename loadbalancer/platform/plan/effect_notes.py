@@ -278,4 +278,6 @@ def _describe_requests(routes: Sequence[RouteKey], services: Iterable[ServiceSta
 def _make_warning(service: str, problem: Problem, code: NoteCode = "notice") -> PlanNote:
     note = make_note(service, code, problem)
     note["is_warning"] = True
+    if code == "loses_web_process":
+        note["needs_confirmation"] = True
     return note

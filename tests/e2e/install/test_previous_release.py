@@ -1,9 +1,5 @@
-"""The CLI of earlier releases and their documented HTTP calls keep working."""
+"""The documented HTTP calls of earlier releases keep working."""
 
-import json
-import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -11,48 +7,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
-from tests.support.deployments import url_of
 from tests.support.harness import LoadBalancer
-from tests.support.releases import (
-    BEFORE_1_0,
-    FIRST_RELEASE,
-    WITH_BACKUPS,
-    WITH_HOT_RESTART,
-    WITH_SERVICES,
-    Installation,
-    extract_release,
-    list_releases_since,
-    sample_releases,
-)
-from tests.support.shop_project import assert_shop_serves, write_shop
-
-CHANGES = (
-    ("rep", "Server-1\nServer-2\n"),
-    ("add 1 S5", "Server-1\nServer-2\nS5\n"),
-    ("rm 1 S5", "Server-1\nServer-2\n"),
-    ("get /lb/health", '{"message": "serving", "status": "successful"}'),
-)
-DEPLOYMENTS = (
-    ("status --once", "Server-1"),
-    ("deploy --env MARK=1 --bake 0", "done, 2 of 2 replicas have version"),
-    ("rollback", "rolled-back, 0 of 2 replicas have version"),
-    ("pause --seconds 9", ""),
-    ("resume", ""),
-    ("logs --tail 1", ""),
-)
-OUTPUT_SINCE_1_2 = {
-    "deploy --env MARK=1 --bake 0": "replaced 2 of 2 replicas",
-    "rollback": "is back at version",
-}
-"""The client words these results itself, and does so differently since 1.2.0."""
-
-SINCE_1_0 = (("versions", "current"), ("services", "default"), ("get /lb/scaling", '"state": "off"'))
-SINCE_1_1 = (
-    ("run echo marker", "marker"),
-    ("jobs list", "succeeded"),
-    ("scale 2", ""),
-    ("restart Server-1", "Server-1"),
-)
 
 CALLS: tuple[tuple[str, str, Any, int, set[str]], ...] = (
     ("GET", "/rep", None, 200, {"N", "replicas"}),
@@ -85,70 +40,10 @@ REPLICA_FIELDS = {
 }
 
 
-OUTPUT_SEPARATOR = "\f"
-"""What both streams have after the output of each command."""
-
-RUN_COMMANDS = f"""
-import json, runpy, sys
-
-for line in json.loads(sys.argv[1]):
-    sys.argv = ["loadbalancer", *line]
-    try:
-        runpy.run_module("loadbalancer", run_name="__main__", alter_sys=True)
-    except SystemExit as ended:
-        if ended.code:
-            raise
-    for stream in (sys.stdout, sys.stderr):
-        print(end={OUTPUT_SEPARATOR!r}, file=stream, flush=True)
-"""
-"""Runs commands without the imports of a process for each."""
-
-
 @pytest.fixture(scope="module")
 def lb() -> Iterator[LoadBalancer]:
     with LoadBalancer("--drain-timeout", "1", replicas=2) as lb:
         yield lb
-
-
-@pytest.mark.parametrize(
-    ("commit", "script"),
-    [
-        (FIRST_RELEASE, CHANGES),
-        pytest.param(BEFORE_1_0, CHANGES + DEPLOYMENTS, marks=pytest.mark.long),
-        *sample_releases(WITH_SERVICES, CHANGES + DEPLOYMENTS + SINCE_1_0),
-        *sample_releases(WITH_HOT_RESTART, SINCE_1_1),
-    ],
-)
-def test_cli_of_earlier_release_works(
-    lb: LoadBalancer, tmp_path: Path, commit: str, script: tuple[tuple[str, str], ...]
-) -> None:
-    folder = extract_release(commit, tmp_path)
-    lines = [[*command.split(), "--url", url_of(lb)] for command, _ in script]
-    # `run` passes a trailing option on to the job, so it needs the variable.
-    env = {**os.environ, "LB_URL": url_of(lb)}
-    argv = [sys.executable, "-c", RUN_COMMANDS, json.dumps(lines)]
-    result = subprocess.run(argv, cwd=folder, env=env, capture_output=True, text=True)
-    assert result.returncode == 0, result.stderr
-    outputs = zip(result.stdout.split(OUTPUT_SEPARATOR), result.stderr.split(OUTPUT_SEPARATOR), strict=True)
-    reworded = OUTPUT_SINCE_1_2 if commit in list_releases_since(WITH_BACKUPS) else {}
-    for (command, expected), output in zip(script, outputs, strict=False):
-        assert reworded.get(command, expected) in "".join(output), command
-
-
-@pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART))
-def test_cli_of_earlier_release_manages_a_project(tmp_path: Path, commit: str) -> None:
-    client = Installation(commit, tmp_path / "release")
-    shop = write_shop(tmp_path / "shop", 1)
-    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
-        options = ("--config", str(shop / "lb.toml"), "--url", url_of(lb))
-        client.run("up", *options)
-        write_shop(shop, 2)
-        assert "KEY" in client.run("up", "--dry-run", *options)
-        assert_shop_serves(lb, 1)
-        client.run("up", *options)
-        assert_shop_serves(lb, 2)
-        client.run("down", *options)
-        assert lb.call("GET", "/lb/services/shop/versions").status == 404
 
 
 def test_endpoints_keep_their_fields(lb: LoadBalancer) -> None:

@@ -4,6 +4,7 @@ from typing import Any
 
 from rich.console import Console
 
+from loadbalancer.api.problems import Problem
 from loadbalancer.cli.follow.status_render import render_status as picture
 
 
@@ -33,15 +34,112 @@ def make_row(hostname: str, requests: int, identifier: str | None = "a") -> Any:
         "restarts": 0,
         "reason": None,
         "id": identifier,
+        "node": None,
+        "weight": 1,
+        "condition": None,
+        "avoided": None,
+    }
+
+
+def make_traffic(**fields: Any) -> Any:
+    return {"requests": 0, "errors": 0, "p50": None, "p99": None, "abandoned": 0, **fields}
+
+
+def make_summary(service: str, **fields: Any) -> Any:
+    """Return a service's row of `GET /lb/status`. The service serves unless `fields` say otherwise."""
+    return {
+        "service": service,
+        "addresses": ["*"],
+        "state": "serving",
+        "level": "good",
+        "N": 1,
+        "up": 1,
+        "version": 1,
+        "traffic": make_traffic(),
+        "certificate": None,
+        "front": [],
+        "drift": [],
+        "has_web": True,
+        "workers": [],
+        "served_by": "replicas",
+        "buffering": None,
+        "cron": [],
+        "commit": None,
+        "project": None,
+        "drift_advice": [],
+        "deploying": None,
+        "urls": [],
+        "is_moved": False,
+        "retries": 0,
+        "hedges": 0,
+        **fields,
+    }
+
+
+def make_problem(service: str, trouble: str, **fields: Any) -> Any:
+    return {
+        "level": "bad",
+        "title": "down",
+        "trouble": trouble,
+        "remedy": "",
+        "commands": [],
+        "output": "",
+        "problem": Problem(trouble).as_dict(),
+        "services": [service],
+        "logs": None,
+        "replica": None,
+        "deployment": None,
+        "warning": "",
+        **fields,
     }
 
 
 def make_status(service: str, **fields: Any) -> Any:
-    """Return the response of `GET /lb/status` for one service, which serves unless `fields` say otherwise."""
-    row = {"service": service, "addresses": ["*"], "state": "serving", "N": 1, "up": 1, "version": 1}
-    row |= {"certificate": None, "workers": [], **fields}
-    problem = {"services": [service], "trouble": f"it is {row['state']}", "remedy": "", "output": ""}
-    return {"service": service, "services": [row], "problems": [] if row["state"] == "serving" else [problem]}
+    """Return the response of `GET /lb/status` for one service, whose row is that of `make_summary`."""
+    row = make_summary(service, **fields)
+    return {
+        "level": "good",
+        "verdict": "Serving",
+        "verdict_commands": [],
+        "problems": [] if row["state"] == "serving" else [make_problem(service, f"it is {row['state']}")],
+        "services": [row],
+        "certificates": [],
+        "service": service,
+        "replicas": {},
+    }
+
+
+def make_services(*names: str, **fields: Any) -> Any:
+    """Return the response of `GET /lb/services`."""
+    return {"services": [{"service": name, "project": None} for name in names], "owners": {}, **fields}
+
+
+def make_history(*versions: Any, **fields: Any) -> Any:
+    """Return the response of `GET /lb/versions`."""
+    return {
+        "versions": list(versions),
+        "lost": [],
+        "deployments": [],
+        "last_change": {"started_at": None},
+        "drift": [],
+        "project": None,
+        "held_controls": [],
+        **fields,
+    }
+
+
+def make_applied(*changes: Any, **fields: Any) -> Any:
+    """Return the response of `PUT /lb/services`."""
+    return {
+        "plan": {"changes": list(changes), "notes": []},
+        "after_restart": [],
+        "failure_details": [],
+        "deploying": [],
+        "deployments": {},
+        "drift": {},
+        "running": {},
+        **fields,
+    }
 
 
 def render_status(seen: Any, named: bool = False) -> str:
@@ -69,4 +167,5 @@ def make_rollback(deployment: Any = None, **fields: Any) -> Any:
         "removed": [],
         "restored": [],
         "kept": [],
+        "notes": [],
     }

@@ -17,7 +17,9 @@ from pathlib import Path
 import click
 import pytest
 
+from loadbalancer import __version__
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.release import RELEASE_HEADER
 from loadbalancer.cli import address
 from loadbalancer.cli.client import containers as connection
 from loadbalancer.cli.client import relay_connector
@@ -200,6 +202,7 @@ class Handler(BaseHTTPRequestHandler):
     def _respond(self, body: bytes) -> None:
         self.close_connection = self.path == "/cut"
         self.send_response(200)
+        self.send_header(RELEASE_HEADER, __version__)
         self.send_header("Content-Length", str(len(body) + self.close_connection))
         self.end_headers()
         self.wfile.write(body)

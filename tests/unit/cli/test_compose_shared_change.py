@@ -152,6 +152,7 @@ def test_rollback_after_a_failed_up_leaves_a_teammates_deployment_alone(
     monkeypatch.setattr(objections, "is_earlier_on_server", lambda client, server, local: server < local)
 
     history = {"last_change": summarize("a", 20, is_deploying=is_deploying)}
+    history["last_successful_change"] = summarize("b", 5)
     monkeypatch.setattr(AdminClient, "list_versions", lambda _: history)
     monkeypatch.setattr(
         AdminClient,

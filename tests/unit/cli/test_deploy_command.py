@@ -14,7 +14,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.deploy import _parse_env_options
 from loadbalancer.cli.commands.root import commands
-from loadbalancer.cli.errors import CommandError, DetachedError, EndpointNotFoundError, NotRunningError
+from loadbalancer.cli.errors import CommandError, DetachedError, NotRunningError
 from loadbalancer.cli.follow.change_progress import follow_changes, make_printers
 from loadbalancer.cli.follow.deploy_progress import (
     FINAL_POLL_SECONDS,
@@ -28,7 +28,13 @@ from loadbalancer.cli.follow.deploy_progress import (
     wait_for_deployment,
 )
 from loadbalancer.cli.follow.deployment_steps import DeploymentPrinter
-from tests.support.cli.responses import make_deployment, make_rollback, make_status
+from tests.support.cli.responses import (
+    make_applied,
+    make_deployment,
+    make_history,
+    make_rollback,
+    make_status,
+)
 
 
 @pytest.fixture(autouse=True)
@@ -113,23 +119,6 @@ def test_follow_prints_each_step_once_and_survives_restart(
     assert steps == ["started version 2", "monitored version 2", "replaced 3 of 3 replicas"]
 
 
-@pytest.mark.parametrize(
-    ("later", "end"),
-    [
-        ({"id": 8, "from": {"version": 2, "image": None}}, "done"),
-        ({"id": 8, "from": {"version": 1, "image": None}}, "rolled-back"),
-        ({"id": 6}, "failed"),
-        ({"id": 0, "from": None, "state": "idle"}, "failed"),
-    ],
-)
-def test_follow_infers_outcome_of_superseded_deployment(
-    later: dict[str, Any], end: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("time.sleep", lambda seconds: None)
-    last = follow_deployment(make_deployment("replacing"), lambda: make_deployment("done", 3) | later)
-    assert (last["id"], last["state"]) == (7, end)
-
-
 @pytest.mark.wording
 @pytest.mark.parametrize(
     ("stage", "fields", "is_rolled_back"),
@@ -188,7 +177,7 @@ def test_failure_is_printed_once(fields: dict[str, object], capsys: pytest.Captu
     ("stage", "ending"), [("rolling-back", "version 1 (commit 01234567)."), ("replacing", "version 2.")]
 )
 def test_rollback_names_the_restored_version(stage: str, ending: str) -> None:
-    versions: Any = [{"version": 1, "commit": "0123456789"}, {"version": 2}]
+    versions: Any = [{"version": 1, "commit": "0123456789"}, {"version": 2, "commit": None}]
     assert describe_rollback(make_deployment(stage), versions, "shop") == f"shop is back at {ending}"
 
 
@@ -197,7 +186,7 @@ def test_rollback_succeeds_only_once_it_is_saved(
     later: dict[str, str], capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = make_deployment("rolled-back") | {"cause": "manual"}
-    responses = [make_rollback(), make_rollback(state | {"saving": True}), {"versions": []}, state | later]
+    responses = [make_rollback(), make_rollback(state | {"saving": True}), make_history(), state | later]
     monkeypatch.setattr(AdminClient, "send", mock.Mock(side_effect=responses))
 
     expectation = pytest.raises(CommandError, match=r"no space left\n.*version 2") if later else nullcontext()
@@ -229,20 +218,6 @@ def test_rollback_loosens_a_control_only_if_the_user_agrees(
 
     dry_run, real = (call.args[0] for call in undo.call_args_list)
     assert (dry_run["check"], real["restore_access"]) == (True, restores)
-
-
-def test_rollback_uses_the_endpoint_of_an_earlier_server(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    state = make_deployment("rolled-back") | {"cause": "manual"}
-    latest = make_deployment("done")
-    send = mock.Mock(side_effect=[EndpointNotFoundError("no such path"), latest, state, {"versions": []}])
-    monkeypatch.setattr(AdminClient, "send", send)
-
-    assert commands(["rollback", "--url", "unix:/absent"], standalone_mode=False) == 0
-
-    assert send.call_args_list[2].args[:2] == ("DELETE", "/lb/deploy")
 
 
 @pytest.mark.parametrize("command", ["deploy", "rollback", "apply serve.toml"])
@@ -278,7 +253,7 @@ def test_interrupted_change_prints_the_finished_services(
     responses = [make_deployment("done", 3), make_deployment("replacing"), KeyboardInterrupt()]
     monkeypatch.setattr("time.sleep", lambda seconds: None)
     monkeypatch.setattr(AdminClient, "send", mock.Mock(side_effect=responses))
-    applied: Any = {"failures": [], "deploying": ["api", "blog"]}
+    applied = make_applied(deploying=["api", "blog"])
     with pytest.raises(KeyboardInterrupt):
         follow_changes(applied, AdminClient(""), make_printers(applied["deploying"]))
     (line,) = capsys.readouterr().out.splitlines()
@@ -305,7 +280,7 @@ def test_several_services_report_in_the_order_of_time(
 
     monkeypatch.setattr("time.sleep", lambda seconds: None)
     monkeypatch.setattr(AdminClient, "get_deployment", get_deployment)
-    applied: Any = {"failures": [], "deploying": ["api", "web"], "deployments": {"api": 7, "web": 7}}
+    applied = make_applied(deploying=["api", "web"], deployments={"api": 7, "web": 7})
 
     bystander, culprit = follow_changes(applied, AdminClient(""), make_printers(applied["deploying"]))
 

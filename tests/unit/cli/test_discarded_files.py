@@ -12,22 +12,16 @@ from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.deploy import deploy
 from loadbalancer.cli.commands.rollback import rollback
 from loadbalancer.cli.compose.checks import discarded_files
-from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.cli.errors import CommandError
 from tests.support.cli.responses import make_rollback
 
 NOTE = make_data_note("notes", "leaves_files", "/rows.db would be left behind", is_edited=False)
 
 
-def make_earlier_plan() -> dict[str, Any]:
-    return {key: value for key, value in make_rollback().items() if key != "notes"}
-
-
 def run(name: str, *arguments: str, plan: dict[str, Any]) -> tuple[bool, str]:
-    """Return whether a command has sent its request, and its warnings up to that point. A `plan` without
-    notes stands for a server of release 1.3.0.
-    """
+    """Return whether a command has sent its request, and its warnings up to that point."""
     send = Mock(side_effect=SystemExit)
-    listed = {"notes": plan["notes"]} if "notes" in plan else EndpointNotFoundError("not found")
+    listed = {"notes": plan["notes"]}
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(AdminClient, "deploy", send)
         patch.setattr(AdminClient, "list_discarded_files", Mock(side_effect=[listed]))
@@ -47,33 +41,21 @@ def test_data_needs_confirmation(command: str, arguments: list[str]) -> None:
     assert "/rows.db" in output
 
 
-@pytest.mark.parametrize("command", ["deploy", "rollback"])
-def test_the_client_checks_the_compose_project_of_an_earlier_server(
-    monkeypatch: pytest.MonkeyPatch, command: str
-) -> None:
-    monkeypatch.setattr(discarded_files, "observe_replicas", Mock())
-    monkeypatch.setattr(discarded_files, "list_notes", Mock(return_value=[NOTE]))
-    assert not run(command, plan=make_earlier_plan())[0]
-
-
-def test_a_rollback_during_a_rollout_only_warns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(discarded_files, "observe_replicas", Mock())
-    monkeypatch.setattr(discarded_files, "list_notes", Mock(return_value=[NOTE]))
-
-    is_sent, output = run("rollback", plan={**make_earlier_plan(), "is_deploying": True})
+def test_a_rollback_during_a_rollout_only_warns() -> None:
+    is_sent, output = run("rollback", plan={**make_rollback(), "notes": [NOTE], "is_deploying": True})
     assert is_sent
     assert "/rows.db" in output
 
 
 @pytest.mark.parametrize("step", ["observe_replicas", "run_docker"])
-def test_a_failed_check_does_not_stop_a_rollback(monkeypatch: pytest.MonkeyPatch, step: str) -> None:
+def test_a_failed_check_is_only_a_warning(monkeypatch: pytest.MonkeyPatch, step: str) -> None:
     replica = {"Id": "1", "Name": "/notes-1", "Mounts": [], "Config": {}}
     monkeypatch.setattr(discarded_files, "observe_replicas", Mock(return_value=[replica]))
     monkeypatch.setattr(discarded_files, step, Mock(side_effect=CommandError("the disk is full")))
 
-    is_sent, output = run("rollback", plan=make_earlier_plan())
-    assert is_sent
-    assert "the disk is full" in output
+    (note,) = discarded_files.check_load_balancer("docker://shop-notes-1")
+    assert not note.get("needs_confirmation")
+    assert "the disk is full" in note["message"]
 
 
 def test_a_database_that_cannot_be_read_still_needs_confirmation(

@@ -25,7 +25,11 @@ from loadbalancer.cli.errors import (
     PreexistingOutageError,
 )
 from loadbalancer.util import clock_and_random
-from tests.support.cli.responses import make_rollback, make_status
+from tests.support.cli.responses import (
+    make_rollback,
+    make_services,
+    make_status,
+)
 
 URL = ("--url", "http://127.0.0.1:1")
 
@@ -68,7 +72,7 @@ def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Server:
     monkeypatch.setattr("time.sleep", server.wait)
     monkeypatch.setattr(server_clock, "fetch_date", server.fetch_date)
     monkeypatch.setattr(AdminClient, "undo_change", server.undo_change)
-    monkeypatch.setattr(AdminClient, "list_services", lambda client: {"services": [{"service": "default"}]})
+    monkeypatch.setattr(AdminClient, "list_services", lambda client: make_services("default"))
     monkeypatch.setattr(
         AdminClient,
         "get_status",

@@ -76,9 +76,9 @@ def test_command_for_another_project_gets_no_destination() -> None:
 
 
 @pytest.mark.parametrize("header", [None, "[{", "[1]"])
-def test_error_without_a_list_of_commands_names_the_destination(header: str | None) -> None:
+def test_error_without_a_list_of_commands_keeps_its_text(header: str | None) -> None:
     body = json.dumps({"message": "<Error> run loadbalancer up again", "status": "failure"}).encode()
     set_target(STAGING)
 
-    with pytest.raises(CommandError, match=r"run loadbalancer up again.*--destination test"):
+    with pytest.raises(CommandError, match=r"^run loadbalancer up again$"):
         extract_message(AdminResponse(400, body, commands=header), "http://127.0.0.1")

@@ -244,23 +244,6 @@ def test_compose_file_is_not_hidden_by_a_file_that_cannot_build() -> None:
     assert init({"requirements.txt": "fastapi"}).returncode == 0
 
 
-def test_command_that_tests_for_the_reused_marker_gets_one_hint_with_the_steps_of_today() -> None:
-    init(DJANGO)
-    current = Path("lb.toml").read_text()
-    script = read_valid_table()["build-command"]
-
-    pip = (
-        "python3 -m venv .venv && .venv/bin/pip install -r requirements.txt && .venv/bin/pip install gunicorn"
-    )
-    Path("lb.toml").write_text(current.replace(script, f"if [ ! -e .venv/.reused ]; then {pip}; fi"))
-    (service,), _ = read_services(read_project(Path("lb.toml")), ())
-
-    (warning,) = service.warnings
-    command = tomllib.loads(warning.split("`")[-2])["build-command"]
-    assert_mentions(command, *map(str.strip, script.splitlines()[1:]))
-    subprocess.run(["sh", "-n", "-c", command], check=True)
-
-
 @pytest.mark.parametrize("files", [DJANGO, {**FLASK, "uv.lock": ""}, package({"start": "a", "build": "b"})])
 def test_build_has_one_step_on_each_line_and_stops_at_the_first_failure(files: dict[str, str]) -> None:
     init(files)

@@ -49,11 +49,6 @@ def test_flat_text_has_everything_and_its_output_stays_private():
     assert "secret" not in strip_log_tail(PROBLEM)
 
 
-def test_problem_of_an_earlier_server_gets_the_same_shape():
-    sent = {"trouble": "it fails", "remedy": "fix it", "output": "a | b", "services": []}
-    assert problems.format_problem(problems.read_status_problem(sent)) == "it fails\n    a\n    b\n  Fix it"
-
-
 @pytest.mark.parametrize("lines", [[], ["a | b", "|"], ["a \\| b\\", "| c ", "  ^"]])
 def test_output_survives_its_encoding(lines):
     assert split_output(join_output(lines)) == lines

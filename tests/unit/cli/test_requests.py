@@ -15,12 +15,17 @@ from loadbalancer.cli.client.connection import AdminConnection
 from loadbalancer.cli.errors import (
     CommandError,
     ConnectionLostError,
-    EndpointNotFoundError,
     NotRunningError,
     OperationInProgressError,
 )
 from tests.support.assertions import assert_mentions
-from tests.support.cli.responses import make_deployment, make_rollback, make_status
+from tests.support.cli.responses import (
+    make_applied,
+    make_deployment,
+    make_history,
+    make_rollback,
+    make_status,
+)
 from tests.support.harness import loadbalancer
 
 URL = "http://127.0.0.1:1"
@@ -29,14 +34,11 @@ RESPONSE = {
     **make_deployment("done", 3),
     "N": 3,
     "replicas": ["a b"],
-    "processes": [{"name": "web", "replicas": [{"hostname": "a b", "state": "up"}]}],
-    "versions": [],
+    "processes": [{"name": "web", "replicas": [{"hostname": "a b", "state": "up", "weight": 1}]}],
     "services": [],
     "certificates": [],
-    "changes": ["api: image"],
-    "after_restart": ["port", "via"],
-    "failures": [],
-    "deploying": [],
+    **make_applied({"service": "api", "action": "update", "keys": ["image"]}, after_restart=["port", "via"]),
+    **make_history(drift={}, deployments={}),
 }
 """It fits every request."""
 
@@ -61,8 +63,14 @@ SERVICE_COMMANDS: dict[str, tuple[str, Any]] = {
         | {"before_timeout": 2, "start_timeout": 3, "batch": 4, "canary": 5},
     ),
     "deploy --status": ("GET /deploy", None),
-    "rollback": ("POST /rollback", {"version": None, "scope": mock.ANY, "restore_access": False}),
-    "rollback 4": ("POST /rollback", {"version": 4, "scope": mock.ANY, "restore_access": False}),
+    "rollback": (
+        "POST /rollback",
+        {"version": None, "scope": mock.ANY, "last_successful": False, "restore_access": False},
+    ),
+    "rollback 4": (
+        "POST /rollback",
+        {"version": 4, "scope": mock.ANY, "last_successful": False, "restore_access": False},
+    ),
     "versions": ("GET /versions", None),
     "pause --seconds 7": ("POST /pause", {"seconds": 7}),
     "resume": ("POST /resume", None),
@@ -74,7 +82,7 @@ SERVICE_COMMANDS: dict[str, tuple[str, Any]] = {
 def call(monkeypatch: pytest.MonkeyPatch) -> Iterator[mock.Mock]:
     def get_status(client: AdminClient, **options: object) -> Any:
         """Report that every service of these tests serves, for the end of a command that changes one."""
-        rows = [make_status(name)["services"][0] for name in ("default", "api", "shop", "goes")]
+        rows = [make_status(name)["services"][0] for name in ("default", "api", "shop")]
         return {"service": client.service or "default", "services": rows, "problems": []}
 
     monkeypatch.setattr(AdminClient, "get_status", get_status)
@@ -86,7 +94,7 @@ def call(monkeypatch: pytest.MonkeyPatch) -> Iterator[mock.Mock]:
 
 def last_request(call: mock.Mock, command: str) -> tuple[str, str, Any]:
     is_rollback = command.startswith("rollback")
-    call.return_value = make_rollback(RESPONSE) | {"versions": []} if is_rollback else RESPONSE
+    call.return_value = make_rollback(RESPONSE) | make_history() if is_rollback else RESPONSE
     done = loadbalancer(*shlex.split(command), "--url", URL, "--token", "sesame")
     assert done.returncode == 0, done.stderr
     # `rollback` ends by asking for the drift, and `apply` for the services that it has not changed.
@@ -111,6 +119,7 @@ def test_certificates_retry_only_with_flag(call: mock.Mock) -> None:
 
 def test_logs_options_become_query(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(AdminClient, "list_processes", lambda _: {"processes": []})
+    monkeypatch.setattr(AdminConnection, "check_release", mock.AsyncMock())
     with mock.patch.object(AdminConnection, "stream", autospec=True) as stream:
         loadbalancer("logs", "--url", URL)
         loadbalancer("logs", "a", "-n", "7", "-f", "--heartbeats", "--service", "api", "--url", URL)
@@ -126,13 +135,6 @@ def test_scale_sends_the_count_instead_of_a_difference(call: mock.Mock, argument
     changes = [one.args[1:] for one in call.call_args_list if one.args[1] != "GET"]
     assert changes == [("POST", "/lb/processes/web/scale", {"replicas": 4})]
     assert {one.args[0].url for one in call.call_args_list} == {f"{URL}/lb/services/api"}
-
-
-@pytest.mark.parametrize(("count", "expected"), [(5, ("POST /add", {"n": 2})), (0, ("DELETE /rm", {"n": 3}))])
-def test_scale_sends_a_difference_to_an_earlier_release(call: mock.Mock, count: int, expected: Any) -> None:
-    not_found = EndpointNotFoundError("not found")
-    call.side_effect = [not_found, not_found, RESPONSE, not_found, RESPONSE]
-    assert last_request(call, f"scale {count}")[1:] == expected
 
 
 @pytest.mark.parametrize("command", ["scale 2", "rm 1"])
@@ -161,7 +163,8 @@ def test_scaling_down_reports_what_it_removed_and_kept(call, command, weights, w
     assert ("rm web-1 --service api" in result.stderr) is suggests_removal
 
 
-def test_logs_say_when_following_ends() -> None:
+def test_logs_say_when_following_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(AdminConnection, "check_release", mock.AsyncMock())
     with mock.patch.object(AdminConnection, "stream", autospec=True):
         assert loadbalancer("logs", "--url", URL).stderr == ""
         followed = loadbalancer("logs", "--follow", "--url", URL)
@@ -184,23 +187,20 @@ def test_apply_prints_added_and_removed_services(
     call: mock.Mock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (file := tmp_path / "lb.toml").write_text("port = 1")
-    monkeypatch.setitem(RESPONSE, "changes", ["old: goes", "goes: comes", "api: image, comes"])
+    changes = [
+        {"service": "old", "action": "remove", "keys": []},
+        {"service": "shop", "action": "add", "keys": []},
+        {"service": "api", "action": "add", "keys": ["image"]},
+    ]
+    monkeypatch.setitem(RESPONSE, "plan", {"changes": changes, "notes": []})
     lines = loadbalancer("apply", str(file)).stdout.splitlines()
-    assert lines[:3] == ["old: removed", "goes: added", "api: image, added"]
-
-
-def test_apply_prints_the_typed_plan(call: mock.Mock, tmp_path: Path) -> None:
-    (file := tmp_path / "lb.toml").write_text("port = 1")
-    change = {"service": "shop", "action": "update", "keys": ["host"]}
-    call.side_effect = [{**RESPONSE, "plan": {"changes": [change], "notes": []}}, RESPONSE]
-    assert loadbalancer("apply", str(file), "--url", URL).stdout.splitlines()[0] == "shop: host"
+    assert lines[:3] == ["old: removed", "shop: added", "api: image, added"]
 
 
 LOST = ConnectionLostError("lost")
 REFUSED = NotRunningError("refused")
 NOT_STARTED = CommandError("not started", code=ErrorCode.SERVICE_NOT_STARTED)
 BUSY = OperationInProgressError("busy", code=ErrorCode.DEPLOYMENT_IN_PROGRESS)
-CONFLICT_WITHOUT_CODE = OperationInProgressError("any conflict")
 RUNNING = make_deployment("replacing")
 
 
@@ -215,8 +215,6 @@ RUNNING = make_deployment("replacing")
         pytest.param(
             [BUSY, RUNNING, NOT_STARTED, NOT_STARTED, RUNNING, RESPONSE], 0, id="restart while waiting"
         ),
-        pytest.param([CONFLICT_WITHOUT_CODE, RUNNING, RESPONSE], 0, id="old server is busy"),
-        pytest.param([CONFLICT_WITHOUT_CODE, RESPONSE, CONFLICT_WITHOUT_CODE], 1, id="old server is idle"),
     ],
 )
 def test_deploy_waits_only_for_what_can_end(

@@ -9,8 +9,8 @@ from loadbalancer.cli.client.response import AdminResponse, extract_message
 from loadbalancer.cli.errors import (
     AdminUnavailableError,
     CommandError,
-    EndpointNotFoundError,
     OperationInProgressError,
+    PayloadTooLargeError,
 )
 from tests.support.assertions import expect_error
 
@@ -34,18 +34,10 @@ def test_reports_unexpected_status() -> None:
         extract_message(AdminResponse(404, b"<h1>Not Found</h1>"), URL)
 
 
-@pytest.mark.parametrize(
-    ("message", "code"),
-    [
-        ("any wording", ErrorCode.HTTPS_REQUIRED),
-        ("this port speaks HTTPS: use https:// instead of http://", None),
-    ],
-    ids=["by code", "release without codes"],
-)
-def test_https_port_is_recognized(message: str, code: ErrorCode | None) -> None:
-    body = json.dumps({"message": f"<Error> {message}", "status": "failure"}).encode()
+def test_https_port_is_recognized() -> None:
+    body = json.dumps({"message": "<Error> any wording", "status": "failure"}).encode()
     with pytest.raises(CommandError, match="--url") as raised:
-        extract_message(AdminResponse(400, body, code=code), URL)
+        extract_message(AdminResponse(400, body, code=ErrorCode.HTTPS_REQUIRED), URL)
     assert raised.value.code is ErrorCode.HTTPS_REQUIRED
 
 
@@ -54,10 +46,8 @@ def test_https_port_is_recognized(message: str, code: ErrorCode | None) -> None:
     [
         (409, ErrorCode.DEPLOYMENT_IN_PROGRESS, OperationInProgressError),
         (409, ErrorCode.SERVICE_NOT_STARTED, CommandError),
-        (409, None, OperationInProgressError),
-        (404, ErrorCode.NOT_FOUND, EndpointNotFoundError),
         (404, ErrorCode.UNKNOWN_SERVICE, CommandError),
-        (404, None, EndpointNotFoundError),
+        (413, None, PayloadTooLargeError),
         (503, ErrorCode.SHUTTING_DOWN, AdminUnavailableError),
     ],
 )

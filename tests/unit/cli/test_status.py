@@ -13,7 +13,11 @@ from loadbalancer.cli.commands import inspect
 from loadbalancer.cli.follow import status
 from loadbalancer.cli.follow.status import RateMeter, build_replica_rows
 from loadbalancer.cli.follow.status_render import describe_scaling
-from tests.support.cli.responses import make_row
+from tests.support.cli.responses import (
+    make_row,
+    make_status,
+    make_summary,
+)
 from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.harness import loadbalancer
 
@@ -44,8 +48,9 @@ def test_piped_status_lists_every_service_of_the_project(monkeypatch: pytest.Mon
     scope = mock.Mock(services=names, project=mock.Mock(services=names), is_server_empty=False)
     scope.list_default_services.return_value = ["shop"]
     services = [
-        {"service": name, "level": "good", "state": "serving", "certificate": None, "up": 0, "version": 1}
-        | {"workers": [{"desired": 1, "up": 1, "replicas": [make_row(f"{name}-worker-1", 0)]}]}
+        make_summary(
+            name, up=0, workers=[{"desired": 1, "up": 1, "replicas": [make_row(f"{name}-worker-1", 0)]}]
+        )
         for name in (*names, "foreign")
     ]
     report = {"level": "good", "verdict": "", "problems": [], "certificates": [], "services": services}
@@ -66,6 +71,7 @@ def test_live_table_survives_connection_error(monkeypatch: pytest.MonkeyPatch) -
     deployment = {"id": 0, "state": "idle", "from": None, "to": version}
     fleet = {"desired": 1, "replicas": [{**make_row("one", 1), "node": "rack-7"}]}
     seen = {"fleet": fleet, "deployment": deployment, "scaling": {"state": "off"}}
+    seen["status"] = make_status("shop")
     answers: Iterator[Any] = iter(
         [seen, ConnectionError("nobody there\nis it up?"), seen, KeyboardInterrupt()]
     )

@@ -2,10 +2,15 @@
 
 from typing import Any
 
-from tests.support.cli.responses import make_row, render_status
+from tests.support.cli.responses import (
+    make_problem,
+    make_row,
+    make_status,
+    make_traffic,
+    render_status,
+)
 
-NORMAL_TRAFFIC = {"requests": 123_456, "errors": 0, "p50": 2.0, "p99": 120.0}
-PROBLEM = {"level": "bad", "title": "down", "remedy": "", "output": "", "services": ["shop"]}
+NORMAL_TRAFFIC = make_traffic(requests=123_456, p50=2.0, p99=120.0)
 
 
 def render_replicas(replicas: list[dict[str, Any]], slow: str = "", **problem: Any) -> str:
@@ -15,16 +20,10 @@ def render_replicas(replicas: list[dict[str, Any]], slow: str = "", **problem: A
     return render_status(
         {
             "fleet": {"replicas": replicas},
-            "deployment": {"state": "idle", "from": None, "to": {"version": 2, "image": "shop:2"}},
+            "deployment": {"id": 0, "state": "idle", "from": None, "to": {"version": 2, "image": "shop:2"}},
             "scaling": {"state": "off"},
-            "status": {
-                "level": "good",
-                "verdict": "Serving",
-                "problems": [PROBLEM | problem] if problem else [],
-                "service": "shop",
-                "services": [{"service": "shop", "certificate": None}],
-                "replicas": traffic,
-            },
+            "status": make_status("shop")
+            | {"problems": [make_problem("shop", **problem)] if problem else [], "replicas": traffic},
         }
     )
 

@@ -9,6 +9,9 @@ import pytest
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.follow import outcome
 from loadbalancer.cli.output import steps
+from tests.support.cli.responses import (
+    make_summary,
+)
 from tests.support.harness import eventually
 
 
@@ -109,5 +112,5 @@ def test_url_is_the_one_that_visitors_use(
 def test_host_on_a_loopback_port_is_named_with_that_port(binding, place, monkeypatch):
     monkeypatch.setattr(outcome, "run_docker", lambda *args: binding)
     urls = ["http://shop.test:8000", "http://web:8000"]
-    row = {"service": "web", "version": 2, "state": "serving", "addresses": ["shop.test"], "urls": urls}
+    row = make_summary("web", version=2, addresses=["shop.test"], urls=urls)
     assert outcome.describe_serving(row, "docker://web") == f"Version 2 of web is serving{place}"

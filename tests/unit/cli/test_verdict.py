@@ -9,10 +9,13 @@ import pytest
 
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.operator import operator_commands
-from loadbalancer.cli.errors import CommandError, EndpointNotFoundError
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.follow import status_verdict
 from loadbalancer.cli.follow.verdict import is_starting, judge_result
-from tests.support.cli.responses import make_status
+from tests.support.cli.responses import (
+    make_status,
+    make_summary,
+)
 from tests.support.verdicts import COMMANDS
 
 WITHOUT_A_VERSION = {
@@ -83,26 +86,6 @@ def test_only_present_trouble_of_a_changed_service_fails(
 
 @pytest.mark.wording
 @pytest.mark.parametrize(
-    ("role", "status", "result"),
-    [("changed", 500, "fails"), ("changed", 404, "is serving"), ("unchanged", 500, "is running")],
-)
-def test_earlier_server_is_judged_by_the_checks_of_its_deployment(
-    role: str, status: int, result: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    checks = [{"outcome": "warning", "status": status, "message": "GET /"}]
-    monkeypatch.setattr(AdminClient, "get_status", lambda client, **options: make_status("shop"))
-    monkeypatch.setattr(AdminClient, "check_pages", Mock(side_effect=EndpointNotFoundError("no")))
-    monkeypatch.setattr(AdminClient, "get_deployment", lambda _: {"to": {"version": 1}, "checks": checks})
-    changed, unchanged = (["shop"], []) if role == "changed" else ([], ["shop"])
-
-    with pytest.raises(CommandError) if result == "fails" else nullcontext():
-        judge_result(AdminClient(""), changed, unchanged)
-
-    assert result in (capsys.readouterr().out or "fails")
-
-
-@pytest.mark.wording
-@pytest.mark.parametrize(
     ("fields", "page", "proxy", "verdict"),
     [
         ({}, "passed", "", "unchanged"),
@@ -128,7 +111,9 @@ def test_status_judges_as_up_does(
 ) -> None:
     fields = {"level": "good"} | fields
     report = make_status("shop", **fields) | {"level": fields["level"], "verdict": "unchanged"}
-    check_pages = Mock(return_value={"checks": [{"outcome": page, "message": "GET /"}]})
+    if fields.get("state") == "impaired":
+        report["problems"][0]["replica"] = "shop-worker-1"
+    check_pages = Mock(return_value={"checks": [{"outcome": page, "status": 500, "message": "GET /"}]})
     monkeypatch.setattr(AdminClient, "check_pages", check_pages)
     monkeypatch.setattr(status_verdict, "find_proxy_failure", lambda address, timeout: proxy)
 
@@ -140,11 +125,11 @@ def test_status_judges_as_up_does(
 
 @pytest.mark.parametrize(
     ("problems", "waits"),
-    [([], True), ([{"replica": None}], True), ([{"replica": "web-jobs-1"}], False), ([{}], False)],
-    ids=["no problem", "a failing healthcheck", "the worker has failed", "an earlier release"],
+    [([], True), ([{"replica": None}], True), ([{"replica": "web-jobs-1"}], False)],
+    ids=["no problem", "a failing healthcheck", "the worker has failed"],
 )
 def test_only_a_failed_replica_ends_the_wait_for_a_worker(problems: Any, waits: bool) -> None:
-    row: Any = {"state": "impaired" if problems else "serving", "workers": [{"desired": 1, "up": 0}]}
+    row = make_summary("web", state="impaired" if problems else "serving", workers=[{"desired": 1, "up": 0}])
     assert is_starting(row, problems) is waits
 
 

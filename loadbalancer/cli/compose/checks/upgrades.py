@@ -33,7 +33,7 @@ def build_labels(model: Model, web: str) -> dict[str, str]:
 
 def is_upgrade(own: Container) -> bool:
     """Return whether this release is later than the one that has created the container."""
-    return _parse_release(loadbalancer.__version__) > _parse_release(_get_release(own))
+    return _parse_release(loadbalancer.__version__) > _parse_release(get_release(own))
 
 
 def has_definition(own: Container, wanted: Service) -> bool:
@@ -43,7 +43,7 @@ def has_definition(own: Container, wanted: Service) -> bool:
         ProjectRefusedError: It is not, and only a later release knows how to create it.
     """
     labels = get_labels(own)
-    release = _get_release(own)
+    release = get_release(own)
     is_later = _parse_release(release) > _parse_release(loadbalancer.__version__)
     if not is_later or wanted["image"] != own["Config"]["Image"]:
         return bool(labels.get(DIGEST_LABEL) == wanted["labels"][DIGEST_LABEL])
@@ -56,7 +56,7 @@ def has_definition(own: Container, wanted: Service) -> bool:
     return True
 
 
-def _get_release(own: Container) -> str:
+def get_release(own: Container) -> str:
     return get_labels(own).get(RELEASE_LABEL, "1.1.0")
 
 

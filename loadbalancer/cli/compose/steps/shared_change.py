@@ -11,7 +11,7 @@ from typing import TypeVar
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.compose.steps.transaction import UpInterruptedError, ignore_signals
-from loadbalancer.cli.errors import CommandError, DetachedError, EndpointNotFoundError, raise_together
+from loadbalancer.cli.errors import CommandError, DetachedError, raise_together
 from loadbalancer.cli.follow.interruption import mark_change_as_sent
 from loadbalancer.cli.output.steps import Step
 from loadbalancer.util.clock_and_random import new_token
@@ -54,12 +54,6 @@ class SharedChange:
                     errors.append(error)
 
         raise_together(errors)
-
-    def is_supported_by(self, client: AdminClient) -> bool:
-        try:
-            return client.wait_for_shared_change(self._project, self._id)
-        except EndpointNotFoundError:
-            return False
 
     @contextmanager
     def taking_part(

@@ -24,6 +24,7 @@ from loadbalancer.cli.address import SERVER_FOLDER, SERVER_SOCKET, SSH_SCHEME
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient, Fields
 from loadbalancer.cli.client.containers import DEFAULT_ENGINE_SOCKET, run_docker
+from loadbalancer.cli.client.server_release import is_upgradable
 from loadbalancer.cli.client.ssh import SshDestination
 from loadbalancer.cli.compose.checks.host_ports import list_published_ports
 from loadbalancer.cli.compose.reading.definitions import PRIVATE_NETWORKS
@@ -83,7 +84,8 @@ class Server:
         token = str(self.facts.raw.admin_token or "") or os.environ.get("LB_ADMIN_TOKEN")
         try:
             with AdminClient(self.url, token) as client:
-                yield client
+                # A project can be upgraded before the server whose ports it shares.
+                yield client.for_any_release() if is_upgradable(self.facts.release) else client
         except CommandError as error:
             raise CommandError(f"{failure}: {error.message}", code=error.code) from None
 
@@ -193,7 +195,7 @@ class SharedPorts:
             print(f"warning: {error}; this matters only if the project has had a host", file=sys.stderr)
 
     def _remove_services(self, client: AdminClient, names: Collection[str]) -> None:
-        for name, owner in client.list_services().get("owners", {}).items():
+        for name, owner in client.list_services()["owners"].items():
             if owner["project"] == self._owner and name in names:
                 if failures := client.remove_services(self._owner, [name])["failures"]:
                     raise CommandError("\n".join(failures))
@@ -330,4 +332,4 @@ def _wait_for_upstream(client: AdminClient, name: str) -> list[str]:
 
     if row is None:
         return []
-    return row.get("urls") or row["addresses"]
+    return row["urls"] or row["addresses"]

@@ -252,7 +252,7 @@ def _is_serving(load_balancer: Container) -> bool:
     try:
         connection.wait_until_ready(url)
         with AdminClient(url) as client:
-            services = client.get_status()["services"]
+            services = client.for_any_release().get_status()["services"]
     except CommandError:
         return False
     return any(row["version"] and row["state"] not in ("down", "starting") for row in services)

@@ -1,0 +1,56 @@
+"""Refuses a server from before 2.0, and says how to upgrade it. No I/O.
+
+A command asks `PROBE_PATH` before its first request, which may already be a change. Only the commands that
+carry out an upgrade, or precede one, go on with such a server.
+"""
+
+import re
+
+from loadbalancer.api.advice import cite_page
+from loadbalancer.api.commands import Command
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.cli import address
+from loadbalancer.cli.address import CONTAINER_SCHEME, SSH_SCHEME, redact_url
+from loadbalancer.cli.client.response import AdminResponse, describe_other_program, extract_message
+from loadbalancer.cli.errors import CommandError
+
+PROBE_PATH = "/lb/session"
+"""It needs neither a token nor a service, and a standby forwards it to the leader."""
+
+OLDEST_UPGRADABLE_RELEASE = (1, 14)
+"""The oldest release whose responses `backup` and a Compose project's `up` can read."""
+
+
+def check_probe(response: AdminResponse, url: str) -> None:
+    """Raise `CommandError` unless the response to `PROBE_PATH` comes from release 2.0 or a later one."""
+    if response.release:
+        return
+
+    # A proxy's error page and another program name no release either, so only the body proves an old server.
+    session = extract_message(response, url)
+    if not isinstance(session, dict) or session.keys() != {"required", "valid"}:
+        raise CommandError(describe_other_program(response, url), code=ErrorCode.UNEXPECTED_RESPONSE)
+
+    raise CommandError(
+        f"the load balancer at {redact_url(url)} runs a release before 2.0, so nothing was changed\n"
+        f"read {cite_page('docs/reference/upgrading.md')}, and then upgrade it: {_advise_on_upgrade(url)}",
+        code=ErrorCode.UNSUPPORTED_BY_SERVER,
+    )
+
+
+def _advise_on_upgrade(url: str) -> str:
+    if url.startswith(SSH_SCHEME):
+        return f"run `{Command('setup', [url.removeprefix(SSH_SCHEME)])}`"
+    if url == f"unix:{address.SERVER_SOCKET}":
+        return f"run `{Command('setup')}`"
+    if url.startswith(CONTAINER_SCHEME):
+        return f"run `{Command('up')}` in its Compose project, or give its container this release's image"
+    return (
+        f"run `{Command('setup', ['USER@HOST'])}` if that has installed it; otherwise install this release "
+        f"there, and run `{Command('hot-restart')}`; if this is a standby, upgrade the leader too"
+    )
+
+
+def is_upgradable(release: str) -> bool:
+    """Return whether a version, such as `1.14.0.post15+g1a2b3c4`, is `OLDEST_UPGRADABLE_RELEASE` or later."""
+    return tuple(map(int, re.findall(r"\d+", release)[:2])) >= OLDEST_UPGRADABLE_RELEASE
