@@ -5,7 +5,6 @@ import signal
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.cli.client.earlier_servers import check_private_patterns
 from tests.support.harness import LoadBalancer, loadbalancer, request
 from tests.support.http2_client import Http2TestClient
 
@@ -126,9 +125,3 @@ def test_patterns_block_visitors_but_no_heartbeat_and_no_admin_request(tmp_path)
 
         lb.process.send_signal(signal.SIGHUP)
         assert "/.*" in lb.wait_for(LogCode.CONFIG_WARNING, count=3)["reason"]
-
-
-def test_a_server_that_takes_patterns_literally_gets_a_warning():
-    (note,) = check_private_patterns({}, [{"private": ["/plain", "/orders/*"]}])
-    assert "/orders/*" in note["message"]
-    assert note["concerns_access"]

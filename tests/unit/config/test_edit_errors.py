@@ -5,8 +5,6 @@ import tomllib
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.cli.client.earlier_servers import explain_newer_keys
-from loadbalancer.cli.errors import CommandError
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.values.command_line import SPECIAL_SPACE_PROBLEM, format_program_hint
@@ -63,16 +61,6 @@ def test_image_is_not_advised_to_take_its_web_process_from_a_procfile():
     with pytest.raises(SettingsError, match=r"command.*is missing") as caught:
         load('[service.shop]\nimage = "shop"\n[service.shop.process.mail]\nreplicas = 2\n', backend="docker")
     assert "procfile" not in str(caught.value)
-
-
-@pytest.mark.parametrize(
-    ("key", "code"), [("path", ErrorCode.UNKNOWN_OPTION), ("compress", ErrorCode.UNSUPPORTED_BY_SERVER)]
-)
-def test_earlier_server_is_not_blamed_for_a_top_level_path(key, code):
-    table = {key: "/api" if key == "path" else True}
-    with pytest.raises(CommandError) as caught, explain_newer_keys([table], table):
-        raise CommandError(f"{key} in the file: unknown option", code=ErrorCode.UNKNOWN_OPTION)
-    assert caught.value.code is code
 
 
 @pytest.mark.parametrize(

@@ -119,9 +119,9 @@ async def test_plan_says_what_a_rollback_will_not_undo(world: ControlPlaneRig) -
     await world.start("")
     await up(world, "shop")
 
-    assert not (await up(world, "shop", response_header="A: 1"))["notes"]
-    (note,) = (await up(world, "shop", response_header="A: 1", replicas=2))["notes"]
-    assert "`rollback` will not undo it" in note
+    assert not (await up(world, "shop", response_header="A: 1"))["plan"]["notes"]
+    (note,) = (await up(world, "shop", response_header="A: 1", replicas=2))["plan"]["notes"]
+    assert "`rollback` will not undo it" in note["message"]
 
 
 @pytest.mark.virtual_time
@@ -144,17 +144,17 @@ async def test_plan_names_a_rolled_back_version(
 ) -> None:
     await world.start("")
     await up(world, "shop")
-    assert not (await start_up(world, **edit))["notes"]
+    assert not (await start_up(world, **edit))["plan"]["notes"]
     if is_done:
         await world.settle()
     await roll_back(world)
 
-    (note,) = (await start_up(world, "?check=true", **edit))["notes"]
-    assert "rolled back in version 2" in note
-    assert not (await start_up(world, "?check=true", image="shop:3"))["notes"]
-    assert not (await start_up(world, "?check=true", env=["A=2"]))["notes"]
-    assert note in (await start_up(world, "?check=true", command="unrelated", **edit))["notes"]
-    assert not (await start_up(world, "?check=true"))["notes"]
+    (note,) = (await start_up(world, "?check=true", **edit))["plan"]["notes"]
+    assert "rolled back in version 2" in note["message"]
+    assert not (await start_up(world, "?check=true", image="shop:3"))["plan"]["notes"]
+    assert not (await start_up(world, "?check=true", env=["A=2"]))["plan"]["notes"]
+    assert note in (await start_up(world, "?check=true", command="unrelated", **edit))["plan"]["notes"]
+    assert not (await start_up(world, "?check=true"))["plan"]["notes"]
 
 
 @pytest.mark.virtual_time
@@ -164,7 +164,7 @@ async def test_code_does_not_count_as_rolled_back_with_a_setting(world: ControlP
     await up(world, "shop", env=["A=1"])
     await roll_back(world)
     await up(world, "shop", image="shop:2")
-    assert not (await start_up(world, "?check=true"))["notes"]
+    assert not (await start_up(world, "?check=true"))["plan"]["notes"]
 
 
 @pytest.mark.parametrize(("has_served", "target"), [(True, "shop:2"), (False, "shop:1")])
@@ -235,7 +235,7 @@ async def test_plan_says_that_a_minimum_prevents_sleep(world: ControlPlaneRig) -
     await world.start("")
     for minimum in (1, 0):
         result = await up(world, "shop", target_concurrency=5, sleep_after=300, min_replicas=minimum)
-        assert sum("sleep-after" in note for note in result["notes"]) == minimum
+        assert sum("sleep-after" in note["message"] for note in result["plan"]["notes"]) == minimum
 
 
 @pytest.mark.parametrize("key", ["min_replicas", "sleep_after"])
