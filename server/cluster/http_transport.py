@@ -45,8 +45,7 @@ class PeerOutbox:
     Args:
         address: The peer's `host:port`.
         token: The secret that the replicas of a fleet share to authenticate their messages.
-        deliver: Receives the replies that the peer includes in its HTTP response. If None, the peer is not
-            asked to include any.
+        deliver: Receives the replies that the peer includes in its HTTP response.
     """
 
     def __init__(
@@ -55,13 +54,12 @@ class PeerOutbox:
         codec: EnvelopeCodec,
         address: str,
         token: str,
-        deliver: Callable[[bytes], object] | None = None,
+        deliver: Callable[[bytes], object],
     ) -> None:
         self.address = address
         self._session = session
         self._codec = codec
         self._headers = {"Authorization": f"Bearer {token}", "Content-Type": MESSAGES_CONTENT_TYPE}
-        self._headers |= {"Accept": MESSAGES_CONTENT_TYPE} if deliver else {}
         self._deliver = deliver
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
@@ -115,7 +113,7 @@ class PeerOutbox:
                     self._backoff = MAX_BACKOFF_SECONDS
                 else:
                     self._backoff = 0.0
-                    if self._deliver and (replies := await response.read()):
+                    if replies := await response.read():
                         self._deliver(replies)
         except EnvelopeDecodeError as error:
             log.warning(
@@ -175,11 +173,8 @@ class HttpNodeEnvironment:
         for outbox in closing:  # Awaited last, because a concurrent call may run in the meantime.
             await outbox.close()
 
-    def deliver(self, body: bytes, *, reply_inline: bool = False) -> bytes:
+    def deliver(self, body: bytes) -> bytes:
         """Pass the messages in an HTTP body from one peer to the node. Return the encoded replies, or `b""`.
-
-        Args:
-            reply_inline: Whether to return the node's immediate replies instead of queueing them.
 
         Raises:
             EnvelopeDecodeError: The body is malformed.
@@ -187,7 +182,7 @@ class HttpNodeEnvironment:
         replies: list[bytes] = []
         try:
             for envelope in self._codec.decode(body):
-                self._inline_replies = {envelope.sender: replies} if reply_inline else {}
+                self._inline_replies = {envelope.sender: replies}
                 self.node.receive(envelope)
         finally:
             self._inline_replies = {}

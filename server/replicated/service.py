@@ -188,11 +188,9 @@ class ReplicatedService:
         assert self._environment is not None, "the node must be started before its peers are set"  # noqa: S101
         await self._environment.set_peers(others)
 
-    def deliver(self, body: bytes, *, reply_inline: bool = False) -> bytes:
+    def deliver(self, body: bytes) -> bytes:
         """Pass peer messages to `HttpNodeEnvironment.deliver`, or drop them if the node has not started."""
-        return (
-            b"" if self._environment is None else self._environment.deliver(body, reply_inline=reply_inline)
-        )
+        return b"" if self._environment is None else self._environment.deliver(body)
 
     @property
     def node(self) -> ReplicatedNode:

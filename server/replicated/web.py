@@ -181,10 +181,7 @@ def _add_cluster_routes(app: Quart, service: ReplicatedService) -> None:
 
     @app.post(MESSAGES_PATH)
     async def messages() -> Response:
-        # Older releases ignore the response body and do not send this Accept header.
-        replies = service.deliver(
-            await read_body(), reply_inline=request.headers.get("Accept") == MESSAGES_CONTENT_TYPE
-        )
+        replies = service.deliver(await read_body())
         return Response(replies, 200 if replies else 204, content_type=MESSAGES_CONTENT_TYPE)
 
     @app.get("/cluster/state")

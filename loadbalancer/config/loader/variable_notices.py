@@ -29,6 +29,7 @@ _READ_ELSEWHERE = frozenset(
         "LB_OWN_IMAGE",
         "LB_PUBLISH",
         "LB_PUBLISH_MODE",
+        "LB_COMMIT",
         "LB_REPOSITORY",
     }
 )

@@ -10,7 +10,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from server.cluster.endpoints import endpoint
-from server.cluster.http_transport import MAX_INLINE_REPLY_BYTES, MESSAGES_CONTENT_TYPE, HttpNodeEnvironment
+from server.cluster.http_transport import MAX_INLINE_REPLY_BYTES, HttpNodeEnvironment
 from server.cluster.node import Node
 
 ROOT = Path(__file__).parents[3]
@@ -42,18 +42,15 @@ class Speaker(Node):
         return "x" * message.length
 
 
-@pytest.mark.parametrize(
-    ("length", "earlier", "requests"), [(1, False, 1), (MAX_INLINE_REPLY_BYTES, False, 2), (1, True, 2)]
-)
-async def test_short_response_is_piggybacked(length: int, earlier: bool, requests: int) -> None:
+@pytest.mark.parametrize(("length", "requests"), [(1, 1), (MAX_INLINE_REPLY_BYTES, 2)])
+async def test_short_response_is_piggybacked(length: int, requests: int) -> None:
     a, b = (HttpNodeEnvironment(id, "token", Speaker) for id in "ab")
     seen: list[str] = []
 
     def served(transport: HttpNodeEnvironment) -> RawTestServer:
         async def take(request: web.BaseRequest) -> web.Response:
             seen.append(transport.id)
-            wanted = request.headers["Accept"] == MESSAGES_CONTENT_TYPE and not earlier
-            return web.Response(body=transport.deliver(await request.read(), reply_inline=wanted))
+            return web.Response(body=transport.deliver(await request.read()))
 
         return RawTestServer(take)
 

@@ -99,7 +99,7 @@ def test_run_without_responses_is_inconclusive(file: Path) -> None:
     unanswered = simulate(file, "--nodes", 1, "--steps", 500, "--json")
     assert unanswered.exit_code == 2, "it is no success"
     result = json.loads(unanswered.stdout)
-    assert (result["holds"], result["operations"]["answered"]) == (None, 0)
+    assert (result["holds"], result["operations"]["completed"]) == (None, 0)
 
 
 def test_messages_share_no_state(file: Path) -> None:
@@ -137,7 +137,7 @@ def test_json_has_statistics_and_counterexample(file: Path) -> None:
     assert len(result["contradiction"]) >= 2
     assert result["faults"][0] == "--crash n1@100:200"
     assert result["faults"][1].startswith("--skew n")
-    assert result["operations"]["called"] > result["operations"]["answered"] > 0
+    assert result["operations"]["called"] > result["operations"]["completed"] > 0
     assert result["messages"]["sent"] > result["messages"]["lost"] > 0
 
 
