@@ -13,7 +13,6 @@ The modules, in reading order:
 - `log_codes`: stable codes for log records.
 - `environment`: loads settings from environment variables.
 - `url_encoding`: validates the percent-encoding of paths and queries.
-- `text_file`: decodes user-supplied text files.
 - `web_page`: serves a service's web page and the shared assets.
 - `request_limit`: stops buffering a request body at its size limit.
 - `rejection`: the exception and error messages for rejected requests.

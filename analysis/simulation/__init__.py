@@ -41,6 +41,7 @@ The modules, in reading order:
 - `simulated_balancer`: manages the membership of those replicas.
 - `database`: a transactional database node with row locks.
 - `replicated_map`: key-value state machine for consensus algorithms.
+- `text_file`: decodes the programs and traces of users.
 - `replay`: renders a trace as a self-contained HTML file.
 - `fleet_simulation`: queueing simulation of the load-balancing policies.
 - `fleet_requests`: workloads for the fleet simulation.

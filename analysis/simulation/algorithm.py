@@ -30,9 +30,9 @@ from analysis.simulation.clients import Client
 from analysis.simulation.completion_order import install_ordered_as_completed
 from analysis.simulation.error_messages import describe_error
 from analysis.simulation.hazards import NETWORK_AND_CRASHES, Hazards
+from analysis.simulation.text_file import decode_text
 from analysis.simulation.work_limit import COUNTER_NAME, WorkMeter, instrument_loops
 from server.cluster.node import Node
-from server.text_file import decode_text
 
 BUILTIN_DIR = Path(__file__).parent / "algorithms"
 BUILTIN_PACKAGE = "analysis.simulation.algorithms"
@@ -137,7 +137,7 @@ def load_algorithm(name: str) -> Algorithm:
             f"{name}: {reason}; give the path of a file, or one of {', '.join(list_builtin_algorithms())}"
         ) from None
     try:
-        source = decode_text(data, is_python=True)
+        source = decode_text(data)
     except ValueError as error:
         raise AlgorithmError(f"{name}: {error}") from None
     return compile_algorithm(source, name, Path(name).stem)

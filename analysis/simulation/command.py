@@ -31,13 +31,13 @@ from analysis.simulation.run import SimulationOutcome
 from analysis.simulation.search import format_count
 from analysis.simulation.settings import Settings
 from analysis.simulation.stdout_redirect import stdout_to_stderr
+from analysis.simulation.text_file import decode_text
 from analysis.simulation.watchdog import (
     STALL_TIMEOUT_SECONDS,
     CpuTimeoutError,
     describe_timeout,
     limit_cpu_time,
 )
-from server.text_file import decode_text
 
 SHRINK_MESSAGE_BUDGET = 3_000_000
 """Total number of messages that may be simulated while shrinking a failing run.

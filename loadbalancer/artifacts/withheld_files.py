@@ -11,8 +11,10 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.artifacts.dockerignore import is_in_build_context
-from loadbalancer.config.values.text_file import read_toml
+from loadbalancer.config.values.text_file import NotTextError, read_text, read_toml
+from loadbalancer.errors import BadRequestError
 
 _CONFIG_NAME = re.compile(r"lb(\..+)?\.toml")
 
@@ -29,6 +31,10 @@ class WithheldFiles:
 
     Args:
         known: The configuration and secret files that the caller knows of.
+
+    Raises:
+        BadRequestError: A configuration is not text, so its secret files are unknown. The methods that scan
+            subdirectories raise this too.
     """
 
     def __init__(self, directory: Path, known: Iterable[Path] = ()) -> None:
@@ -80,7 +86,7 @@ class WithheldFiles:
             if is_in_build_context(self._top, dockerfile, name):
                 raise ValueError(
                     f"the image could contain the secrets in {name}; "
-                    f"add that line to {self._top}/.dockerignore"
+                    f"add that line to {self._top}/.dockerignore, and save it as UTF-8"
                 )
 
     def _inspect_directory(self, directory: Path) -> None:
@@ -98,9 +104,13 @@ class WithheldFiles:
             # Neither is a reason to stop this deployment.
             table = {}
             if has_config_name(file.name):
+                if isinstance(error, NotTextError):
+                    message = f"{error}; until then, the secret files that it names cannot be left out"
+                    raise BadRequestError(message, code=ErrorCode.INVALID_PARAMETER) from None
+
                 self.errors[file] = f"{error}; a secret file that only it names may be deployed with the code"
-                with suppress(OSError):
-                    self._secrets.update(guess_secret_paths(file.read_bytes(), file.parent))
+                with suppress(ValueError):
+                    self._secrets.update(guess_secret_paths(read_text(file), file.parent))
 
         services = list_tables(table.get("service"))
         if has_config_name(file.name) or any(_PROJECT_KEYS & service.keys() for service in services):

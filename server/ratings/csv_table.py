@@ -8,18 +8,20 @@ bars. Empty lines are skipped, and cells are stripped of surrounding whitespace.
 import csv
 import io
 import re
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from itertools import islice
 from pathlib import Path
 
-from server.text_file import detect_encoding
+import webencodings
 
 SEPARATORS = ",;\t|"
 
 MAX_HEADER_LINE = 20
 """The header row must appear within this many lines."""
+
+BLOCK_BYTES = 1024 * 1024
 
 _DECIMAL_COMMA = re.compile(r"[-+]?[0-9]*,[0-9]+(?:[eE][-+]?[0-9]+)?")
 _THOUSANDS_COMMA = re.compile(r"[-+]?[1-9][0-9]{0,2},[0-9]{3}")
@@ -83,30 +85,50 @@ def find_column(names: Sequence[str], column: str) -> int | None:
 def open_table(path: str | Path, required: Sequence[str], optional: Sequence[str] = ()) -> Iterator[CsvTable]:
     """Open a CSV file as a context manager, selecting the `required` and `optional` columns.
 
-    The file must use a Unicode encoding, but ignored columns may contain bytes from any code page.
+    The file must be UTF-8 or UTF-16, but ignored columns may contain bytes from any code page.
 
     Raises:
         CsvTableError: The file cannot be read, a column is missing, or a row does not match the header.
             Iterating over the rows can also raise it.
     """
     try:
-        with Path(path).open("rb") as binary:
-            encoding = detect_encoding(binary.peek(4))
-            with io.TextIOWrapper(binary, encoding, errors="surrogateescape", newline="") as file:
-                header = _read_header(path, file, required)
-                indexes = {
-                    name: index
-                    for name in (*required, *optional)
-                    if (index := find_column(header.names, name)) is not None
-                }
-                rows = _read_rows(path, file, header, list(indexes.values()))
-                yield CsvTable(tuple(indexes), rows, header.separator)
-    except OSError as error:
-        raise CsvTableError(f"{path} cannot be read: {error.strerror}") from None
-    except UnicodeDecodeError:
-        raise CsvTableError(f"{path} is not valid {encoding.upper()}; save the file as UTF-8") from None
+        with closing(read_lines(path)) as lines:
+            header = _read_header(path, lines, required)
+            indexes = {
+                name: index
+                for name in (*required, *optional)
+                if (index := find_column(header.names, name)) is not None
+            }
+            rows = _read_rows(path, lines, header, list(indexes.values()))
+            yield CsvTable(tuple(indexes), rows, header.separator)
     except csv.Error as error:
         raise CsvTableError(f"{path} cannot be read: {error}") from None
+
+
+def read_lines(path: str | Path) -> Generator[str, None, None]:
+    """Yield the lines of a file with their endings. A byte that is not valid UTF-8 becomes a surrogate.
+
+    Raises:
+        CsvTableError: The file cannot be read, or is not text.
+    """
+    try:
+        with Path(path).open("rb") as file:
+            blocks = iter(lambda: file.read(BLOCK_BYTES), b"")
+            rest = ""
+            for text in webencodings.iter_decode(blocks, "utf-8", "surrogateescape")[0]:
+                if "\0" in text:
+                    raise CsvTableError(f"{path} has NUL bytes, as UTF-16 does; save the file as UTF-8")
+
+                # The last line may continue in the next block.
+                *lines, rest = io.StringIO(rest + text, newline="")
+                yield from lines
+
+            if rest:
+                yield rest
+    except OSError as error:
+        raise CsvTableError(f"{path} cannot be read: {error.strerror}") from None
+    except UnicodeDecodeError as error:
+        raise CsvTableError(f"{path} is not valid {error.encoding.upper()}; save the file as UTF-8") from None
 
 
 def _normalize_name(name: str) -> str:

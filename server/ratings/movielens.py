@@ -9,10 +9,8 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from pathlib import Path
 
-from server.ratings.csv_table import CsvTable, CsvTableError, open_table
-from server.text_file import detect_encoding
+from server.ratings.csv_table import CsvTable, CsvTableError, open_table, read_lines
 
 MAX_FIRST_LINE_LENGTH = 4096
 
@@ -78,18 +76,9 @@ def _read_rows(path: str, separator: str, width: int) -> Iterator[tuple[int, lis
 
 def _read_lines(path: str) -> Iterator[tuple[int, str]]:
     """Yield each line that is not blank, with its number."""
-    try:
-        with Path(path).open("rb") as binary:
-            encoding = detect_encoding(binary.read(4))
-
-        with Path(path).open(encoding=encoding, errors="surrogateescape") as file:
-            for number, line in enumerate(file, start=1):
-                if line.strip():
-                    yield number, _decode_latin_1(line.rstrip())
-    except OSError as error:
-        raise CsvTableError(f"{path} cannot be read: {error.strerror}") from None
-    except UnicodeDecodeError:
-        raise CsvTableError(f"{path} is not valid {encoding.upper()}; save the file as UTF-8") from None
+    for number, line in enumerate(read_lines(path), start=1):
+        if line.strip():
+            yield number, _decode_latin_1(line.rstrip())
 
 
 def _decode_latin_1(line: str) -> str:

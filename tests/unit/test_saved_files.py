@@ -1,8 +1,6 @@
-"""Certificates, error pages, ignore files and JSON bodies, as people save them."""
+"""Certificates, error pages and JSON bodies, as people save them."""
 
-import os
 import ssl
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -11,8 +9,6 @@ from cryptography.hazmat.primitives import serialization
 from structlog.testing import capture_logs
 
 from loadbalancer.admin.common.json_parsing import parse_json_object
-from loadbalancer.cli.client import upload
-from loadbalancer.cli.shared_options import ArtifactOptions
 from loadbalancer.errors import BadRequestError
 from loadbalancer.local_response import LocalResponse
 from loadbalancer.proxy.message.error_pages import CACHE_SECONDS, ErrorPages, negotiate_error_response
@@ -27,12 +23,20 @@ def pair() -> KeyPair:
     return KeyPair(issued.cert_chain_pems[0].bytes(), issued.private_key_pem.bytes())
 
 
-@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-be", "utf-8-sig"])
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-8-sig", "cp1252"])
 def test_pem_files_saved_on_windows_are_accepted(tmp_path: Path, pair: KeyPair, encoding: str) -> None:
     for name, data in (("cert", pair.cert), ("key", pair.key)):
-        (tmp_path / name).write_text(data.decode(), encoding, newline="\r\n")
+        (tmp_path / name).write_text(f"friendlyName: Müller\n{data.decode()}", encoding, newline="\r\n")
     loaded = create_tls_context(KeyPair.from_files(str(tmp_path / "cert"), str(tmp_path / "key"))).pair
-    assert (loaded.cert, loaded.key) == (pair.cert, pair.key)
+    assert loaded.cert.endswith(pair.cert)
+    assert loaded.key.endswith(pair.key)
+
+
+def test_a_chain_that_powershell_has_appended_is_not_dropped_silently(tmp_path, pair):
+    (tmp_path / "cert").write_bytes(pair.cert + pair.cert.decode().encode("utf-16-le"))
+    (tmp_path / "key").write_bytes(pair.key)
+    with pytest.raises(CertificateError, match=r"/cert: .*UTF-8"):
+        KeyPair.from_files(str(tmp_path / "cert"), str(tmp_path / "key"))
 
 
 @pytest.mark.parametrize("binary", ["cert", "key"])
@@ -92,24 +96,3 @@ def test_invalid_json_is_refused_with_its_position(body: bytes, expected: str) -
     with pytest.raises(BadRequestError, match=expected) as caught:
         parse_json_object(body, example="{}")
     assert "secret" not in str(caught.value)
-
-
-@pytest.mark.parametrize(
-    ("encoding", "folder", "named"),
-    [
-        ("utf-16", ".", [".gitignore", ".env"]),
-        ("utf-16", "web", [".gitignore", ".env"]),
-        ("utf-8-sig", ".", []),
-    ],
-)
-def test_an_ignore_file_that_git_cannot_read_is_reported_before_the_upload(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], encoding: str, folder: str, named: list[str]
-) -> None:
-    subprocess.run(["git", "init", "-q"], cwd=tmp_path, env={"PATH": os.environ["PATH"]}, check=True)
-    (tmp_path / "web").mkdir()
-    for name in ("web/app.py", "web/.env"):
-        (tmp_path / name).write_text("A=1")
-    (tmp_path / ".gitignore").write_text(".env\r\n", encoding)
-    upload._select_files(tmp_path / folder, ArtifactOptions())
-    warnings = capsys.readouterr().err.splitlines()
-    assert [Path(warning.split()[1]).name for warning in warnings] == named

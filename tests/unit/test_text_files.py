@@ -1,7 +1,5 @@
 """Text files are read the same way, whichever editor or operating system saved them."""
 
-from collections.abc import Callable
-from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -12,64 +10,53 @@ from analysis.simulation.command import replay_command
 from analysis.simulation.settings import Settings
 from loadbalancer.config.loader.custom_ring import parse_ring_option
 from loadbalancer.config.values.htpasswd import read_htpasswd
-from loadbalancer.config.values.text_file import read_toml
+from loadbalancer.config.values.text_file import NotTextError, decode_text, read_toml
 
-UNICODE_FORMS = [
-    *((mark, name) for mark in ("", "\ufeff") for name in ("utf-8", "utf-16-le", "utf-16-be")),
-    ("\ufeff", "utf-32-le"),
-    ("\ufeff", "utf-32-be"),
-]
-PYTHON_FORMS = [
-    ("# -*- coding: latin-1 -*-\n", "latin-1"),
-    ("#!/usr/bin/env python\r\n# vim: set fileencoding=cp1252\r\n", "cp1252"),
-    ("# coding: utf-8\n", "utf-16"),
-    ("", "utf-8-sig"),
-]
+SAVED_FORMS = [("", "utf-8"), *(("\ufeff", name) for name in ("utf-8", "utf-16-le", "utf-16-be"))]
 BCRYPT_HASH = "$2y$04$M4.G50q2G0F6e2wyuwhbPupDREvzsyvzyfQM6sunoBjlaTfZPNrVS"
+ALGORITHM = 'from analysis.simulation import Register\r\nclass Mine(Register):\r\n    """Müller"""\r\n'
 
 
-@pytest.fixture(params=["loadbalancer.config.values.text_file", "server.text_file"])
-def decode(request: pytest.FixtureRequest) -> Callable[..., str]:
-    function: Callable[..., str] = import_module(request.param).decode_text
-    return function
-
-
-@pytest.mark.parametrize(("mark", "encoding"), UNICODE_FORMS)
-def test_unicode_encodings_are_detected(decode: Callable[..., str], mark: str, encoding: str) -> None:
-    assert decode(f"{mark}a=ä\r\nb\rc\n".encode(encoding)) == "a=ä\nb\nc\n"
+@pytest.mark.parametrize(("mark", "encoding"), SAVED_FORMS)
+def test_what_notepad_saves_is_decoded(mark, encoding):
+    assert decode_text(f"{mark}a=ä\r\nb\rc\n".encode(encoding)) == "a=ä\nb\nc\n"
 
 
 @pytest.mark.parametrize(
-    ("data", "is_python", "expected"),
+    ("data", "expected"),
     [
-        (b"a\r\nb\r\xe4", False, "line 3 .* UTF-8"),
-        (b"\xef\xbb\xbfa\n\xe4", False, "line 2 .* UTF-8"),
-        ("a\nb".encode("utf-16")[:-1], False, "line 2 .* UTF-16"),
-        (b"# coding: latin-1\n\xe4", False, "line 2 "),
-        (b"pass\n# coding: latin-1\n\xe4", True, "line 3 "),
-        (b"# coding: klingon\n", True, "'klingon'"),
+        (b"a\r\nb\r\xe4", "line 3 .* UTF-8"),
+        (b"\xef\xbb\xbfa\n\xe4", "line 2 .* UTF-8"),
+        ("a\nb".encode("utf-16")[:-1], "line 2 .* UTF-16"),
+        ("a\nb".encode("utf-16-le"), "line 1 .* UTF-8"),
+        ("a\nb".encode("utf-32"), "line 1 .* UTF-8"),
+        (b"a\r\n" + "b\r\n".encode("utf-16-le"), "line 2 .* UTF-8"),
     ],
 )
-def test_an_encoding_is_never_guessed(
-    decode: Callable[..., str], data: bytes, is_python: bool, expected: str
-) -> None:
-    with pytest.raises(ValueError, match=expected):
-        decode(data, is_python=is_python)
+def test_an_encoding_is_never_guessed(data, expected):
+    with pytest.raises(NotTextError, match=expected):
+        decode_text(data)
 
 
-@pytest.mark.parametrize(("first_lines", "encoding"), PYTHON_FORMS)
-def test_the_simulator_reads_python_source(tmp_path: Path, first_lines: str, encoding: str) -> None:
-    source = 'from analysis.simulation import Register\nclass Mine(Register):\n    """Müller"""\n'
-    (tmp_path / "mine.py").write_bytes((first_lines + source).encode(encoding))
+@pytest.mark.parametrize(("mark", "encoding"), SAVED_FORMS)
+def test_the_simulator_reads_what_notepad_saves(tmp_path, mark, encoding):
+    (tmp_path / "mine.py").write_bytes((mark + ALGORITHM).encode(encoding))
     assert algorithm.load_algorithm(str(tmp_path / "mine.py")).node.__doc__ == "Müller"
 
 
-@pytest.mark.parametrize(("first_lines", "encoding"), PYTHON_FORMS)
-def test_a_ring_file_is_read_as_python_source(tmp_path: Path, first_lines: str, encoding: str) -> None:
-    (tmp_path / "ring.py").write_bytes(f"{first_lines}def hash_key(r): return r  # Müller\n".encode(encoding))
-    ring = parse_ring_option(str(tmp_path / "ring.py"))
-    assert not isinstance(ring, str)
-    assert ring.source.endswith("# Müller\n")
+@pytest.mark.parametrize(
+    "data", [ALGORITHM.encode("cp1252"), ALGORITHM.encode() + "a = 1".encode("utf-16-le")]
+)
+def test_the_simulator_names_a_wrong_encoding(tmp_path, data):
+    (tmp_path / "mine.py").write_bytes(data)
+    with pytest.raises(algorithm.AlgorithmError, match="as UTF-8"):
+        algorithm.load_algorithm(str(tmp_path / "mine.py"))
+
+
+@pytest.mark.parametrize(("mark", "encoding"), SAVED_FORMS)
+def test_a_ring_file_is_read_as_notepad_saves_it(tmp_path, mark, encoding):
+    (tmp_path / "ring.py").write_bytes(f"{mark}def hash_key(r): return r  # Müller\n".encode(encoding))
+    assert parse_ring_option(str(tmp_path / "ring.py")).source.endswith("# Müller\n")
 
 
 def test_a_trace_redirected_by_powershell_can_be_replayed(tmp_path: Path) -> None:

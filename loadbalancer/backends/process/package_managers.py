@@ -9,8 +9,9 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
+import webencodings
+
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.values.text_file import detect_encoding
 from loadbalancer.errors import BackendError
 from loadbalancer.util import private_files
 from loadbalancer.util.pip_settings import read_pip_sources
@@ -83,8 +84,7 @@ def _sets_main_index(requirements: Path) -> bool:
             continue
 
         # PowerShell writes such files in UTF-16, which pip and uv accept.
-        data = Path(file).read_bytes()
-        text = data.decode(detect_encoding(data), errors="replace")
+        text, _ = webencodings.decode(Path(file).read_bytes(), "utf-8")
         if _INDEX_OPTION.search(text):
             return True
 

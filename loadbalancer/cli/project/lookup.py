@@ -17,7 +17,7 @@ from loadbalancer.cli.address import SERVICES_PREFIX
 from loadbalancer.cli.client.containers import COMPOSE_FILES, read_remembered_projects
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.config.values.route_paths import normalize_table_name
-from loadbalancer.config.values.text_file import read_toml
+from loadbalancer.config.values.text_file import read_text, read_toml
 
 PROJECT_FILE = "lb.toml"
 
@@ -109,8 +109,9 @@ def find_project(destination: str = "") -> Project | None:
         table = read_toml(file)
     except ValueError:
         # A typing error must not disable `status` or `rollback`, unless it hides the name or the server.
-        if not re.search(rb"(?m)^\W*project\b", file.read_bytes().replace(b"\0", b"")):
-            return Project(file, {}, choose_project_name(file))
+        with suppress(ValueError):
+            if not re.search(r"(?m)^\W*project\b", read_text(file)):
+                return Project(file, {}, choose_project_name(file))
     else:
         if table.keys().isdisjoint(("project", "service")):
             return None

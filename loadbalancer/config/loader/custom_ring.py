@@ -45,7 +45,7 @@ def load_custom_preset(path: Path) -> RingPreset:
     Raises:
         ValueError: The file cannot be read or run.
     """
-    return preset_of(OwnRing(str(path), read_text(path, is_python=True)))
+    return preset_of(OwnRing(str(path), read_text(path)))
 
 
 def parse_ring_option(value: object) -> str | OwnRing:

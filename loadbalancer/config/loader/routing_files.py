@@ -33,7 +33,7 @@ def parse_name_or_file(value: object, names: Collection[str], file_type: type[_F
     if not (isinstance(value, str) and value.lower().endswith(".py")):
         raise ValueError(f"{value!r} must be {', '.join(names)}, or a .py file")
 
-    file = file_type(value, read_text(value, is_python=True))
+    file = file_type(value, read_text(value))
     file.check_source()
     return file
 

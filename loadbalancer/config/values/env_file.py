@@ -9,8 +9,7 @@ Some files are written for `docker run --env-file`, which takes `pa$word` litera
 is therefore preserved if no such variable is set, whereas Compose removes it. An unset `${NAME}` is empty, as
 in Compose. Both cases produce a warning.
 
-Many files are written for python-dotenv, which knows fewer references and escapes. A value that parsing
-changes gets a warning only if that library would read another one.
+A `$$`, or a `$word` that is replaced, may likewise be part of a password, so it gets a warning too.
 
 Text after a closing quote is an error, even where Compose drops it or takes it for another variable. Earlier
 releases dropped it, so the parser still returns their values and lets the caller decide.
@@ -60,10 +59,6 @@ _REFERENCES_AND_ESCAPES = re.compile(
 )
 _ESCAPES = dict(zip("abfnrtv", "\a\b\f\n\r\t\v", strict=True))
 
-_DOTENV_COMMENT = re.compile(r"\s#.*")
-_DOTENV_ESCAPE = re.compile(r"""\\([abfnrtv\\"'])""")
-_DOTENV_REFERENCE = re.compile(r"\$\{([^{}:]*)(?::-([^{}]*))?\}")
-
 
 @dataclass
 class ParsedEnvFile:
@@ -72,7 +67,7 @@ class ParsedEnvFile:
 
     Args:
         values: The variables, in file order.
-        changed: Variables whose value parsing has changed, and for which python-dotenv reads another one.
+        changed: Variables in whose value a `$$` or a `$NAME` without braces was replaced.
         unset_lines: The numbers of the lines that have only the name of an unset variable.
         reserved: Variables that were ignored because the load balancer sets them.
         unset_braced: Variables whose value refers to an unset `${NAME}`, which was replaced with an empty
@@ -102,9 +97,8 @@ class ParsedEnvFile:
         warnings = []
         if self.changed:
             warnings.append(
-                f"{file}: {', '.join(self.changed)}: comments (#), references ($), escapes (\\) and quotes "
-                "are interpreted as in Docker Compose, and not as in python-dotenv; use single quotes for a "
-                "literal value, and ${NAME} for a reference"
+                f"{file}: {', '.join(self.changed)}: $$ and $NAME are replaced as in Docker Compose; use "
+                "single quotes for a literal value, and ${NAME} for a reference"
             )
         if self.comments:
             warnings.append(
@@ -163,12 +157,13 @@ class ParsedEnvFile:
 @dataclass
 class _Scope:
     """The variables available for interpolating one value. It also records whether the value referred to an
-    unset `${NAME}` or `$NAME`.
+    unset `${NAME}` or `$NAME`, and whether a `$` without braces was replaced.
     """
 
     variables: Mapping[str, str]
     has_unset_braced: bool = False
     has_unset_bare: bool = False
+    has_replaced_bare: bool = False
     interpolated_chars: int = 0
     """How much text references have inserted, in this value and the earlier ones."""
 
@@ -271,43 +266,19 @@ def _note_surprises(parsed: ParsedEnvFile, head: re.Match[str], raw: str, value:
         raw: The text of the value, with its quotes.
     """
     name = head["name"].strip()
-    is_literal = raw in (value, f'"{value}"', f"'{value}'")
 
     # Without any space, `#fff` and `#general` are ordinary values.
     if raw.startswith("#") and any(map(str.isspace, head[0][-1] + value)):
         parsed.comments.append(name)
     elif _COMMAND.fullmatch(raw):
         parsed.commands.append(name)
-    elif not is_literal and (head["sign"] == ":" or not _is_dotenv_value(value, raw, scope.variables)):
+    elif scope.has_replaced_bare:
         parsed.changed.append(name)
 
     if scope.has_unset_braced:
         parsed.unset_braced.append(name)
     if scope.has_unset_bare:
         parsed.unset_bare.append(name)
-
-
-def _is_dotenv_value(value: str, raw: str, variables: Mapping[str, str]) -> bool:
-    """Return whether python-dotenv also reads the text `raw` as `value`.
-
-    It expands only `${NAME}` and `${NAME:-default}`, but does so in single quotes too. It uses the default
-    only if the variable is unset.
-    """
-    if raw.startswith('"'):
-        text = _DOTENV_ESCAPE.sub(lambda match: _ESCAPES.get(match[1], match[1]), raw[1:-1])
-    elif raw.startswith("'"):
-        text = re.sub(r"\\([\\'])", r"\1", raw[1:-1])
-    else:
-        text = _DOTENV_COMMENT.sub("", raw).rstrip()
-
-    pieces, position = [], 0
-    for reference in _DOTENV_REFERENCE.finditer(text):
-        pieces += [text[position : reference.start()], variables.get(reference[1], reference[2] or "")]
-        position = reference.end()
-    pieces.append(text[position:])
-
-    # `MAX_INTERPOLATED_CHARS` has not limited these references, so their result may be too long to build.
-    return sum(map(len, pieces)) == len(value) and "".join(pieces) == value
 
 
 def _is_stray_text(name: str, *, has_value: bool) -> bool:
@@ -380,12 +351,14 @@ def _expand(text: str, scope: _Scope, pattern: re.Pattern[str]) -> str:
         if escape := parts.get("escape"):
             return chr(int(escape, 8) & 0xFF) if escape[0] == "0" else _ESCAPES.get(escape, escape)
         if parts["dollar"]:
+            scope.has_replaced_bare = True
             return "$"
 
         name, sign, other = parts["plain"] or parts["name"], parts["sign"] or "", parts["other"] or ""
         value = scope.variables.get(name)
         if not sign:
             if value is not None:
+                scope.has_replaced_bare |= bool(parts["plain"])
                 return scope.count_insertion(value)
             if parts["plain"]:
                 scope.has_unset_bare = True

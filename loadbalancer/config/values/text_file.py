@@ -1,32 +1,18 @@
-"""Decodes the text files that users supply, regardless of which editor or operating system saved them.
+"""Reads the text files that users supply, as editors and shells save them."""
 
-`server.text_file` duplicates these rules, because the `server` and `loadbalancer` packages may not import
-each other. A test checks that the two modules agree.
-"""
-
-import codecs
 import re
 import tomllib
 import unicodedata
 from pathlib import Path
 from typing import Any
 
+import webencodings
+
 MAX_TEXT_BYTES = 64 * 1024 * 1024
 """A larger file was named by mistake, and might not fit into memory."""
 
 MAX_TOML_DEPTH = 50
 """No key needs a fifth of this, and the code that checks a table is recursive."""
-
-_BYTE_ORDER_MARKS = {
-    codecs.BOM_UTF8: "utf-8-sig",
-    codecs.BOM_UTF32_LE: "utf-32",  # Before UTF-16, whose mark is a prefix of this one.
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",  # Windows PowerShell writes it with `>`.
-    codecs.BOM_UTF16_BE: "utf-16",
-}
-_UNMARKED_UTF16 = {"utf-16-le": re.compile(rb"([^\0]\0){2}"), "utf-16-be": re.compile(rb"(\0[^\0]){2}")}
-_CODING_DECLARATION = re.compile(rb"(?:[ \t\f]*(?:#.*)?\r?\n)??[ \t\f]*#.*?coding[:=][ \t]*([-\w.]+)")
-"""The comment in the first two lines of a Python file that names its encoding (PEP 263)."""
 
 _TOML_TOKEN = re.compile(
     r"""
@@ -44,46 +30,44 @@ class MissingFileError(ValueError):
     """The file does not exist."""
 
 
-def detect_encoding(data: bytes) -> str:
-    """Return the encoding that a byte order mark, or the zero bytes of UTF-16 text, indicate at the start of
-    `data`. The default is UTF-8.
-    """
-    for mark, encoding in _BYTE_ORDER_MARKS.items():
-        if data.startswith(mark):
-            return encoding
-    return next((name for name, pattern in _UNMARKED_UTF16.items() if pattern.match(data)), "utf-8")
+class NotTextError(ValueError):
+    """The contents of a file are not text in a supported encoding."""
 
 
-def decode_text(data: bytes, *, is_python: bool = False) -> str:
-    """Decode the contents of a file, and convert all line endings to line feeds.
+def decode_text(data: bytes, errors: str = "strict") -> str:
+    """Decode UTF-8, or UTF-16 with a byte order mark, and convert all line endings to line feeds.
 
     Legacy code pages are never guessed, because a wrong guess would change values silently.
 
     Args:
-        data: The contents.
-        is_python: Whether the file is Python source, which may declare its encoding in a comment.
+        errors: The handler for invalid bytes, as in `bytes.decode`.
 
     Raises:
-        ValueError: The contents cannot be decoded. The message names the line.
+        NotTextError: The contents are not such text. The message names the line.
     """
-    encoding = detect_encoding(data)
-    if is_python and encoding == "utf-8" and (declaration := _CODING_DECLARATION.match(data)):
-        encoding = declaration[1].decode()
     try:
-        return _normalize_newlines(data.decode(encoding))
-    except LookupError:
-        raise ValueError(f"it declares the unknown encoding {encoding!r}; save the file as UTF-8") from None
+        text = _normalize_newlines(webencodings.decode(data, "utf-8", errors)[0])
     except UnicodeDecodeError as error:
-        line = _normalize_newlines(error.object[: error.start].decode(encoding, "replace")).count("\n") + 1
-        name = encoding.removesuffix("-sig").upper()
-        raise ValueError(f"line {line} is not valid {name}; save the file as UTF-8") from None
+        line = _normalize_newlines(error.object[: error.start].decode(error.encoding)).count("\n") + 1
+        raise NotTextError(
+            f"line {line} is not valid {error.encoding.upper()}; save the file as UTF-8"
+        ) from None
+
+    # UTF-16 without a mark is valid UTF-8, in which a NUL accompanies each ASCII character.
+    if "\0" in text:
+        line = text.count("\n", 0, text.index("\0")) + 1
+        raise NotTextError(
+            f"line {line} has NUL bytes, like the UTF-16 that PowerShell's >> appends; type that line again, "
+            "and save the file as UTF-8"
+        )
+    return text
 
 
 def _normalize_newlines(text: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def read_text(path: str | Path, *, is_python: bool = False, max_bytes: int | None = MAX_TEXT_BYTES) -> str:
+def read_text(path: str | Path, *, max_bytes: int | None = MAX_TEXT_BYTES) -> str:
     """Read a file, and decode it with `decode_text`.
 
     Args:
@@ -98,11 +82,13 @@ def read_text(path: str | Path, *, is_python: bool = False, max_bytes: int | Non
 
         if max_bytes is not None and len(data) > max_bytes:
             raise ValueError(f"it has more than {max_bytes:,} bytes; move large values to files of their own")
-        return decode_text(data, is_python=is_python)
+        return decode_text(data)
     except FileNotFoundError as error:
         raise MissingFileError(f"cannot read {path}: {error.strerror}") from None
     except OSError as error:
         raise ValueError(f"cannot read {path}: {error.strerror}") from None
+    except NotTextError as error:
+        raise NotTextError(f"cannot read {path}: {error}") from None
     except ValueError as error:
         raise ValueError(f"cannot read {path}: {error}") from None
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from loadbalancer.config.services import FileSource
 from loadbalancer.config.values.htpasswd import LOCKED_ENTRY, parse_htpasswd
-from loadbalancer.config.values.text_file import decode_text, detect_encoding
+from loadbalancer.config.values.text_file import NotTextError, decode_text
 from loadbalancer.platform.plan.desired_state import DesiredServices, LoadedConfig
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.status.problems import ServiceConfigProblem
@@ -65,6 +65,7 @@ def _read_valid_users(source: FileSource) -> tuple[list[str], list[str]]:
 
     Invalid lines are skipped, so a user who was deleted from the file loses access even if the file has
     errors. A user with conflicting lines also loses access, because either line may hold a revoked password.
+    For that reason, a file that is not text has no valid entry.
     Users defined in the configuration itself take precedence over those in the file.
 
     Raises:
@@ -74,10 +75,8 @@ def _read_valid_users(source: FileSource) -> tuple[list[str], list[str]]:
     data = Path(path).read_bytes()
     try:
         lines, errors = parse_htpasswd(decode_text(data), path)
-    except ValueError as error:
-        lines, _ = parse_htpasswd("\n".join(data.decode(detect_encoding(data), "replace").splitlines()), path)
-        lines = [line for line in lines if "\N{REPLACEMENT CHARACTER}" not in line]
-        errors = [f"{path}: {error}"]
+    except NotTextError as error:
+        lines, errors = [], [f"{path}: {error}; until then, none of its entries is valid"]
 
     inline = {line.partition(":")[0]: line for line in source.inline}
     by_name: dict[str, set[str]] = {}

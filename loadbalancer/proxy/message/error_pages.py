@@ -13,7 +13,6 @@ from pathlib import Path
 import structlog
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.config.values.text_file import detect_encoding
 from loadbalancer.local_response import LocalResponse
 from loadbalancer.proxy.message.raw_head import get_header_values, parse_qualities
 from loadbalancer.telemetry.throttled_log import ThrottledLog
@@ -189,7 +188,7 @@ def _is_utf8(page: bytes) -> bool:
         page.decode()
     except UnicodeDecodeError:
         return False
-    return detect_encoding(page).startswith("utf-8")  # ASCII text in UTF-16 is valid UTF-8 too.
+    return b"\0" not in page  # ASCII text in UTF-16 is valid UTF-8 too.
 
 
 def prefers_html(accept: bytes) -> bool:

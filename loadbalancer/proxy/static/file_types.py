@@ -95,6 +95,11 @@ _find_pieces: Final = re.compile(rb"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|\d+").findall
 _is_words: Final = re.compile(rb"(?>[A-Z]?[a-z]{2,}+|[-_])*+(?:[A-Z]++)?\d*+").fullmatch
 
 
+def find_media_type(extension: bytes) -> bytes:
+    """Return the `Content-Type` for a lowercase extension without its dot, or empty bytes if unknown."""
+    return _MEDIA_TYPES.get(extension, b"")
+
+
 def get_media_type(name: bytes, *, has_own_charset: bool = False) -> bytes:
     """Return the `Content-Type` for a file name without a directory.
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import IO, Any, Self
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.values.text_file import decode_text, detect_encoding
+from loadbalancer.config.values.text_file import decode_text
 from loadbalancer.util.libc import create_memory_file
 from loadbalancer.util.private_files import explain_permission_error
 
@@ -179,18 +179,13 @@ class CertificateSelector:
 
 
 def read_pem(file: str) -> bytes:
-    """Read a PEM file, and return its bytes. Text in another Unicode encoding is converted to UTF-8 for
-    OpenSSL.
+    """Read a PEM file, and return it in UTF-8 for OpenSSL.
 
     Raises:
         CertificateError: The file cannot be read, or it is in a binary format.
     """
     try:
         data = Path(file).read_bytes()
-        if detect_encoding(data) != "utf-8":  # Other files may have comments in any code page.
-            data = decode_text(data).encode()
-    except ValueError as error:
-        raise CertificateError(f"cannot read {file}: {error}") from None
     except PermissionError as error:
         raise CertificateError(f"cannot read {file}: {explain_permission_error(error)}") from None
     except OSError as error:
@@ -201,7 +196,12 @@ def read_pem(file: str) -> bytes:
             "certificate with `openssl x509 -inform DER -in FILE`, a key with `openssl pkey -inform DER -in "
             "FILE`, or a .pfx file with `openssl pkcs12 -nodes -in FILE`"
         )
-    return data
+
+    try:
+        # PEM itself is ASCII, and the comments around it may be in any code page.
+        return decode_text(data, errors="replace").encode()
+    except ValueError as error:
+        raise CertificateError(f"cannot read {file}: {error}") from None
 
 
 def create_tls_context(pair: KeyPair, protocols: Sequence[str] = ALPN_PROTOCOLS) -> TlsServerContext:

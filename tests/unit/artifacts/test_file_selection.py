@@ -44,13 +44,59 @@ def test_rejects_include_that_matches_nothing_in_the_folder(tmp_path: Path, patt
         select_files(write_files(tmp_path, {"a": ""}), [pattern])
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_gitignore_applies_without_a_repository(tmp_path: Path, encoding: str) -> None:
     names = ("a.key", "top", "web/top", "web/b.key", "web/public.key", "web/own", "own")
     write_files(tmp_path, {**dict.fromkeys(names, ""), "web/.gitignore": "!public.key\n/own"})
     (tmp_path / ".gitignore").write_text("*.key\r\n/top\r\n.gitignore", encoding)
     assert uploaded_paths(tmp_path) == {"own", "web/top", "web/public.key"}
     assert select_files(tmp_path).warnings == []
+
+
+UNREADABLE_PATTERNS = {
+    "UTF-16": "keys.json\r\n".encode("utf-16"),
+    "appended by PowerShell": b"keys.json\n" + "*.log\r\n".encode("utf-16-le"),
+    "Windows-1252": "schlüssel.json".encode("cp1252"),
+}
+
+
+@pytest.mark.parametrize("data", UNREADABLE_PATTERNS.values(), ids=UNREADABLE_PATTERNS)
+@pytest.mark.parametrize(
+    ("has_git", "name", "folder"),
+    [
+        (False, "web/.gitignore", "."),
+        (True, ".gitignore", "."),
+        (True, ".gitignore", "web"),
+        (True, "web/.gitignore", "."),
+        (True, ".git/info/exclude", "web"),
+        (True, ".config/git/ignore", "web"),
+    ],
+)
+def test_refuses_an_ignore_file_that_is_not_utf8(tmp_path, monkeypatch, data, has_git, name, folder):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("XDG_CONFIG_HOME", raising=False)
+    write_files(tmp_path, {"web/app/keys.json": ""})
+    if has_git:
+        git(tmp_path, "init")
+    (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+    (tmp_path / name).write_bytes(data)
+
+    with expect_error(BadRequestError, ErrorCode.INVALID_PARAMETER, name, "UTF-8"):
+        select_files(tmp_path / folder)
+
+
+def test_checks_the_ignore_file_that_the_configuration_of_git_names(tmp_path):
+    git(write_files(tmp_path, {"keys.json": ""}), "init")
+    git(tmp_path, "config", "core.excludesFile", "mine")
+    (tmp_path / "mine").write_bytes(UNREADABLE_PATTERNS["UTF-16"])
+    with expect_error(BadRequestError, ErrorCode.INVALID_PARAMETER, "mine", "UTF-8"):
+        select_files(tmp_path)
+
+
+def test_ignore_file_of_an_excluded_folder_does_not_matter(tmp_path):
+    git(write_files(tmp_path, {"app.py": "", "vendor/a": ""}), "init")
+    (tmp_path / "vendor/.gitignore").write_bytes(UNREADABLE_PATTERNS["UTF-16"])
+    assert [entry.path for entry in select_files(tmp_path, exclude=["vendor"]).entries] == ["app.py"]
 
 
 def test_warns_about_env_files_but_not_templates(tmp_path: Path) -> None:

@@ -11,6 +11,7 @@ from loadbalancer.artifacts.file_selection import select_files
 from loadbalancer.artifacts.static.tree import read_archive, read_directory
 from loadbalancer.artifacts.withheld_files import WithheldFiles
 from loadbalancer.cli.client import upload
+from loadbalancer.errors import BadRequestError
 from tests.support.assertions import assert_mentions
 from tests.support.folders import write_files
 
@@ -83,6 +84,18 @@ def test_an_invalid_configuration_causes_a_warning_and_keeps_its_secrets(
     write_files(tmp_path, {".dockerignore": "secrets"})
     upload.check_build_context(tmp_path, tmp_path / "Dockerfile")
     assert_mentions(capsys.readouterr().err, "warning", "lb.staging.toml")
+
+
+@pytest.mark.parametrize(
+    "data",
+    ['env-file = "schlüssel"'.encode("cp1252"), b"#\n" + 'env-file = "schlüssel"'.encode("utf-16-le")],
+    ids=["Windows-1252", "appended by PowerShell"],
+)
+def test_nothing_is_uploaded_beside_a_configuration_that_is_not_text(tmp_path, data):
+    write_files(tmp_path, {"schlüssel": "", "app.py": ""})
+    (tmp_path / "lb.staging.toml").write_bytes(data)
+    with pytest.raises(BadRequestError, match=r"lb\.staging\.toml.*UTF-8"):
+        select_files(tmp_path)
 
 
 def test_a_nested_configuration_counts_although_it_is_not_selected(tmp_path: Path) -> None:

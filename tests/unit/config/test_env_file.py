@@ -68,14 +68,8 @@ def load_env_file(file: Path, text: str | bytes) -> tuple[dict[str, str], list[s
     return dict(one.split("=", 1) for one in settings.env), notes
 
 
-@pytest.mark.parametrize(
-    "line",
-    [
-        *("A=pa$$word", "A=$B", "A=${NO-word}", "A=${B:+word}", "A=${EMPTY:-word}", "A=${NO:-$B}"),
-        *(r'A="pa\$word"', r'A="\0101word"', r"A='word\'s\\'", "A=word\t#1 #2", "A: word # note"),
-    ],
-)
-def test_warns_of_a_value_that_python_dotenv_reads_otherwise(tmp_path, line):
+@pytest.mark.parametrize("line", ["A=pa$$word", "A=$B", 'A="word$B"', "A=${NO:-$B}"])
+def test_warns_of_a_replaced_dollar_sign_without_braces(tmp_path, line):
     _, (note,) = load_env_file(tmp_path / "env", f"B=1\nEMPTY=\n{line}\n")
     assert note.startswith(f"{tmp_path / 'env'}: A: ")
     assert "word" not in note

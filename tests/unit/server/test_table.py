@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from analysis.simulation.fleet_requests import KeyDistribution, ServiceTimeDistribution, read_trace
+from server.ratings import csv_table
 from server.ratings.csv_import import read_ratings
 from server.ratings.csv_table import CsvTableError, open_table
 from server.services import ServiceConfigError
@@ -34,6 +35,14 @@ DIALECTS = {
 def test_reads_ratings_in_every_dialect(tmp_path: Path, form: str) -> None:
     (tmp_path / "ratings").write_text(DIALECTS[form], errors="surrogateescape", newline="")
     assert read_ratings(str(tmp_path / "ratings")) == [("1", "31", 5), ("7", "anna b", 8)]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_line_may_span_blocks(tmp_path, monkeypatch, encoding):
+    monkeypatch.setattr(csv_table, "BLOCK_BYTES", 1)
+    lines = ["a,ä\r\n", "b\r", "c\n", "d"]
+    (tmp_path / "t").write_bytes("".join(lines).encode(encoding))
+    assert list(csv_table.read_lines(tmp_path / "t")) == lines
 
 
 def test_reads_utf_16(tmp_path: Path) -> None:
@@ -75,6 +84,7 @@ def test_trims_trace_keys(tmp_path: Path) -> None:
         (b"userId,movieId,rating\n1,31\n", "line 2.*columns"),
         (b"userId,movieId,rating\n1,,3\n", "line 2.*user"),
         (b"userId,movieId,rating\n1,\xe4,3\n", "line 2.*UTF-8"),
+        (b"userId,movieId,rating\n" + "1,2,3\n".encode("utf-16-le"), "NUL.*UTF-8"),
     ],
 )
 def test_error_names_invalid_line(tmp_path: Path, data: bytes, pattern: str) -> None:

@@ -52,9 +52,10 @@ async def test_exemption_alone_applies_without_deployment(world: ControlPlaneRig
         (f"{ANN_ENTRY}\neve:plain".encode(), [ANN_ENTRY]),
         (f"{ANN_ENTRY}\n{ANN_ENTRY}".encode(), [ANN_ENTRY]),
         (f"{ANN_ENTRY}\n{EVE}\neve{BOB[3:]}".encode(), [ANN_ENTRY]),
-        (f"{ANN_ENTRY}\nzo\xeb{BOB[3:]}".encode("latin-1"), [ANN_ENTRY]),
+        (f"{ANN_ENTRY}\nzo\xeb{BOB[3:]}".encode("latin-1"), []),
+        (f"{EVE}\n".encode() + f"eve{BOB[3:]}\r\n".encode("utf-16-le"), []),
     ],
-    ids=["empty", "invalid", "repeated", "conflicting", "undecodable"],
+    ids=["empty", "invalid", "repeated", "conflicting", "undecodable", "appended by PowerShell"],
 )
 @pytest.mark.virtual_time
 async def test_faulty_users_file_still_removes_users(

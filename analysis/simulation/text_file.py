@@ -1,0 +1,23 @@
+"""Decodes the programs and traces that users give to the simulator."""
+
+import io
+import json
+
+
+def decode_text(data: bytes) -> str:
+    """Decode a file as `json` would, and convert all line endings to line feeds.
+
+    PowerShell's `--task > mine.py` writes UTF-16, which Python's own reader of source files refuses. The load
+    balancer uses `webencodings`, but the simulator must run with no package except `click`.
+
+    Raises:
+        ValueError: The contents are not text.
+    """
+    try:
+        text = io.TextIOWrapper(io.BytesIO(data), json.detect_encoding(data)).read()
+    except UnicodeDecodeError as error:
+        raise ValueError(f"it is not valid {error.encoding.upper()}; save the file as UTF-8") from None
+
+    if "\0" in text:
+        raise ValueError("it has NUL bytes, which PowerShell's >> may append; save the file as UTF-8")
+    return text
