@@ -18,7 +18,7 @@ class Builder:
 
     def build(self, number, **options):
         build = ImageBuild(self.folder, args=[f"N={number}"], **options)
-        return upload.build_image(f"http://127.0.0.1/{number}", build, self.platform)
+        return upload.build_image(build, self.platform)
 
     def list_images(self, *options):
         command = "images", "--quiet", "--no-trunc", "--filter", f"label=test={self.label}", *options
