@@ -370,7 +370,6 @@ def outcome_to_json(outcome: SimulationOutcome) -> dict[str, Any]:
         "operations": {
             "called": len(outcome.history) + outcome.failed,
             "completed": completed,
-            "answered": completed,  # The released name of "completed".
             "failed": outcome.failed,
         },
         "messages": {"sent": outcome.messages, "lost": outcome.lost},

@@ -1,6 +1,8 @@
 """A server gets the `request-header` values that were configured with it, and no others."""
 
 import json
+import subprocess
+import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -9,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
+from tests.support.deployments import url_of
 from tests.support.harness import (
     LoadBalancer,
 )
@@ -126,7 +129,9 @@ def test_an_upgrade_keeps_the_headers_without_a_deployment(site: Site) -> None:
     site.configure("a", "secret-a")
     with site.make_load_balancer(release=WITH_PROCESS_TYPES) as old:
         expect(old, "a secret-a")
-        assert site.apply(old, "b", "secret-b") == 0
+        site.configure("b", "secret-b")
+        command = [sys.executable, "-m", "loadbalancer", "apply", site.file, "--url", url_of(old)]
+        subprocess.run(command, cwd=site.folder / "release", check=True)
     site.record.write_text("")
 
     lb = site.make_load_balancer("--port", str(old.port))
