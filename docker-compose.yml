@@ -13,8 +13,7 @@ services:
         # For production, set this to 1 in `.env`. The build then takes minutes, and a request half the CPU time.
         LOADBALANCER_COMPILE: ${LOADBALANCER_COMPILE:-0}
     ports:
-      # The port is published on loopback only, because any client that reaches /add and /rm can start and stop
-      # containers. To serve other machines: LB_PUBLISH=0.0.0.0:80 LB_ADMIN_TOKEN=... docker compose up
+      # To serve other machines, which may then add and remove a sample's replicas: LB_PUBLISH=0.0.0.0:80 docker compose up
       - ${LB_PUBLISH:-127.0.0.1:5000}:5000
       - ${LB_PUBLISH:-127.0.0.1:5000}:5000/udp # for LB_HTTP3; set LB_HTTP3_PORT to the published port
     # Every option of `loadbalancer serve` can be set as an LB_… variable, in your shell or in a `.env` file.

@@ -8,7 +8,6 @@ services:
   lb:
     image: ${LB_OWN_IMAGE:-loadbalancer:latest}
     ports:
-      # Any client that reaches the port can call /add and /rm. Set LB_ADMIN_TOKEN unless you trust all clients.
       - target: 5000
         published: ${LB_PUBLISH:-5000}
         mode: ${LB_PUBLISH_MODE:-ingress} # `host` preserves client addresses, but listens only on the managers
@@ -26,7 +25,8 @@ services:
       LB_PLACEMENT: # one value per line
       LB_HEARTBEAT_PATH:
       LB_HEARTBEAT_PORT:
-      LB_ADMIN_TOKEN:
+      LB_ADMIN_TOKEN: # for commands on other machines; the load balancers otherwise generate one
+      LB_ADMIN_GUESTS:
       LB_METRICS_TOKEN:
       LB_ACME_EMAIL:
       LB_ACME_HOST: # one value per line

@@ -15,6 +15,7 @@ from quart import Quart, request
 from quart.typing import ResponseReturnValue
 
 from loadbalancer.admin.auth.csrf import is_mutating
+from loadbalancer.admin.auth.guests import is_guest
 from loadbalancer.admin.common.service_context import get_current_service_name
 from loadbalancer.errors import IdempotencyKeyReusedError
 
@@ -104,8 +105,9 @@ def add_idempotency(app: Quart) -> None:
         if not key or not _can_replay_response():
             return await dispatch(*args)
 
-        # Hashing bounds the memory that a key uses. Keys are scoped to the service.
-        scoped_key = sha256(f"{get_current_service_name()} {key}".encode()).hexdigest()
+        # Hashing bounds the memory that a key uses. Keys are scoped to the service, and a guest must not
+        # use up the owner's.
+        scoped_key = sha256(f"{get_current_service_name()} {is_guest()} {key}".encode()).hexdigest()
         return await cache.run_once(scoped_key, await fingerprint_request(), partial(dispatch, *args))
 
     app.dispatch_request = dispatch_once  # type: ignore[method-assign, assignment]

@@ -18,6 +18,7 @@ class LogCode(StrEnum):
     ACCESS_LOG_REOPEN_FAILED = "access_log_reopen_failed"
     ADMIN_API_EXPOSED = "admin_api_exposed"
     ADMIN_API_LISTENING = "admin_api_listening"
+    ADMIN_TOKEN_NOT_SAVED = "admin_token_not_saved"  # noqa: S105
     ADMIN_TOKEN_REJECTED = "admin_token_rejected"  # noqa: S105
     AFFINITY_NOT_GUARANTEED = "affinity_not_guaranteed"
     ALL_REPLICAS_FAILED = "all_replicas_failed"

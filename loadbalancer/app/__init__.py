@@ -3,6 +3,7 @@
 The modules, in reading order:
 
 - `main`: builds the components from the settings, runs them and shuts them down.
+- `admin_token`: gives the admin API its token.
 - `control_session`: builds the control plane and failover for the chosen backend.
 - `frontend`: runs the proxy on the listening sockets, in this process or in proxy processes.
 - `control_plane`: connects the services, their commands and the admin API for one leadership term.

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config import token_files
 from loadbalancer.errors import BackendError
 from loadbalancer.util import private_files
 
@@ -61,6 +62,13 @@ def list_static_caches(state_folder: Path, fleet: str, port: int | None) -> Iter
     for path in sorted((state_folder / "static").glob("*")):
         if pattern.fullmatch(path.name) and not is_locked(path):
             yield make_file_part(path)
+
+
+def list_generated_token(state_folder: Path, fleet: str) -> Iterator[FleetPart]:
+    """Yield the folder of the fleet's generated admin token, unless a load balancer still offers that."""
+    file = token_files.get_token_file(state_folder, fleet)
+    if file.parent.exists() and not token_files.is_offered(file):
+        yield make_file_part(file.parent)
 
 
 def is_locked(path: Path) -> bool:

@@ -18,6 +18,7 @@ The modules, in reading order:
 - `stored_routes`: compares and merges route tables, and hides their paths from earlier releases.
 - `dependencies`: checks and orders the dependencies between services.
 - `admin_paths`: recognizes the paths of the admin API.
+- `token_files`: stores a generated admin token, and finds it for a command.
 - `image_record`: the ID, content digest and origin of a version's image.
 - `version_options`: the options that a `ServiceSpec` stores as they were given.
 - `container_template`: the inspect data of a container, from which replicas are cloned.

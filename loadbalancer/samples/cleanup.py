@@ -35,6 +35,7 @@ from loadbalancer.backends.docker.removal import find_docker_parts, make_contain
 from loadbalancer.backends.docker.state.store import LABEL_DOCUMENT, VolumeStorage
 from loadbalancer.backends.fleet_parts import FleetPart
 from loadbalancer.config.sample_names import SAMPLE_FLEETS, SAMPLE_SUFFIXES
+from loadbalancer.config.token_files import TOKENS_FOLDER
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.storage import StateCorruptedError
 from loadbalancer.platform.plan.desired_state import STATE_SERVICE_NAME, DesiredServices
@@ -46,6 +47,7 @@ _SHARED_SERVICES = ("server", "load", "client", "postgresql")
 _STATE_VOLUME = "certificates"
 
 _DISPOSABLE_NAMES = {
+    TOKENS_FOLDER,
     VOLUME_ID_FILE,
     "failed-commands",
     "known-servers",
@@ -150,31 +152,45 @@ async def _has_user_files(docker: Docker, project: _Project) -> bool:
 
     A fleet of processes keeps its state and its data there, and leaves no other trace in the engine.
     """
+    has_failed, output = await _run_in_state_volume(docker, project, ["ls", "-A", "/state"])
+    return has_failed or not _DISPOSABLE_NAMES.issuperset(output.splitlines())
+
+
+async def _remove_tokens(docker: Docker, project: _Project, fleets: Collection[str]) -> None:
+    """Remove the generated admin tokens of `fleets`, because the state volume may stay for another fleet."""
+    folders = [f"/state/{TOKENS_FOLDER}/{fleet}" for fleet in fleets]
+    has_failed, _ = await _run_in_state_volume(docker, project, ["rm", "-rf", "--", *folders])
+    if has_failed:
+        raise click.ClickException(f"cannot remove the admin tokens from {project.volumes[_STATE_VOLUME]}")
+
+
+async def _run_in_state_volume(docker: Docker, project: _Project, command: list[str]) -> tuple[bool, str]:
+    """Run a command with the state volume at `/state`, if it exists. Return whether the command has failed,
+    and its output.
+    """
     volume = project.volumes.get(_STATE_VOLUME)
     if volume is None:
-        return False
+        return False, ""
 
-    # Another container has to look, because this one could not remove a volume that it has mounted.
+    # Another container has to do it, because this one could not remove a volume that it has mounted.
     config: ContainerRequest = {
         "Image": project.image,
-        "Entrypoint": ["ls", "-A", "/state"],
+        "Entrypoint": command,
         "Healthcheck": {"Test": ["NONE"]},
         "HostConfig": {
             "NetworkMode": "none",
             "LogConfig": {"Type": "json-file", "Config": {}},
-            "Binds": [f"{volume}:/state:ro"],
+            "Binds": [f"{volume}:/state"],
         },
     }
-    async with engine_call(f"list the files of the volume {volume}"):
+    async with engine_call(f"open the volume {volume}"):
         container = await engine_api.create_container(docker, config)
         try:
             await container.start()
             has_failed = bool((await container.wait())["StatusCode"])
-            names = "".join(await container.log(stdout=True)).splitlines()
+            return has_failed, "".join(await container.log(stdout=True))
         finally:
             await remove_container(docker, container.id)
-
-    return has_failed or not _DISPOSABLE_NAMES.issuperset(names)
 
 
 async def _find_reason_to_keep(docker: Docker, fleet: str) -> str:
@@ -261,6 +277,8 @@ async def _clean_project(names: Collection[str]) -> None:
 
         for fleet in sorted(selected - kept.keys()):
             await _remove_fleet(docker, project, fleet, keep_markers=bool(kept))
+
+        await _remove_tokens(docker, project, selected - kept.keys())
 
         if not kept:
             volumes = set() if await _has_user_files(docker, project) else _select_volumes(project, named)

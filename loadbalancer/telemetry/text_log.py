@@ -160,7 +160,8 @@ def _format_ready(record: Record, style: TextStyle) -> str:
                 f"In maintenance mode: {names}. Requests get 503 until you run `", Command("resume"), "`."
             )
         )
-    lines.append(Message("Dashboard: ", record.get("dashboard") or Remedy("run", Command("dashboard"))))
+    dashboard = record.get("dashboard_remedy") or record.get("dashboard")
+    lines.append(Message("Dashboard: ", dashboard or Remedy("run", Command("dashboard"))))
     return "\n".join(_paint(make_printable(line), _BOLD, style) for line in lines)
 
 

@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 import structlog
 
 from loadbalancer.admin.app import create_admin_app
+from loadbalancer.admin.auth.access import AdminAccess
 from loadbalancer.admin.auth.token_auth import AdminAuth
 from loadbalancer.admin.common.service_context import bind_service
 from loadbalancer.admin.server import create_internal_server
@@ -61,7 +62,8 @@ async def serve(command: str, folder: str) -> None:
     proxy = ProxyServer(registry.build_router(None), settings, accounting, admin_path)
 
     # The proxy forwards `/rep`, `/add` and `/rm` to the admin application, which calls the fleet.
-    app = create_admin_app(AdminAuth(None, TrustedProxies(()).identify_for_admin), registry.collect_metrics)
+    auth = AdminAuth(AdminAccess(), TrustedProxies(()).identify_for_admin)
+    app = create_admin_app(auth, registry.collect_metrics)
     admin_listener = socket.create_server(admin_path, family=socket.AF_UNIX)
     admin = create_internal_server(settings, app, admin_listener, asyncio.Event().wait, "admin server")
     with bind_service(ManagedFleet(fleet, service)):

@@ -2,8 +2,9 @@
 
 The modules, in reading order:
 
-- `token_auth`: requires the admin token or a session, if a token is configured.
+- `token_auth`: requires the admin token or a session, unless a request is open to guests.
+- `access`: the tokens, and the advice for a client without one.
+- `guests`: the routes that need no token while only the samples have run.
 - `sessions`: dashboard sessions and login throttling.
 - `csrf`: rejects mutating cross-site requests.
-- `exposure_warning`: the startup warning about an unprotected admin API.
 """

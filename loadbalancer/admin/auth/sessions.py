@@ -52,16 +52,20 @@ class SessionStore:
     """Creates, validates and revokes dashboard sessions, keeping one empty file for each session.
 
     Args:
-        token: The admin token.
+        get_token: Returns the admin token.
         clock: Returns the Unix time in seconds.
         secret: Returns a new random alphanumeric string on each call.
         folder: Holds the session files. While it is not writable, new sessions are kept in memory only.
     """
 
     def __init__(
-        self, token: str, clock: Callable[[], float], secret: Callable[[], str], folder: Path
+        self,
+        get_token: Callable[[], bytes],
+        clock: Callable[[], float],
+        secret: Callable[[], str],
+        folder: Path,
     ) -> None:
-        self._key = hmac.digest(token.encode(), b"loadbalancer: session of the page", "sha256")
+        self._get_token = get_token
         self._clock = clock
         self._new_secret = secret
         self._folder = folder
@@ -118,7 +122,8 @@ class SessionStore:
         return match is not None and int(match[1]) > self._clock()
 
     def _get_path(self, session: str) -> Path:
-        mac = hmac.digest(self._key, session.encode(), "sha256")
+        key = hmac.digest(self._get_token(), b"loadbalancer: session of the page", "sha256")
+        mac = hmac.digest(key, session.encode(), "sha256")
         return self._folder / f"{session.partition('.')[0]}.{mac.hex()}"
 
     def _prune(self) -> None:

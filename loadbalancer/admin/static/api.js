@@ -24,7 +24,7 @@ export const sleep = (delay) => new Promise((resolve) => setTimeout(resolve, del
 
 let signIn = async () => {};
 
-/** Register the function that prompts for the token and resolves once there is a session. */
+/** Register the function that prompts for the token. It resolves once there is a session, and rejects if a guest declines. */
 export function onSignIn(ask) {
   signIn = ask;
 }

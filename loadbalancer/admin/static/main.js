@@ -1,12 +1,12 @@
 // The dashboard's entry point. It handles events, updates the state, and renders at most once per frame.
 
 import { act, clearOutcomes } from "./actions.js";
-import { call, onSignIn, session } from "./api.js";
+import { call, onSignIn, RequestError, session } from "./api.js";
 import { Chart, redrawAll, spanIntervals } from "./charts.js";
 import { Deployment, isInProgress } from "./deployment.js";
 import { ask, isDialogOpen } from "./dialog.js";
 import { addFailures, resetFailures, showResponses, showHttpVersions } from "./failures.js";
-import { milliseconds, number, toSentence, setText, time } from "./format.js";
+import { element, milliseconds, number, toSentence, setText, time } from "./format.js";
 import * as journal from "./journal.js";
 import { showReplicaOutput } from "./output.js";
 import { Playground } from "./playground.js";
@@ -244,19 +244,33 @@ function setConnection(kind, text) {
 
 async function askForToken() {
   if (isDialogOpen()) await new Promise((resolve) => document.getElementById("dialog").addEventListener("close", resolve, { once: true }));
-  if ((await session().catch(() => ({ valid: false }))).valid) return;
-  let text = "Enter the admin token of the load balancer.";
+  const current = await session().catch(() => ({}));
+  if (current.signed_in) return;
+
+  // A guest may go on without the token, and has only asked for something that needs it.
+  const isGuest = current.valid === true;
+  let text = isGuest ? "This needs the admin token." : "Enter the admin token of the load balancer.";
   for (;;) {
     const fields = [{ name: "token", label: "Admin token", type: "password", required: true, autocomplete: "current-password" }];
-    const { token } = await ask({ title: "Sign in", text, confirm: "Sign in", mandatory: true, fields });
+    const values = await ask({ title: "Sign in", text, warning: describeToken(current), confirm: "Sign in", mandatory: !isGuest, fields });
+    if (values === null && isGuest) throw new RequestError(401, "this needs the admin token");
+    if (values === null) continue; // A browser closes even a mandatory dialog at the second Escape.
+
+    const token = values.token.trim();
     try {
       await call("POST", "/lb/session", { token });
       button("sign-out").hidden = false;
       return;
     } catch (error) {
-      text = toSentence(error.message);
+      text = toSentence(error.message.replace(`; ${current.advice}`, ""));
     }
   }
+}
+
+/** Return the paragraph that says how to get the token. */
+function describeToken({ advice, token_command: command }) {
+  if (!command) return advice ? element("p", { text: toSentence(advice) }) : "";
+  return element("p", { text: "To print it, run this where the load balancer runs: " }, element("code", { class: "command", text: command }));
 }
 
 let signingIn = null;
@@ -332,7 +346,7 @@ onSignIn(signIn);
 setInterval(show, 1000);
 const first = await session().catch(() => ({ required: false, valid: true }));
 if (!first.valid) await signIn();
-button("sign-out").hidden = !first.required;
+button("sign-out").hidden = !first.required && !first.signed_in;
 follow(handlers);
 await playground.refresh(); // The page would jump if the playground appeared after the other panels.
 showServices(() => playground.getStatusPath(), (current, lastMinute, hasProblems) => {

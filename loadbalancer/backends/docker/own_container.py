@@ -5,7 +5,6 @@ mounted into it has been deleted on the host. Also finds out where that containe
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
 from pathlib import Path
 
 import structlog
@@ -41,34 +40,22 @@ PING_INTERVAL_SECONDS = 1.0
 log = structlog.get_logger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class PublishedPorts:
-    """Where the ports of the load balancer's container are published. Both fields are by container port.
+async def find_published_ports() -> dict[int, tuple[str, int]]:
+    """Return one address and port of the host for each published TCP port of the load balancer's container.
 
-    Args:
-        hosts: All host addresses of a port, by TCP or UDP.
-        addresses: One address and port of the host, for each published TCP port.
+    The result is empty if the Docker Engine cannot tell.
     """
-
-    hosts: dict[int, list[str]] = field(default_factory=dict)
-    addresses: dict[int, tuple[str, int]] = field(default_factory=dict)
-
-
-async def find_published_ports() -> PublishedPorts:
-    """Inspect the load balancer's container. The result is empty if the Docker Engine cannot tell."""
-    published = PublishedPorts()
     try:
         async with connect() as docker, engine_call("list the published ports", PORT_LOOKUP_SECONDS):
             details = await inspect_own_container(docker)
     except BackendError:
-        return published
+        return {}
 
+    published = {}
     for name, bindings in (details["NetworkSettings"].get("Ports") or {}).items():
         number, _, protocol = name.partition("/")
-        port = int(number)
-        published.hosts.setdefault(port, []).extend(binding["HostIp"] for binding in bindings or ())
         if bindings and protocol == "tcp":
-            published.addresses[port] = bindings[0]["HostIp"], int(bindings[0]["HostPort"])
+            published[int(number)] = bindings[0]["HostIp"], int(bindings[0]["HostPort"])
     return published
 
 

@@ -30,6 +30,7 @@ from loadbalancer.backends.docker.volumes.compose_names import LABEL_PROJECT, LA
 from loadbalancer.backends.fleet_parts import (
     FleetPart,
     belongs_to,
+    list_generated_token,
     list_static_caches,
     make_file_part,
     make_running_error,
@@ -122,7 +123,8 @@ async def list_local_parts(
         path for kind in ("logs", "folders", STATE_COPY_FOLDER) for path in (folder / kind).glob("*")
     )
     files = [path for path in stored if belongs_to(path.name, fleet)]
-    return [*parts, *map(make_file_part, files), *list_static_caches(folder, fleet, None)]
+    parts += map(make_file_part, files)
+    return [*parts, *list_static_caches(folder, fleet, None), *list_generated_token(folder, fleet)]
 
 
 def make_container_part(docker: Docker, container_id: str, name: str, grace: float) -> FleetPart:

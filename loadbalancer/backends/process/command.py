@@ -47,13 +47,19 @@ async def build_argv(command: str, environ: Mapping[str, str], folder: Path | No
     is_sample = not argv or (
         argv[1:3] == ["-m", "server"]
         and _PYTHON_PATTERN.fullmatch(argv[0]) is not None
-        and not await asyncio.to_thread(_has_user_server_module, argv[0], environ, folder)
+        and await asyncio.to_thread(_find_user_server_module, argv[0], environ, folder) is None
     )
     return [sys.executable, "-P", bundled.__file__, "server", *argv[3:]] if is_sample else argv
 
 
-def _has_user_server_module(python: str, environ: Mapping[str, str], folder: Path | None) -> bool:
-    """Whether an interpreter finds a `server` module other than the bundled one."""
+def is_sample_module(environ: Mapping[str, str]) -> bool:
+    """Return whether `python -m server` runs the samples: the bundled ones, or those of any clone."""
+    found = _find_user_server_module("python", environ, None)
+    return found is None or (found.parent.parent / "loadbalancer" / "bundled.py").exists()
+
+
+def _find_user_server_module(python: str, environ: Mapping[str, str], folder: Path | None) -> Path | None:
+    """Return the file of the `server` module that an interpreter finds, unless that is the bundled one."""
     try:
         probe = subprocess.run(
             [python, "-c", _PROBE_SCRIPT],
@@ -64,8 +70,7 @@ def _has_user_server_module(python: str, environ: Mapping[str, str], folder: Pat
             timeout=_PROBE_TIMEOUT_SECONDS,
         )
     except (OSError, subprocess.TimeoutExpired):
-        return False  # The interpreter is missing or broken.
+        return None  # The interpreter is missing or broken.
     found = probe.stdout.strip()
-    return bool(found) and os.path.realpath(found) != os.path.realpath(
-        os.path.join(bundled.PACKAGES_FOLDER, "server", "__main__.py")
-    )
+    own = os.path.join(bundled.PACKAGES_FOLDER, "server", "__main__.py")
+    return Path(found) if found and os.path.realpath(found) != os.path.realpath(own) else None

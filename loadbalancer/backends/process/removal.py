@@ -9,6 +9,7 @@ from pathlib import Path
 from loadbalancer.artifacts.folders.persistent_paths import choose_archive_path
 from loadbalancer.backends.fleet_parts import (
     FleetPart,
+    list_generated_token,
     list_static_caches,
     make_file_part,
     make_running_error,
@@ -76,6 +77,9 @@ def _list_parts(
             yield make_file_part(last_good)
 
         yield from map(_make_slot_part, list_slot_files(folder, fleet, slot.name))
+
+    if selected == slots:  # The load balancers of a fleet share the token, whatever their ports.
+        yield from list_generated_token(folder, fleet)
 
 
 def _make_slot_part(path: Path) -> FleetPart:

@@ -5,6 +5,7 @@ The modules, in reading order:
 - `admin_client`: the client, with a typed method for each endpoint.
 - `waiting`: the retry policy, and polling.
 - `connection`: sends requests, and explains why they got no response.
+- `token_connector`: sends a generated admin token to the load balancer that it belongs to.
 - `response`: chooses the error of a response by its code.
 - `ended_work`: names the workers and jobs that a command has ended.
 - `server_release`: refuses a server from before 2.0.

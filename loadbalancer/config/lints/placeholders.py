@@ -76,8 +76,8 @@ def describe_token(token: SecretStr) -> str:
     if not is_placeholder_token(token):
         return ""
     return (
-        "is a placeholder or a path, and that very text opens the admin API; write the secret itself, or put "
-        "it into LB_ADMIN_TOKEN"
+        "is a placeholder or a path, so it counts as no token; write the secret itself, or put it into "
+        "LB_ADMIN_TOKEN"
     )
 
 
@@ -85,6 +85,6 @@ def describe_metrics_token(token: SecretStr) -> str:
     if not is_placeholder_token(token):
         return ""
     return (
-        "is a placeholder or a path, and that very text opens the metrics; write the secret itself, or put "
-        "it into LB_METRICS_TOKEN"
+        "is a placeholder or a path, so it opens nothing; write the secret itself, or put it into "
+        "LB_METRICS_TOKEN"
     )

@@ -61,6 +61,7 @@ class LeaderClient(RotationClient):
     Args:
         election: Is told when a message from the leader arrives, and when none does.
         get_config_json: Returns this load balancer's configuration as JSON, for `StandbyStatus`.
+        on_follow: Is given each leader before this load balancer connects to it.
     """
 
     def __init__(
@@ -70,15 +71,19 @@ class LeaderClient(RotationClient):
         settings: Callable[[], GlobalOptions],
         get_config_json: Callable[[], str],
         static_cache: StaticCache | None = None,
+        on_follow: Callable[[LockHolder], None] = lambda _: None,
     ) -> None:
         super().__init__(registry, settings, static_cache)
         self._election = election
         self._get_config_json = get_config_json
+        self._on_follow = on_follow
 
     async def follow(self, holder: LockHolder) -> str:
         """Connect to the leader and apply its updates until the connection closes or fails. Return a
         description of why the connection ended, for the log.
         """
+        self._on_follow(holder)
+
         stopwatch = _Stopwatch()
         is_unanswered = False
         try:

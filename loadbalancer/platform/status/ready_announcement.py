@@ -14,6 +14,7 @@ from loadbalancer.config.services import get_home_path
 from loadbalancer.fleet.core import Fleet
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.platform.service.core import Service
+from loadbalancer.platform.service.sample_check import has_run_only_samples
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.proxy.services.registry import ServiceRegistry
 
@@ -42,12 +43,14 @@ async def announce_ready(
     urls: PublicUrls,
     *,
     is_config_invalid: bool = False,
+    dashboard_remedy: str = "",
 ) -> None:
     """Wait until no service is starting and one serves, and log that.
 
     Args:
         get_services: Returns the services by name, or None on a standby, which announces nothing.
         is_config_invalid: Whether the configuration was refused at the start, so that the stored one serves.
+        dashboard_remedy: How to open the dashboard unless it admits guests, if its address is not enough.
     """
     while True:
         services = get_services()
@@ -64,11 +67,13 @@ async def announce_ready(
             break
         await registry.next_snapshot(POLL_SECONDS)
 
+    needs_token = dashboard_remedy and not await has_run_only_samples(services.values())
     log.info(
         "ready",
         code=LogCode.READY,
         url=_build_site_url(urls.site, fleets, registry),
         dashboard=f"{urls.admin}/lb/" if urls.admin else None,
+        dashboard_remedy=dashboard_remedy if needs_token else None,
         services=len(fleets),
         invalid_config=is_config_invalid,
         not_serving=not_serving,

@@ -10,6 +10,7 @@ from pydantic import SecretStr
 from quart import Quart
 
 from loadbalancer.admin.app import create_admin_app
+from loadbalancer.admin.auth.access import AdminAccess
 from loadbalancer.admin.auth.token_auth import AdminAuth, IdentifySender
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.config.services import ServiceSettings
@@ -77,7 +78,7 @@ def create_admin(
         rollbacks=SimpleNamespace(make_request=lambda _, to, key: RollbackRequest(to, key)),
     )
 
-    auth = AdminAuth(token, identify)
+    auth = AdminAuth(AdminAccess(token), identify)
     app = create_admin_app(auth, metrics.collect_with_process)
     add_platform_routes(app, control, auth, "")
     inner = app.asgi_app

@@ -12,7 +12,7 @@ from tests.support.admin.rig import create_admin
 from tests.support.fleet.fakes import FakeBackend, make_service
 
 FILES = load_assets()
-MAX_DASHBOARD_BYTES = 238_000
+MAX_DASHBOARD_BYTES = 240_000
 """Bytes of the whole page, uncompressed."""
 
 

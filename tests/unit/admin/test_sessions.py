@@ -50,7 +50,7 @@ def own_state(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
 def make_sessions(
     token: str = "sesame", clock: Clock | None = None, folder: Path | None = None
 ) -> SessionStore:
-    return SessionStore(token, clock or Clock(), new_token, folder or get_state_folder() / "sessions")
+    return SessionStore(token.encode, clock or Clock(), new_token, folder or get_state_folder() / "sessions")
 
 
 def test_session_ends_on_expiry_logout_or_token_change() -> None:
@@ -173,10 +173,8 @@ async def sign_in(client: Client, token: str = "sesame") -> int:
 async def test_login_sets_scoped_cookie() -> None:
     client = make_app().test_client()
     assert (await client.get("/lb/replicas")).status_code == 401
-    assert (await (await client.get("/lb/session")).get_json())["message"] == {
-        "required": True,
-        "valid": False,
-    }
+    session = (await (await client.get("/lb/session")).get_json())["message"]
+    assert (session["required"], session["valid"], session["signed_in"]) == (True, False, False)
     response = await client.post("/lb/session", json={"token": "sesame"}, headers=SAME_ORIGIN)
     cookie = response.headers["Set-Cookie"]
     for part in ("HttpOnly", "SameSite=Strict", "Path=/lb", f"Max-Age={SESSION_TTL_SECONDS}"):
@@ -184,10 +182,8 @@ async def test_login_sets_scoped_cookie() -> None:
     assert "sesame" not in cookie
     assert "Secure" not in cookie, "it came by plain HTTP"
     assert (await client.get("/lb/replicas")).status_code == 200
-    assert (await (await client.get("/lb/session")).get_json())["message"] == {
-        "required": True,
-        "valid": True,
-    }
+    session = (await (await client.get("/lb/session")).get_json())["message"]
+    assert (session["required"], session["valid"], session["signed_in"]) == (True, True, True)
     assert (await client.delete("/lb/session", headers=SAME_ORIGIN)).status_code == 200
     assert (await client.get("/lb/replicas")).status_code == 401
 
@@ -262,7 +258,7 @@ async def test_no_session_needed_without_token() -> None:
     app = create_admin(make_service(FakeBackend())[0], ServiceMetrics(), EventStream(), None)
     client = app.test_client()
     session = (await (await client.get("/lb/session")).get_json())["message"]
-    assert session == {"required": False, "valid": True}
+    assert (session["required"], session["valid"], session["advice"]) == (False, True, None)
     response = await client.post("/lb/session", json={"token": "any"})
     assert response.status_code == 200
     assert "Set-Cookie" not in response.headers

@@ -8,6 +8,7 @@ from pydantic import SecretStr
 from quart import Quart, Response
 from structlog.testing import capture_logs
 
+from loadbalancer.admin.auth.access import AdminAccess
 from loadbalancer.admin.auth.sessions import MAX_LOGIN_BURST, SESSION_COOKIE, SESSION_TTL_SECONDS
 from loadbalancer.admin.auth.token_auth import MAX_LOGGED_PATH_LENGTH, AdminAuth, add_auth
 from loadbalancer.admin.common.body_limits import MAX_BODY_BYTES, MAX_CONFIG_BYTES
@@ -38,7 +39,7 @@ class Admin:
     def __init__(self, token=TOKEN):
         self.app = app = Quart(__name__, static_folder=None)
         app.config["RESPONSE_TIMEOUT"] = None
-        add_auth(app, AdminAuth(SecretStr(token) if token else None, DirectPeer))
+        add_auth(app, AdminAuth(AdminAccess(SecretStr(token) if token else None), DirectPeer))
         add_error_handlers(app)
 
         @app.route("/lb/<path:path>", methods=["GET", "POST", "PUT"])

@@ -4,7 +4,6 @@ import tomllib
 
 import pytest
 
-from loadbalancer.admin.auth.exposure_warning import describe_admin_exposure
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import load_configuration
@@ -262,10 +261,8 @@ def test_variables_that_are_as_intended():
         ("$k3Jx9${a}Qm2Zp8Lw4", False),
     ],
 )
-def test_a_placeholder_as_the_admin_token_works_but_is_exposed(token, is_guessable):
+def test_a_placeholder_as_the_admin_token_counts_as_none(token, is_guessable):
     configuration = load("", {"LB_ADMIN_TOKEN": token})
-    exposure = describe_admin_exposure(configuration.settings)
 
-    assert configuration.settings.admin_token.get_secret_value() == token
-    assert bool(exposure) is bool(configuration.notices) is is_guessable
-    assert token not in f"{exposure}{configuration.notices}"
+    assert (configuration.settings.given_admin_token is None) is bool(configuration.notices) is is_guessable
+    assert token not in str(configuration.notices)

@@ -9,7 +9,7 @@ import os
 import socket
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
@@ -44,6 +44,8 @@ class LockHolder:
             none. Unlike `key`, it is never sent to another load balancer.
         signing_key: The key that signs its requests for a standby's Docker Engine, or an empty string if it
             makes none. This key is never sent either.
+        admin_token: The generated admin token, which the standbys adopt, or an empty string if the user has
+            given one. It is no part of the identity, because a standby adopts it after its start.
     """
 
     kind: str
@@ -54,6 +56,7 @@ class LockHolder:
     key: str = ""
     encryption_key: str = field(default="", repr=False)
     signing_key: str = field(default="", repr=False)
+    admin_token: str = field(default="", repr=False, compare=False)
 
     def to_labels(self) -> dict[str, str]:
         return {f"{_LABEL_PREFIX}{name}": value for name, value in asdict(self).items()}
@@ -98,6 +101,10 @@ class LeaderLock(ABC):
         self._docker = docker
         self._fleet = fleet
         self._own_holder = own_holder
+
+    def set_admin_token(self, token: str) -> None:
+        """Set the `LockHolder.admin_token` that the lock gets when this load balancer next acquires it."""
+        self._own_holder = replace(self._own_holder, admin_token=token)
 
     @property
     @abstractmethod
