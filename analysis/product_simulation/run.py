@@ -180,7 +180,7 @@ class ProductWorld:
 
     async def _start_balancer(self) -> None:
         """Start the load balancer, retrying until it succeeds."""
-        desired = DesiredFleet.model_validate_json(self._engine.saved_state or "{}")
+        desired = DesiredFleet.parse(self._engine.saved_state or "{}")
         deploys = bool(desired.deployments) or desired.applied != self._setup.service  # Needs a replica.
         asleep = desired.members == () and not self._engine.containers and not deploys
         while True:

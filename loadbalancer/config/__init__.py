@@ -15,7 +15,7 @@ The modules, in reading order:
 - `access_controls`: extracts and compares the access controls of a service.
 - `shadowed_routes`: finds the keys of route tables whose requests go to another service.
 - `static_data`: finds the directories of `static` that hold data, such as uploads.
-- `stored_routes`: compares and merges route tables, and hides their paths from earlier releases.
+- `stored_routes`: compares and merges route tables.
 - `dependencies`: checks and orders the dependencies between services.
 - `admin_paths`: recognizes the paths of the admin API.
 - `token_files`: stores a generated admin token, and finds it for a command.

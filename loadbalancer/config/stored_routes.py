@@ -5,19 +5,13 @@ is compared and merged on its own, as a key of the service is.
 """
 
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Any
-
-from pydantic import AfterValidator, PlainSerializer
+from typing import Any
 
 from loadbalancer.api.advice import format_keys
-from loadbalancer.config.values.route_paths import list_guarded_entries, list_page_aliases
 
 Routes = dict[str, dict[str, Any]]
 
 ROUTE_OPTION = "route"
-
-HIDDEN_OPTION = "private_for_routes"
-"""The stored option that lists the entries which `hide_routes` has added to `private`."""
 
 _USERS_FILE = "basic_auth_file"
 
@@ -97,76 +91,3 @@ def replace_route_users(options: Mapping[str, Any], file: str, users: list[str])
         for path, table in get_routes(options).items()
     }
     return with_routes(options, routes)
-
-
-def hide_routes(options: dict[str, Any]) -> dict[str, Any]:
-    """Return the options in the form that earlier releases can read safely."""
-    return _hide_fragments(_hide_protected_paths(options))
-
-
-def reveal_routes(options: dict[str, Any]) -> dict[str, Any]:
-    """Undo `hide_routes`. An earlier release may have rewritten the options meanwhile."""
-    return _reveal_protected_paths(_reveal_fragments(options))
-
-
-def _hide_protected_paths(options: dict[str, Any]) -> dict[str, Any]:
-    """Return the options with the path of each protected route added to `private`.
-
-    Release 1.12 and earlier ones ignore `route`. After a downgrade or as a standby, they would serve such a
-    path to everybody. With these entries, they serve it to nobody. `private` cannot name the root, so the
-    loader refuses a protected route for the home page.
-    """
-    private = options.get("private", ())
-    entries = (
-        entry
-        for path, table in get_routes(options).items()
-        if table.get("allow") or table.get("basic_auth")
-        for entry in (*list_guarded_entries(path), *list_page_aliases(path))
-    )
-    hidden = [entry for entry in dict.fromkeys(entries) if entry not in private and entry != "/"]
-    return options | {"private": [*private, *hidden], HIDDEN_OPTION: hidden} if hidden else options
-
-
-def _reveal_protected_paths(options: dict[str, Any]) -> dict[str, Any]:
-    """Undo `_hide_protected_paths`. An entry stays in `private` unless its route is still there."""
-    if HIDDEN_OPTION not in options:
-        return options
-
-    revealed = {name: value for name, value in options.items() if name not in (HIDDEN_OPTION, "private")}
-    hidden = {*options[HIDDEN_OPTION]} & {*_hide_protected_paths(revealed).get(HIDDEN_OPTION, ())}
-    private = [entry for entry in options.get("private", ()) if entry not in hidden]
-    return revealed | {"private": private} if private else revealed
-
-
-def _hide_fragments(options: dict[str, Any]) -> dict[str, Any]:
-    """Return the options with the fragment of each redirect moved to the path of a further route.
-
-    Release 1.13 cannot load a service that has a redirect to `/#pricing`, or an option that it does not know.
-    But it keeps a route such as `/plans#pricing`, which no request matches, and redirects `/plans` to `/`.
-    """
-    routes = {}
-    for path, table in get_routes(options).items():
-        target, mark, fragment = table.get("redirect", "").partition("#")
-        if mark:
-            routes[path] = table | {"redirect": target}
-            routes[f"{path}#{fragment}"] = {"redirect": target}
-    return with_routes(options, get_routes(options) | routes) if routes else options
-
-
-def _reveal_fragments(options: dict[str, Any]) -> dict[str, Any]:
-    """Undo `_hide_fragments`. A fragment is dropped if its redirect has got another target."""
-    stored = get_routes(options)
-    routes = {path: table for path, table in stored.items() if "#" not in path}
-
-    for name in stored.keys() - routes.keys():
-        path, _, fragment = name.partition("#")
-        target = stored[name].get("redirect")
-        if target and routes.get(path, {}).get("redirect") == target:
-            routes[path] = routes[path] | {"redirect": f"{target}#{fragment}"}
-    return options if routes == stored else with_routes(options, routes)
-
-
-StoredOptions = Annotated[
-    dict[str, Any], AfterValidator(reveal_routes), PlainSerializer(hide_routes, when_used="json")
-]
-"""The type of a field that stores a service's options, which an earlier release may come to read."""

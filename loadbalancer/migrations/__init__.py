@@ -10,5 +10,10 @@ The modules, in reading order:
 
 - `formats`: the format number, and the loop that applies the steps.
 - `service_state`: the steps for the state of one service.
+- `before_1_3`: the part of them that needs the service's configuration and its running replicas.
 - `service_list`: the steps for the list of services.
+- `route_disguise`: undoes the form in which releases 1.13 and 1.14 stored and sent route tables.
+- `specs`: completes and compares the specs of versions.
+- `request_settings`: compares and combines request settings by the rules of release 1.2.0.
+- `sample_fleets`: recognizes the state of a sample that had no fleet name of its own.
 """

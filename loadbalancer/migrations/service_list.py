@@ -1,8 +1,13 @@
 """Migrates the list of services. No I/O."""
 
 from pathlib import PurePosixPath
+from posixpath import normpath
 
 from loadbalancer.migrations.formats import Json, migrate
+from loadbalancer.migrations.route_disguise import reveal_routes
+
+_SYSTEM_DIRECTORIES = ("/dev", "/proc", "/run", "/sys", "/var/run")
+"""Mounts of these hold no data, and have no owner."""
 
 
 def migrate_service_list(document: Json) -> Json:
@@ -11,9 +16,26 @@ def migrate_service_list(document: Json) -> Json:
     return migrate(document, {2: _convert_2_to_3})
 
 
+def migrate_entry(entry: Json) -> Json:
+    """Return one service's entry in the current format. This is for an entry outside the list, as in a
+    backup, where it has no format number. Raises `ValueError` if it is malformed.
+    """
+    migrated: Json = migrate_service_list({"services": [entry]})["services"][0]
+    return migrated
+
+
+def migrate_loaded_config(config: Json) -> Json:
+    """Like `migrate_entry`, for the configuration that a standby offers to its leader."""
+    migrated: Json = migrate_service_list({"given": config})["given"]
+    return migrated
+
+
 def _convert_2_to_3(state: Json) -> None:
     for entry in _list_entries(state):
         _merge_overrides(entry)
+        if "options" in entry:
+            entry["options"] = reveal_routes(entry["options"])
+    _add_volume_owners(state)
 
 
 def _list_entries(state: Json) -> list[Json]:
@@ -43,3 +65,19 @@ def _merge_overrides(entry: Json) -> None:
     if paths:
         options["persist"] = [text for path, text in paths.items() if paths.keys().isdisjoint(path.parents)]
     entry["options"] = options
+
+
+def _add_volume_owners(state: Json) -> None:
+    """The first releases with projects stored no owners: a volume belonged to its first writer."""
+    owners: dict[str, str] = {}
+    for entry in state.get("wanted", ()):
+        for volume in entry.get("options", {}).get("volume", ()):
+            source, has_source, rest = volume.partition(":")
+            is_writable = "ro" not in rest.partition(":")[2].split(",")
+            is_data = not any(map(PurePosixPath(normpath(source)).is_relative_to, _SYSTEM_DIRECTORIES))
+            if has_source and is_writable and is_data:
+                owners.setdefault(normpath(source), entry.get("project", ""))
+
+    # The server's own configuration owns a volume only while it mounts it, so that is not stored.
+    if by_project := {source: project for source, project in owners.items() if project}:
+        state.setdefault("volume_owners", by_project)

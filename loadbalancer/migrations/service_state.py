@@ -1,11 +1,32 @@
-"""Migrates the state of one service: its members, versions, deployments and latest change. No I/O."""
+"""Migrates the state of one service: its members, versions, deployments and latest change. No I/O.
 
+Format 2 was written by releases 1.0.2 to 1.14.0, and gained fields all the while. Its step therefore
+recognizes the age of a state by what is missing.
+"""
+
+from functools import partial
+
+from loadbalancer.migrations.before_1_3 import Surroundings, add_missing_facts
 from loadbalancer.migrations.formats import Json, migrate
+from loadbalancer.migrations.route_disguise import reveal_routes
+from loadbalancer.migrations.specs import add_template_digests
+
+_OBSOLETE_KEYS = (
+    *("good", "since", "told", "asked", "bringing", "deployment"),  # Format 2 repeated those of format 1.
+    *("controls", "replica_headers", "incomplete"),
+)
+
+_CAUSES_BEFORE_SERVING = ("preparation_failed", "start_failed", "check_failed", "other_service_failed")
 
 
-def migrate_service_state(document: Json) -> Json:
-    """Return the state of a service in the current format. See `formats.migrate` for the errors."""
-    return migrate(document, {1: _convert_1_to_2, 2: _convert_2_to_3})
+def migrate_service_state(document: Json, surroundings: Surroundings | None = None) -> Json:
+    """Return the state of a service in the current format. See `formats.migrate` for the errors.
+
+    Args:
+        surroundings: Supplies what releases before 1.3 did not store. Without it, their state lacks those
+            facts, so the result may be inspected, but must not be saved.
+    """
+    return migrate(document, {1: _convert_1_to_2, 2: partial(_convert_2_to_3, surroundings=surroundings)})
 
 
 def _convert_1_to_2(state: Json) -> None:
@@ -43,7 +64,86 @@ def _convert_1_to_2(state: Json) -> None:
     )
 
 
-def _convert_2_to_3(state: Json) -> None:
-    """Releases up to 1.14.0 also wrote the keys of format 1."""
-    for key in ("good", "since", "told", "asked", "bringing", "deployment"):
+def _convert_2_to_3(state: Json, surroundings: Surroundings | None) -> None:
+    for key in [key for key, value in state.items() if value is None]:
+        del state[key]
+
+    for settings in _list_request_settings(state):
+        if "options" in settings:
+            settings["options"] = reveal_routes(settings["options"])
+
+    if surroundings is not None:
+        add_missing_facts(state, surroundings)
+
+    for version in state.get("versions", ()):
+        add_template_digests(version)
+    _add_applied_image(state)
+    _add_has_served(state)
+
+    # Nothing tells what a dropped version ran, so it must not pass for a sample, which admits guests.
+    if state.get("last_version", 0) > len(state.get("versions", ())):
+        state["has_run_application"] = True
+
+    for key in _OBSOLETE_KEYS:
         state.pop(key, None)
+    state.get("change", {}).pop("controls", None)
+
+
+def _list_request_settings(state: Json) -> list[Json]:
+    owners = (state, state.get("change", {}), *state.get("deployments", ()))
+    configured = [(owner.get("config") or {}).get("settings") for owner in owners]
+
+    # A string refers to the equal settings of another version.
+    by_version = [stored for stored in state.get("settings", {}).values() if not isinstance(stored, str)]
+    versioned = [stored.get(key) for stored in by_version for key in ("effective", "original")]
+    return [settings for settings in (*configured, *versioned) if settings]
+
+
+def _add_applied_image(state: Json) -> None:
+    """Releases up to 1.5.0 did not store which image a deployment had last brought. Without it, a build that
+    a user has rolled back would count as new, and be deployed again.
+    """
+    served = [
+        version
+        for version in state.get("versions", ())
+        if str(version.get("number", 1)) in state.get("served", ()) and version.get("image_id")
+    ]
+    images = {
+        version.get("number", 1): version.get("image_content_digest") or version["image_id"]
+        for version in served
+    }
+    if not state.get("applied_image") and len({*images.values()}) > 1:
+        state["applied_image"] = images[max(images)]
+
+
+def _add_has_served(state: Json) -> None:
+    """Releases up to 1.9.0 did not store whether an unfinished change had been in rotation. Its deployments
+    show how far it got.
+    """
+    change = state.get("change")
+    if change is None or change.get("has_served") is not None:
+        return
+
+    records = {record["id"]: record for record in state.get("deployments", ())}
+    record = records.get(change.get("deployment"))
+    while record is not None and (record.get("included_in") or 0) > record["id"]:
+        record = records.get(record["included_in"])
+
+    if record is None or change["stage"] == "done":
+        change["has_served"] = False
+    elif record["stage"] in ("replacing", "baking"):
+        # The deployment may be a retry, and the attempt before it counts too.
+        attempts = [
+            other for other in records.values() if other.get("is_config") and other["id"] < record["id"]
+        ]
+        has_member = any(member["version"] == record["new"] for member in state.get("members", ()))
+        change["has_served"] = has_member or any(map(_has_failed_while_serving, attempts[-1:]))
+    else:
+        change["has_served"] = _has_failed_while_serving(record)
+
+
+def _has_failed_while_serving(record: Json) -> bool:
+    is_manual = record.get("cause") == "manual" and record["stage"] != "failed"
+    if record.get("reason") is None or is_manual or record.get("is_cold_start"):
+        return False
+    return record.get("cause") not in _CAUSES_BEFORE_SERVING

@@ -39,7 +39,7 @@ from loadbalancer.config.token_files import TOKENS_FOLDER
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.storage import StateCorruptedError
 from loadbalancer.platform.plan.desired_state import STATE_SERVICE_NAME, DesiredServices
-from loadbalancer.platform.state.upgrade import SavedFleet
+from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.samples.compose import VOLUME_ID_FILE, has_only_sample
 
 # A user may have added other services and volumes to the project.
@@ -197,13 +197,13 @@ async def _find_reason_to_keep(docker: Docker, fleet: str) -> str:
     """Return why a fleet with a sample's name must stay, or "" if it can go."""
     try:
         services = await DesiredServices.load(VolumeStorage(docker, f"{fleet}.{STATE_SERVICE_NAME}"))
-        default = await SavedFleet.load(VolumeStorage(docker, fleet))
+        default = await DesiredFleet.load(VolumeStorage(docker, fleet))
     except StateCorruptedError:
         return "its saved state is damaged"
 
     if services is None:
         return "" if default is None else "its saved state does not list its services"
-    return "" if has_only_sample(services, default or SavedFleet()) else "it has run more than a sample"
+    return "" if has_only_sample(services, default or DesiredFleet()) else "it has run more than a sample"
 
 
 def _make_container_parts(docker: Docker, containers: Iterable[ContainerDetails]) -> list[FleetPart]:

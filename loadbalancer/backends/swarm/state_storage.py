@@ -30,15 +30,14 @@ class ConfigStorage(EngineStateStore, StateStorage):
 
     async def read_state(self) -> str:
         stored = await self.read()
-        if self._is_legacy_state_removed:
+        if stored or self._is_legacy_state_removed:
             return stored
         async with swarm_call("read the saved state"):
             records = await self._configs.list_legacy_records(legacy_state.LABEL_RECORD)
             sleeps = await self._configs.list_legacy_records(legacy_state.LABEL_SLEEP)
-        converted = legacy_state.convert_legacy_state(
+        return legacy_state.convert_legacy_state(
             list(records.values()), list(sleeps.values()), replica_count=0
         )
-        return legacy_state.merge_legacy_state(converted, stored)
 
     async def write_state(self, text: str) -> None:
         async with swarm_call("save the desired state"):

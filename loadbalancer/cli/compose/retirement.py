@@ -13,7 +13,7 @@ from loadbalancer.backends.docker.state.store import VolumeStorage
 from loadbalancer.backends.docker.state.volume_leader_lock import open_volume_lock
 from loadbalancer.errors import BackendError
 from loadbalancer.platform.plan.desired_state import STATE_SERVICE_NAME, DesiredServices
-from loadbalancer.platform.state.upgrade import SavedFleet
+from loadbalancer.platform.state.desired import DesiredFleet
 
 
 async def retire_services(fleet: str) -> None:
@@ -35,7 +35,7 @@ async def retire_services(fleet: str) -> None:
 
 async def _keep_if_served(storage: VolumeStorage) -> bool:
     """Delete a service's state unless one of its versions has served, and return whether it was kept."""
-    saved = await SavedFleet.load(storage)
+    saved = await DesiredFleet.load(storage)
     if saved is not None and saved.served:
         return True
     await storage.write_state("")

@@ -25,7 +25,7 @@ class FleetOptions:
         scaling: Autoscaling settings, or None if autoscaling is off.
         copies_state: Whether the replicas hold replicated state in memory.
         start_first: The process types for which the user has chosen `start-first`. A version cannot tell that
-            choice from the default, because earlier releases did not store it.
+            choice from the default, because a spec has the same value for both.
         fail_open: Whether replicas get requests while all their heartbeats return an error status.
         persistent_paths: The entries of `persist`, which all process replicas share.
         is_sticky: Whether the service has sticky sessions.

@@ -7,7 +7,6 @@ A lock would let a slow download hold up an urgent rollback.
 """
 
 import asyncio
-import json
 import os
 import platform
 from collections.abc import AsyncGenerator, Collection, Iterator, Sequence
@@ -215,7 +214,7 @@ async def _add_versions(
         service = service.model_copy(update={"folder_root": str(store.root)})
     return service.model_copy(
         update={
-            "state": json.loads(state.serialize()),
+            "state": state.to_document(),
             "images": tuple(sorted(images)),
             "folders": tuple(sorted(folders)),
             "data": tuple(dict.fromkeys(data)),

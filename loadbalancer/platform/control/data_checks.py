@@ -20,7 +20,6 @@ from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEnt
 from loadbalancer.platform.plan.service_data import ServiceData
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.desired import DesiredFleet
-from loadbalancer.platform.state.upgrade import SavedFleet
 from loadbalancer.util.time_slicing import yield_if_needed
 
 
@@ -112,7 +111,7 @@ class DataInspector:
 
         # The backend of processes needs no `open` to read its files.
         backend = self._make_backend(ServiceEntry(name=name).build_settings(self._settings))
-        saved = await SavedFleet.load(backend.storage)
+        saved = await DesiredFleet.load(backend.storage)
         return _ServiceFolders(get_spec(saved.current_version if saved else None), backend.folders)
 
 

@@ -1,7 +1,7 @@
 """Keeps an application that a user has deployed into a service `default` without a configured program.
 
-Beside `[service]` tables, a top-level `drain-timeout` starts no sample. Up to 1.9.0 it did, and `deploy` may
-have replaced that sample since. The same configuration must not remove the application.
+Beside `[service]` tables, a top-level `drain-timeout` starts no sample. But the saved state may have one,
+which `deploy` has replaced since. Such a configuration must not remove the application.
 """
 
 from collections.abc import Iterable

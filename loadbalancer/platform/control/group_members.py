@@ -15,7 +15,6 @@ from loadbalancer.platform.plan.change_groups import (
 from loadbalancer.platform.plan.desired_state import ChangeGroup, DesiredServices
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.deployment import Deployment, DeploymentStage, RollbackCause
-from loadbalancer.platform.state.reconfiguration import has_failed_while_serving
 from loadbalancer.util.clock_and_random import new_token, wall_time
 
 
@@ -54,8 +53,6 @@ def _has_served(controller: ServiceController) -> bool:
     change = controller.change
     if change is None:
         return False
-    if change.has_served is None:
-        return has_failed_while_serving(controller.service.desired, change.spec)
 
     # An edit that has served in a cold start stays, so the next start should let the others catch up.
     deployment = controller.service.desired.find_by_id(change.deployment)

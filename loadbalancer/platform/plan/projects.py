@@ -13,10 +13,11 @@ from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.options.uploaded import UploadedCode
-from loadbalancer.config.service_spec import HEARTBEAT_FIELDS, ServiceSpec, ServiceVersion, get_spec
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import format_route
 from loadbalancer.config.values.data_paths import FormerName
 from loadbalancer.errors import BadRequestError, ConflictError
+from loadbalancer.migrations.specs import LATE_FIELDS
 from loadbalancer.platform.plan import renaming
 from loadbalancer.platform.plan.desired_state import (
     DesiredServices,
@@ -91,9 +92,9 @@ def reserve(entry: ServiceEntry) -> ServiceEntry:
     """Return the entry with which a new service waits for its code. It has no route and starts nothing."""
     options = {"code": entry.raw.code, "replicas": 0}
 
-    # A service that returns after `down` loads its stored versions under this entry. If an earlier release
-    # has stored them, they lack some settings, and take those from the entry for good.
-    for name in (*HEARTBEAT_FIELDS, "upstream_protocol", "start_timeout"):
+    # A service that returns after `down` loads its stored versions under this entry. Their migration may
+    # take these settings from it for good.
+    for name in LATE_FIELDS:
         if name in entry.options:
             options[name] = entry.options[name]
 

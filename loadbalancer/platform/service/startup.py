@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.error_codes import ErrorCode
@@ -14,6 +15,8 @@ from loadbalancer.fleet.replica_count import check_capacity, compute_replica_cou
 from loadbalancer.fleet.rules.exit_reasons import NOT_STARTED_REASON, strip_log_tail
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.fleet.state.adoption import restore_process_types
+from loadbalancer.migrations.formats import Migration
+from loadbalancer.migrations.service_state import migrate_service_state
 from loadbalancer.platform.deploy.new_volumes import recover_volumes
 from loadbalancer.platform.deploy.preparation import VersionPreparation
 from loadbalancer.platform.deploy.static_files import MISSING_STATIC_FILES_ERRORS
@@ -25,7 +28,7 @@ from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.reconfiguration import ServiceChangeRequest
 from loadbalancer.platform.state.service_config import EffectiveConfig
 from loadbalancer.platform.state.shared_replicas import restore_inherited_version
-from loadbalancer.platform.state.upgrade import SavedFleet, complete_version, upgrade_state
+from loadbalancer.platform.state.surroundings import complete_labelled_version, describe_surroundings
 from loadbalancer.platform.state.version_plan import plan_version
 from loadbalancer.platform.state.version_settings import VersionSettings
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
@@ -119,22 +122,27 @@ class ServiceStartup:
         config = self._switch.effective
         now = to_datetime(self._wall_clock())
         self._was_waiting = False
-
-        saved = None if fresh else await SavedFleet.load(self._backend.storage)
-        if fresh or (saved is None and not found):
+        if fresh:
             return None
 
-        saved = saved or SavedFleet()
-        self._recovery = saved.recovery
-        stored = upgrade_state(saved, config, now, found, serving, request)
-        if not saved.is_partial and _has_nothing_to_resume(stored, new_config, found):
+        migrate = self._prepare_migration(request, found, serving)
+        stored = await DesiredFleet.load(self._backend.storage, migrate)
+        if stored is None:
+            if not found:
+                return None
+            stored = DesiredFleet.from_document({}, migrate)  # This rebuilds it from the instances.
+
+        self._recovery = stored.recovery
+        if not stored.is_inferred and _has_nothing_to_resume(stored, new_config, found):
             self._was_waiting = not stored.current
             return None
 
+        specs = {version.number: version.spec for version in stored.versions}
         for instance in found:
             instance.complete_version(restore_inherited_version(instance, stored))
             instance.complete_version(restore_process_types(instance, stored))
-            instance.complete_version(complete_version(instance.version, stored, config.spec))
+            source = specs.get(instance.version.number) or stored.applied or config.spec
+            instance.complete_version(complete_labelled_version(instance.version, source))
 
         desired = recovery.adopt_instances(stored, found, serving, now)
         if compute_replica_count(desired, config.fleet) > config.fleet.capacity:
@@ -143,10 +151,17 @@ class ServiceStartup:
 
     async def load_history(self) -> DesiredFleet | None:
         """Return the saved state of a fleet that has no instances left, or None if there is none."""
-        saved = await SavedFleet.load(self._backend.storage)
-        if saved is None:
-            return None
-        return upgrade_state(saved, self._switch.effective, to_datetime(self._wall_clock()))
+        migrate = self._prepare_migration(reconfiguration.request_options(self._switch.effective))
+        return await DesiredFleet.load(self._backend.storage, migrate)
+
+    def _prepare_migration(
+        self, request: ServiceChangeRequest, found: Sequence[Instance] = (), serving: Collection[str] = ()
+    ) -> Migration:
+        config = self._switch.effective
+        active = reconfiguration.request_options(config)
+        now = to_datetime(self._wall_clock())
+        surroundings = describe_surroundings(active, request, config.fleet.size, now, found, serving)
+        return partial(migrate_service_state, surroundings=surroundings)
 
     async def create_state(
         self, config: EffectiveConfig, request: ServiceChangeRequest, *, may_wait: bool

@@ -22,6 +22,7 @@ from loadbalancer.fleet.health.probe.prober import (
 from loadbalancer.fleet.model.instance import HeartbeatTarget, Instance
 from loadbalancer.fleet.model.replica_load import ReportedLoad
 from loadbalancer.net.reachability import is_unreachable
+from loadbalancer.platform.state.surroundings import complete_labelled_version
 from loadbalancer.proxy.services.registry import RegisteredService
 from loadbalancer.workers.messages import RotationMember, RotationUpdate
 
@@ -90,7 +91,7 @@ class FallbackDiscovery:
 
         targets: dict[Instance, HeartbeatTarget] = {}
         for instance in running:
-            spec = instance.version.with_defaults(settings.service_spec()).heartbeat_spec
+            spec = complete_labelled_version(instance.version, settings.service_spec()).heartbeat_spec
             targets[instance] = HeartbeatTarget(instance.host, instance.port, spec)
 
         prober = MultiProtocolProber(HeartbeatConfig(settings.heartbeat_path, settings.heartbeat_timeout))

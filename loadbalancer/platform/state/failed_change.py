@@ -42,7 +42,7 @@ def resume_retry_as_cold_start(desired: DesiredFleet) -> DesiredFleet:
     change, record = desired.change, desired.running
     if change is None or record is None or not change.is_waiting_for(record.id):
         return desired
-    if change.has_served is not False or not (record.is_config and record.is_rolling_forward):
+    if change.has_served or not (record.is_config and record.is_rolling_forward):
         return desired
 
     old = desired.find_version(record.old)

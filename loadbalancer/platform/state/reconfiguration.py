@@ -13,7 +13,7 @@ from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec, get_spec
 from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.changes import ChangeStage, ConfigChange, UnversionedChange
-from loadbalancer.platform.state.deployment import DeploymentStage, RollbackCause
+from loadbalancer.platform.state.deployment import DeploymentStage
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.rollback import ChangeResult, find_last_change
 from loadbalancer.platform.state.service_config import EffectiveConfig, StoredConfig
@@ -24,13 +24,6 @@ from loadbalancer.platform.state.version_plan import (
     plan_version,
 )
 from loadbalancer.platform.state.version_settings import VersionSettings
-
-_CAUSES_BEFORE_SERVING = (
-    RollbackCause.PREPARATION_FAILED,
-    RollbackCause.START_FAILED,
-    RollbackCause.CHECK_FAILED,
-    RollbackCause.OTHER_SERVICE_FAILED,  # The cause in that service decides for the whole group.
-)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -141,14 +134,7 @@ def has_failed_while_serving(desired: DesiredFleet, spec: ServiceSpec) -> bool:
     change = desired.change
     if change is None or change.spec != spec or change.stage is ChangeStage.DONE:
         return False
-    if change.has_served is not None:
-        return change.has_served
-
-    # Earlier releases did not store the fact, but the cause of a rollback shows how far the version got.
-    previous = desired.find_by_id(change.deployment)
-    if previous is None or not previous.has_failed or previous.is_cold_start:
-        return False
-    return previous.cause not in _CAUSES_BEFORE_SERVING
+    return change.has_served
 
 
 def has_interrupted_force(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
@@ -221,12 +207,7 @@ def is_new_build(desired: DesiredFleet, tag: str, image: ImageRecord) -> bool:
         if image.has_same_content(version.image_record):
             return False
 
-    if desired.applied_image:
-        return image.content_digest != desired.applied_image
-
-    # Releases up to 1.5.0 did not store `applied_image`, but their rollbacks must stay too.
-    newer = [desired.get_version(number) for number in desired.served if number > expected.number]
-    return not any(image.has_same_content(version.image_record) for version in newer)
+    return desired.applied_image not in (image.content_digest, image.id)
 
 
 def plan_deployment(desired: DesiredFleet, request: ServiceChangeRequest) -> VersionPlan | None:

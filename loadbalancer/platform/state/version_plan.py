@@ -114,7 +114,7 @@ def complete_settings(
 ) -> RequestSettings:
     """Return the settings of the version on which a request builds.
 
-    An earlier release stored none for a service that it had removed, so that one gets the `configured` ones.
+    If a removed service returns with a version whose settings are partial, that gets the `configured` ones.
     """
     stored = desired.settings.get(version.number)
     if stored is None or not stored.is_partial:

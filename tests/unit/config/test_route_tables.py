@@ -25,11 +25,8 @@ from loadbalancer.config.secret_paths import list_secret_paths
 from loadbalancer.config.services import FileSource
 from loadbalancer.config.settings import Settings
 from loadbalancer.config.stored_routes import (
-    HIDDEN_OPTION,
     diff_route_tables,
-    hide_routes,
     merge_route_edits,
-    reveal_routes,
 )
 from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.state.version_settings import VersionSettings
@@ -87,8 +84,6 @@ def routes(**tables):
         ('route."/a".redirect = "/ü"', ErrorCode.INVALID_OPTION, "write /%C3%BC"),
         ('route."/lb/x".allow = "::1"', ErrorCode.RESERVED_PATH, "/lb/x"),
         ('route."/".allow = "::1"', ErrorCode.MISPLACED_OPTION, '"/"'),
-        ('route."/index.html".allow = "::1"', ErrorCode.MISPLACED_OPTION, "/index.html"),
-        (f'route."/Index.php".basic-auth = "{ANN_ENTRY}"', ErrorCode.MISPLACED_OPTION, "/Index.php"),
         ('route."/a".allow = "::1"\nroute."/a/".allow = "::2"', ErrorCode.DUPLICATE_OPTION, "/a"),
         ('path = "/api"\nroute."/a".allow = "::1"', ErrorCode.CONFLICTING_OPTIONS, "/api"),
         (
@@ -121,9 +116,9 @@ def test_refuses_a_route_that_cannot_work(text, code, named):
 
 
 @pytest.mark.parametrize(
-    "text", ['route."/index.php".rate-limit = "1/s"', 'route."/docs/index.html".allow = "::1"']
+    "text", ['route."/index.php".rate-limit = "1/s"', 'route."/index.html".allow = "::1"']
 )
-def test_accepts_a_route_for_an_index_page_unless_it_protects_the_home_page(text):
+def test_accepts_a_route_for_an_index_page(text):
     assert load(text).services[-1].settings.route
 
 
@@ -342,48 +337,17 @@ def test_a_users_file_changes_only_the_routes_that_read_it():
     )
 
 
-@pytest.mark.parametrize("private", [{}, {"private": ["/x"]}, {"private": ["/a"]}])
-def test_an_earlier_release_finds_each_protected_route_in_private(private):
-    options = routes(a=ANN, b=OFFICE, c={"rate_limit": "1/s"}) | private
+def test_routes_are_stored_and_sent_as_configured():
+    options = routes(a=ANN, b=OFFICE | {"redirect": "/#b"})
     entry = ServiceEntry(name="shop", options=options)
-    hidden = {"/a", "/a.*", "/b", "/b.*", *private.get("private", ())}
-
     for stored in (entry, entry.request_settings):
-        text = stored.model_dump_json(exclude_defaults=True)
-        assert sorted(json.loads(text)["options"]["private"]) == sorted(hidden)
-        assert type(stored).model_validate_json(text).options == options
+        assert json.loads(stored.model_dump_json())["options"] == options
 
     service = entry.build_settings(Settings.model_validate({}))
     for include_secrets in (False, True):
         message = ServiceMessage.from_service(service, include_secrets=include_secrets)
-        assert {*message.settings["private"]} == hidden
-        assert message.settings.keys().isdisjoint(("route", HIDDEN_OPTION))
-
         received = ServiceMessage.model_validate_json(message.model_dump_json()).to_service(lambda same: same)
-        assert received.settings.route == service.settings.route
-        assert received.settings.private == service.settings.private
-
-
-def test_the_other_names_of_a_page_are_hidden_in_entries_that_private_accepts():
-    hidden = hide_routes({"route": dict.fromkeys(("/index.html", "/a/index.php", "/..html"), ANN)})["private"]
-    assert {"/index", "/a"} <= {*Settings.model_validate({"private": hidden}).private}
-
-
-def test_a_path_stays_private_if_an_earlier_release_has_lost_its_route():
-    assert reveal_routes({"private": ["/a", "/a.*"], HIDDEN_OPTION: ["/a", "/a.*"]}) == {
-        "private": ["/a", "/a.*"]
-    }
-
-
-def test_a_fragment_is_stored_apart_from_its_redirect():
-    options = routes(a=OFFICE | {"redirect": "/#b"}, c={"redirect": "/d"})
-    stored = hide_routes(options)
-    assert [table["redirect"] for table in stored["route"].values()] == ["/", "/d", "/"]
-    assert reveal_routes(stored) == options
-
-    # An earlier release has given the redirect another target.
-    stored["route"]["/a"] = OFFICE | {"redirect": "/e"}
-    assert reveal_routes(stored) == routes(a=OFFICE | {"redirect": "/e"}, c={"redirect": "/d"})
+        assert (received.settings.route, received.settings.private) == (service.settings.route, ())
 
 
 def test_a_compose_service_adds_to_the_shared_routes():

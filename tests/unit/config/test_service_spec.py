@@ -3,6 +3,7 @@
 import pytest
 
 from loadbalancer.config.service_spec import FIRST_VERSION, ServiceSpec, ServiceVersion
+from loadbalancer.platform.state.surroundings import complete_labelled_version
 
 FULL = ServiceVersion(
     number=7,
@@ -47,12 +48,18 @@ def test_invalid_label_yields_none(label: str) -> None:
 
 def test_missing_fields_default_to_options() -> None:
     """Releases began to note the heartbeat and the protocol at different times."""
-    own = ServiceSpec(heartbeat_path="/new", heartbeat_status="200", upstream_protocol="h2c")
-    assert ServiceSpec().with_defaults(own) == own
-    beat = ServiceSpec(heartbeat_path="/old")
-    assert beat.with_defaults(own) == beat.model_copy(update={"upstream_protocol": "h2c"})
+    own = ServiceSpec(
+        heartbeat_path="/new", heartbeat_status="200", upstream_protocol="h2c", start_timeout=120
+    )
+
+    def complete(spec):
+        return complete_labelled_version(ServiceVersion(spec=spec), own).spec
+
+    assert complete(ServiceSpec()) == own
+    beat = ServiceSpec(heartbeat_path="/old", start_timeout=30)
+    assert complete(beat) == beat.model_copy(update={"upstream_protocol": "h2c"})
     whole = beat.model_copy(update={"upstream_protocol": "http1"})
-    assert whole.with_defaults(own) == whole
+    assert complete(whole) == whole
 
 
 def test_ignores_unknown_fields() -> None:

@@ -37,7 +37,7 @@ class FakeDemand:
 
 def read_desired_state(backend: FakeBackend) -> DesiredFleet:
     """Return what should run, as it is written down."""
-    return DesiredFleet.model_validate_json(backend.engine.saved_state)
+    return DesiredFleet.parse(backend.engine.saved_state)
 
 
 ALWAYS_ON = AutoscaleOptions(5.0, max_replicas=10)

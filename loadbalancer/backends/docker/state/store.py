@@ -13,7 +13,6 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
 from typing import Protocol
 from zlib import compress, decompress, error
 
@@ -29,7 +28,6 @@ from loadbalancer.backends.docker.client import (
 from loadbalancer.backends.docker.containers.config import (
     LABEL_FLEET,
     LABEL_RELEASE,
-    LABEL_REPLICA_COUNT,
     get_container_env,
     get_labels,
     read_legacy_replica_count,
@@ -62,8 +60,6 @@ class EngineStateObject:
     sequence: int
     payload: str = field(repr=False)
     release: str = ""
-    created: str = ""
-    """The creation time with one-second precision, or an empty string if it is unknown."""
 
 
 class StateObjectStore(Protocol):
@@ -109,18 +105,6 @@ class EngineStateStore:
         async with engine_call("read the saved state"):
             objects = await self._object_store.list_objects()
         return "" if any(stored.release for stored in objects) else decode_newest(objects) or ""
-
-    async def is_older_than(self, time: str) -> bool:
-        """Whether the saved state was written more than one second before `time`, an ISO 8601 timestamp from
-        Docker. Return False if the time of the write is unknown. May raise `BackendError`.
-        """
-        async with engine_call("read the saved state"):
-            times = [
-                datetime.fromisoformat(stored.created)
-                for stored in await self._object_store.list_objects()
-                if stored.created
-            ]
-        return bool(times) and max(times) + timedelta(seconds=1) < datetime.fromisoformat(time)
 
     async def write(self, text: str) -> None:
         """Replace the saved state, or delete it if `text` is empty. May raise `BackendError`."""
@@ -187,11 +171,7 @@ class VolumeObjectStore:
             if match := re.fullmatch(_build_name_pattern(self._fleet), volume["Name"]):
                 labels = volume["Labels"]
                 stored = EngineStateObject(
-                    volume["Name"],
-                    int(match[1]),
-                    labels.get(LABEL_TEXT, ""),
-                    labels.get(LABEL_RELEASE, ""),
-                    volume.get("CreatedAt", ""),
+                    volume["Name"], int(match[1]), labels.get(LABEL_TEXT, ""), labels.get(LABEL_RELEASE, "")
                 )
                 objects.append(stored)
         return objects
@@ -227,9 +207,9 @@ class VolumeStorage(EngineStateStore, StateStorage):
         stored = await self.read()
         if not stored and (stored := await self._copy.read()):
             await self.write(stored)
-        if self._is_legacy_state_removed:
+        if stored or self._is_legacy_state_removed:
             return stored
-        return legacy_state.merge_legacy_state(await self._convert_legacy_state(stored), stored)
+        return await self._convert_legacy_state()
 
     async def write_state(self, text: str) -> None:
         await self._copy.write(text)
@@ -246,21 +226,12 @@ class VolumeStorage(EngineStateStore, StateStorage):
             f"docker volume rm $(docker volume ls --quiet --filter 'name={_build_name_pattern(self._fleet)}')"
         )
 
-    async def _convert_legacy_state(self, stored: str) -> str:
-        """Return the desired state that a release before 1.0 saved, as JSON. Return an empty string if there
-        is none, or if `stored`, the state in the volumes, is newer.
-        """
+    async def _convert_legacy_state(self) -> str:
+        """Return the desired state that a release before 1.0 saved, as JSON, or "" if there is none."""
         records = await self._list_legacy_records(legacy_state.LABEL_RECORD)
         sleeps = await self._list_legacy_records(legacy_state.LABEL_SLEEP)
         replicas = await self._inspect_containers(LABEL_FLEET)
-        converted = legacy_state.convert_legacy_state(records, sleeps, read_legacy_replica_count(replicas))
-        if not stored:
-            return converted
-        # A write deletes the records, so any that exist were written afterwards, during a downgrade.
-        created = [replica["Created"] for replica in replicas if LABEL_REPLICA_COUNT in get_labels(replica)]
-        if records or sleeps or (created and await self.is_older_than(max(created))):
-            return converted or "{}"
-        return ""
+        return legacy_state.convert_legacy_state(records, sleeps, read_legacy_replica_count(replicas))
 
     async def _list_legacy_records(self, label: str) -> list[legacy_state.LegacyRecord]:
         return [

@@ -11,8 +11,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from pydantic import ValidationError
-
 from loadbalancer.backends.docker import compose_labels
 from loadbalancer.backends.docker.containers.config import (
     LABEL_FLEET,
@@ -28,6 +26,7 @@ from loadbalancer.cli.compose.reading.plan import Plan, get_fleet
 from loadbalancer.cli.compose.reading.project import ComposeProject, Container
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.config.service_spec import WEB
+from loadbalancer.fleet.model.storage import StateCorruptedError
 from loadbalancer.platform.state.desired import DesiredFleet
 
 LABEL_DIRECTORY = "com.docker.compose.project.working_dir"
@@ -175,8 +174,8 @@ def _observe(project: ComposeProject, fleets: Collection[str]) -> ObservedProjec
         fleet = get_container_env(container).get("LB_FLEET", "")
         if fleet not in saved:
             path = f"{STATE_COPY_FOLDER}/{fleet}.{get_labels(container)[SERVICE_LABEL]}/state.json"
-            with suppress(CommandError, ValidationError):
-                desired = DesiredFleet.model_validate_json(read_state_file(get_name(container), path))
+            with suppress(CommandError, StateCorruptedError):
+                desired = DesiredFleet.parse(read_state_file(get_name(container), path))
                 if desired.current:
                     saved[fleet] = desired
 
@@ -209,8 +208,8 @@ def _read_saved_states(fleets: Collection[str]) -> dict[str, DesiredFleet]:
 def _parse_intact_state(revisions: list[state_store.EngineStateObject]) -> DesiredFleet | None:
     """Return the copy that the load balancer would load. It reports any damage itself."""
     for text in (state_store.decode_newest(revisions), state_store.decode_fallback(revisions)):
-        with suppress(ValidationError):
-            return DesiredFleet.model_validate_json(text or "")
+        with suppress(StateCorruptedError):
+            return DesiredFleet.parse(text or "")
     return None
 
 

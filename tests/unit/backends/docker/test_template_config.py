@@ -12,6 +12,7 @@ from loadbalancer.config.container_template import CONTENT_DIGEST_KEY, Container
 from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.fleet.state.replicas import DesiredReplicas
 from tests.support.container_templates import SECRET, make_inspect_data
 
 WEB = ReplicaIdentity("web-1", 1)
@@ -68,7 +69,8 @@ def test_a_configured_hostname_stays(hostname: str) -> None:
 def test_a_stored_template_without_a_digest_gets_that_of_its_version() -> None:
     stored = make_version().model_dump(mode="json", exclude_none=True) | {"image_content_digest": "content"}
     rebuilt = ContainerTemplate.model_validate(make_inspect_data(build=2) | {CONTENT_DIGEST_KEY: "content"})
-    assert ServiceVersion.model_validate(stored).spec.templates == [rebuilt, rebuilt]
+    (version,) = DesiredReplicas.from_document({"format": 2, "versions": [stored]}).versions
+    assert version.spec.templates == [rebuilt, rebuilt]
     assert make_version().spec.container_template != rebuilt
 
 

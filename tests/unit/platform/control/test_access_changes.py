@@ -192,7 +192,7 @@ async def test_state_without_file_sources_keeps_applied_config(world: ControlPla
     await world.apply(shop)
     await world.settle()
     store = world.lb.backends[STATE_SERVICE_NAME]
-    stored = json.loads(await store.read_state())
+    stored = json.loads(await store.read_state())["state"]
     for entry in (*stored["given"]["services"], *stored["wanted"], *stored["services"]):
         entry.pop("files", None)
     await store.write_state(json.dumps(stored))

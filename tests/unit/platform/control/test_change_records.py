@@ -10,6 +10,7 @@ from loadbalancer.app.config_merger import STATE_SERVICE_NAME
 from tests.support.control.access import get_active_settings
 from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
+from tests.support.format_2 import to_format_2
 from tests.support.middleware_rig import ANN_ENTRY, make_user_entry
 
 every_repetition = pytest.mark.parametrize("how", ["apply", "stop", "kill", "reboot", "takeover"])
@@ -72,7 +73,7 @@ async def test_unrelated_edit_does_not_finish_an_aborted_change(world: ControlPl
 async def test_aborted_change_of_an_earlier_release_stays_aborted(world: ControlPlaneRig) -> None:
     await abort_takeover_of_live_host(world)
     await world.lb.kill()
-    stored = json.loads(world.engines["next"].saved_state)
+    stored = to_format_2(world.engines["next"].saved_state)
     del stored["change"], stored["config"], stored["settings"]
     world.engines["next"].saved_state = json.dumps(stored)
     await world.start()
@@ -204,8 +205,8 @@ async def test_change_is_done_only_when_a_removed_control_is_gone(world: Control
 async def test_versions_of_an_earlier_release_remember_the_enforced_controls(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", private=["/debug"]))
     await world.lb.kill()
-    stored = json.loads(world.engines["shop"].saved_state)
-    del stored["change"], stored["controls"], stored["config"], stored["settings"]
+    stored = to_format_2(world.engines["shop"].saved_state)
+    del stored["change"], stored["config"], stored["settings"]
     world.engines["shop"].saved_state = json.dumps(stored)
     assert "is_new" not in world.engines[STATE_SERVICE_NAME].saved_state
     await world.start(service_table("shop", image="shop:2"))

@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from loadbalancer.backends.process.state_storage import FileStorage
+from loadbalancer.migrations.sample_fleets import get_former_fleet
 from loadbalancer.platform.plan.desired_state import DesiredServices, LoadedConfig, ServiceEntry
-from loadbalancer.samples.former_fleet import find_former_fleet, get_former_fleet
+from loadbalancer.samples.former_fleet import find_former_fleet
 from tests.support.releases import ROOT
 
 

@@ -12,6 +12,7 @@ from loadbalancer.platform.state.reconfiguration import has_failed_while_serving
 from tests.support.control.process_types import JOBS, process_table, running, start
 from tests.support.control.rig import service_table
 from tests.support.fleet.fakes import advance_time, wait_until
+from tests.support.format_2 import to_format_2
 
 LAYOUTS = {
     "one": service_table("shop"),
@@ -428,12 +429,11 @@ async def test_cause_decides_for_a_record_of_an_earlier_release(world, cause, ha
     await start(world, LAYOUTS["three"])
     await fail_in_canary(world, edit(LAYOUTS["three"]))
 
-    stored = world.controllers["shop"].service.desired.model_dump()
+    stored = to_format_2(world.controllers["shop"].service.desired.serialize())
     del stored["change"]["has_served"]
-    stored["change"]["has_failed_while_serving"] = True
     stored["deployments"][-1]["cause"] = cause
 
-    desired = DesiredFleet.model_validate(stored)
+    desired = DesiredFleet.from_document(stored)
     assert has_failed_while_serving(desired, desired.change.spec) is has_served
 
 

@@ -1,5 +1,6 @@
 """What a start makes of `up --build` and `down --volumes` of the sample's Compose file, in virtual time."""
 
+import json
 from unittest import mock
 
 import pytest
@@ -13,6 +14,7 @@ from loadbalancer.platform.deploy import page_checker
 from loadbalancer.samples.compose import BUILT_IMAGE_VARIABLE, VOLUME_ID_FILE
 from tests.support.control.rig import ServiceBackend, service_table
 from tests.support.fleet.fakes import MISSING_IMAGE, FakeBackend, advance_time, make_service, wait_until
+from tests.support.format_2 import to_format_2
 
 SAMPLE = "loadbalancer-server:latest"
 
@@ -89,9 +91,13 @@ async def test_a_rollback_of_an_earlier_release_stays(world, builds):
     await world.call("POST", "/default/rollback", {})
     await world.settle()
 
-    store = world.controllers["default"].fleet.store
-    await store.update(lambda desired: desired.model_copy(update={"applied_image": ""}))
-    await restart(world)
+    await world.lb.kill()
+    stored = to_format_2(world.engines["default"].saved_state)
+    del stored["applied_image"]
+    world.engines["default"].saved_state = json.dumps(stored)
+
+    await world.start()
+    await world.settle()
     assert list_builds(world) == ["first"]
 
 

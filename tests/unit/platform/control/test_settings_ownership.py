@@ -1,8 +1,6 @@
 """Each setting is stored in one place, so whatever `deploy` can set, the configuration can set again."""
 
-import json
 import tomllib
-from typing import Any
 from unittest import mock
 
 import pytest
@@ -84,14 +82,6 @@ async def test_a_longer_start_timeout_rescues_a_slow_start(world: ControlPlaneRi
         await advance_time(40)
     await world.settle()
     assert (await world.call("GET", "/shop/deploy"))["state"] == "done"
-
-
-@pytest.mark.parametrize(("stored", "expected"), [({}, 120), ({"start_timeout": 30}, 30)])
-def test_a_stored_start_timeout_differs_from_a_missing_one(stored: dict[str, Any], expected: int) -> None:
-    text = ServiceSpec(**stored).model_dump_json(exclude_defaults=True)
-    assert json.loads(text) == stored
-    loaded = ServiceSpec.model_validate_json(text).with_defaults(ServiceSpec(start_timeout=120))
-    assert loaded.start_timeout == expected
 
 
 @pytest.mark.virtual_time

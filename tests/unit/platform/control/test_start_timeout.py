@@ -1,5 +1,6 @@
 """`start-timeout` through rollbacks, restarts and an upgrade."""
 
+import json
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -12,6 +13,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.platform.state.desired import DesiredFleet
 from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
+from tests.support.format_2 import to_format_2
 
 
 async def deploy_file(world: ControlPlaneRig, text: str) -> None:
@@ -111,7 +113,9 @@ def save_without(key: str) -> Iterator[None]:
     serialize = DesiredFleet.serialize
 
     def omit_key(state: DesiredFleet) -> str:
-        return re.sub(rf'"{key}":', '"ignored":', serialize(state))
+        return re.sub(
+            rf'"{key}":', '"ignored":', json.dumps(to_format_2(serialize(state)), separators=(",", ":"))
+        )
 
     with mock.patch.object(DesiredFleet, "serialize", omit_key):
         yield

@@ -1,19 +1,21 @@
-"""The upgrade chain completes what earlier releases saved, and leaves a current state as it is."""
+"""The migration completes what earlier releases saved, and leaves a current state as it is."""
 
 import json
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from typing import Any
 from unittest import mock
 
 import pytest
 
-from loadbalancer.backends.docker.state.legacy import merge_legacy_state
+from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.migrations.service_state import migrate_service_state
 from loadbalancer.platform.state import reconfiguration
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.deployment import DeploymentStage
@@ -21,7 +23,7 @@ from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.reconfiguration import ServiceChangeRequest, request_options
 from loadbalancer.platform.state.rollback import RollbackRequest, start_rollback
 from loadbalancer.platform.state.service_config import EffectiveConfig, StoredConfig
-from loadbalancer.platform.state.upgrade import SavedFleet, upgrade_state
+from loadbalancer.platform.state.surroundings import describe_surroundings
 from tests.support.fleet.fakes import make_options
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -41,9 +43,14 @@ def load(text: str, *running_versions: int, options: EffectiveConfig = OPTIONS) 
         for number, version in enumerate(running_versions, 1)
     ]
 
-    return upgrade_state(
-        SavedFleet.model_validate_json(text), options, NOW, found, configured=make_request(options)
-    )
+    request = make_request(options)
+    surroundings = describe_surroundings(request, request, options.fleet.size, NOW, found)
+    return DesiredFleet.parse(text, partial(migrate_service_state, surroundings=surroundings))
+
+
+def load_format_2(*, options: EffectiveConfig = OPTIONS, **fields: Any) -> DesiredFleet:
+    stored = {"format": 2, "members": [], "replica_headers": [], "versions": VERSIONS, "current": 1}
+    return load(json.dumps(stored | fields), options=options)
 
 
 @pytest.mark.parametrize("text", ["{}", '{"members": null}'])
@@ -54,18 +61,14 @@ async def test_instances_are_the_members_of_a_state_that_lists_none(text: str) -
     assert {version.spec.heartbeat_path for version in desired.versions} == {"/up"}
 
 
-async def test_empty_lists_are_not_mistaken_for_an_earlier_format() -> None:
-    text = DesiredFleet().serialize()
-    assert json.loads(text)["members"] == json.loads(text)["replica_headers"] == []
-    assert load(text, 1).members == ()
+async def test_state_without_members_stays_so() -> None:
+    assert load(DesiredFleet().serialize(), 1).members == ()
 
 
-async def test_state_of_a_downgrade_takes_its_members_from_the_instances() -> None:
-    before_downgrade = load("{}", 1).serialize()
-    merged = merge_legacy_state("{}", before_downgrade)
-
-    assert len(load(merged, 1, 1).members) == 2
-    assert SavedFleet.model_validate_json(merged).applied_replicas == OPTIONS.fleet.size
+async def test_only_a_rebuilt_state_counts_as_inferred() -> None:
+    rebuilt = load("{}", 1)
+    assert rebuilt.is_inferred
+    assert not load(rebuilt.serialize(), 1).is_inferred
 
 
 def test_member_with_an_omitted_version_gets_the_current_one() -> None:
@@ -117,24 +120,13 @@ def test_held_control_is_not_mistaken_for_a_configured_one() -> None:
     assert desired.config.settings.access == {}
 
 
-def test_release_1_2_0_finds_the_controls_of_each_version() -> None:
-    desired = load_with_controls(SETTINGS.access, {1: {"private": ["/debug"]}})
-
-    controls = json.loads(desired.serialize())["controls"]
-
-    assert controls == {
-        "applied": SETTINGS.access,
-        "by_version": {"1": SETTINGS.access | {"private": ["/debug"]}},
-    }
-
-
 def test_equal_settings_are_stored_once() -> None:
     desired = load_with_controls(SETTINGS.access, {})
     desired = desired.with_settings(1, desired.settings[2])
 
     text = desired.serialize()
 
-    assert json.loads(text)["settings"]["2"] == "1"
+    assert desired.to_document()["settings"]["2"] == "1"
     assert load(text).settings == desired.settings
 
 
@@ -146,7 +138,84 @@ async def test_current_state_does_not_depend_on_the_options_or_the_instances() -
 
 def test_first_deployment_is_stored_as_coming_from_version_0() -> None:
     text = DesiredFleet().begin(ServiceVersion(spec=SPEC), DeploymentStage.REPLACING, NOW).serialize()
-    stored = json.loads(text)
+    stored = json.loads(text)["state"]
     assert (stored.get("current", 0), stored["deployments"][0]["old"]) == (0, 0)
     desired = load(text)
     assert (desired.current_version, desired.deployments[0].old) == (None, None)
+
+
+def test_a_stored_start_timeout_differs_from_a_missing_one() -> None:
+    desired = load_format_2(versions=[{"spec": {"start_timeout": 30}}, {"number": 2}])
+    for state in (desired, load(desired.serialize())):
+        assert [version.spec.start_timeout for version in state.versions] == [30, SPEC.start_timeout]
+
+
+@pytest.mark.parametrize("digest", ["content", None])
+def test_a_build_that_was_rolled_back_is_not_new(digest: str | None) -> None:
+    versions = [
+        {"spec": {"image": "shop"}, "image_id": "first"},
+        {"number": 2, "spec": {"image": "shop"}, "image_id": "second", "image_content_digest": digest},
+    ]
+    desired = load_format_2(versions=versions, served={"2": None, "1": None})
+
+    assert not reconfiguration.is_new_build(desired, "shop", ImageRecord("second", "content"))
+    assert reconfiguration.is_new_build(desired, "shop", ImageRecord("third", "other"))
+
+
+@pytest.mark.parametrize(("last_version", "expected"), [(2, False), (3, True)])
+def test_a_dropped_version_counts_as_an_application(last_version: int, expected: bool) -> None:
+    assert load_format_2(last_version=last_version).has_run_application is expected
+
+
+FAILED = {"stage": "rolled-back", "reason": "it failed"}
+
+
+@pytest.mark.parametrize(
+    ("attempts", "member_version", "has_served"),
+    [
+        ([FAILED | {"cause": "error_rate"}], 1, True),
+        ([FAILED | {"cause": "start_failed"}], 1, False),
+        ([FAILED | {"cause": "error_rate", "is_cold_start": True}], 1, False),
+        ([FAILED | {"cause": "manual"}], 1, False),
+        ([{"stage": "replacing"}], 1, False),
+        ([{"stage": "baking"}], 2, True),
+        ([FAILED | {"cause": "error_rate"}, {"stage": "replacing"}], 1, True),
+    ],
+)
+def test_deployments_show_whether_a_change_has_served(attempts, member_version, has_served) -> None:
+    record = {"since": NOW.isoformat(), "old": 1, "new": 2, "is_config": True}
+    desired = load_format_2(
+        members=[{"hostname": "shop-1", "number": 1, "version": member_version}],
+        deployments=[record | attempt | {"id": id} for id, attempt in enumerate(attempts, 1)],
+        change={"id": 1, "stage": "failed", "spec": {}, "deployment": len(attempts)},
+    )
+    assert desired.change.has_served is has_served
+
+
+def test_every_copy_of_the_settings_loses_its_disguise() -> None:
+    routes = {"route": {"/a": {"allow": ["10.0.0.0/8"]}}}
+    settings = {"options": routes | {"private": ["/a", "/a.*"], "private_for_routes": ["/a", "/a.*"]}}
+    config = {"settings": settings}
+    desired = load_format_2(
+        config=config,
+        settings={"1": {"effective": settings, "original": settings}, "2": "1"},
+        change={"id": 1, "stage": "running", "spec": {}, "config": config},
+        deployments=[
+            {"id": 1, "stage": "baking", "since": NOW.isoformat(), "old": 1, "new": 2, "config": config}
+        ],
+    )
+
+    assert "private" not in desired.serialize()
+    assert desired.get_settings(2).options == routes
+
+
+def test_a_change_that_still_lacked_its_routes_is_resumed() -> None:
+    active = make_request(replace(OPTIONS, stored=StoredConfig(settings=RequestSettings(hosts=("old",)))))
+    surroundings = describe_surroundings(active, make_request(OPTIONS), 3, NOW)
+    change = {"id": 1, "stage": "done", "fingerprint": "abc", "spec": {}}
+    stored = {"format": 2, "members": [], "versions": VERSIONS, "current": 1, "change": change}
+
+    desired = DesiredFleet.from_document(stored, partial(migrate_service_state, surroundings=surroundings))
+
+    assert (desired.change.stage, desired.change.fields) == (ChangeStage.RUNNING, ("host", "allow"))
+    assert (desired.get_settings(1).hosts, desired.change.config.settings) == (("old",), SETTINGS)
