@@ -1,12 +1,15 @@
 """With hedges, each client gets one whole response, and nothing stays in flight."""
 
 import json
+import re
 import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
-from tests.support.harness import LoadBalancer, eventually, replica_command
+from tests.support.harness import LoadBalancer, eventually, quote_path, replica_command, request
 
 
 def count_in_flight(lb):
@@ -43,3 +46,25 @@ def test_second_replica_serves_a_waiting_read(options, tmp_path):
 
     records = [json.loads(line) for line in access_log.read_text().splitlines()]
     assert sorted(record["status"] for record in records if "hedge" in record) == [200, 200, 200, 499]
+
+
+def test_proxy_processes_hedge_for_a_stuck_replica_on_probation(tmp_path):
+    fault = tmp_path / "fault.json"
+    command = f"{replica_command('sick')} {quote_path(fault)} 0"
+    with LoadBalancer("--command", command, "--workers", "2", "--eject-time", "0.5", replicas=2) as lb:
+        lb.wait_for(LogCode.WORKERS_READY)
+        fault.write_text(json.dumps({"replicas": [1], "stuck_every": 1}))
+
+        def visit(page):
+            with suppress(TimeoutError):
+                request(lb.port, "GET", f"/page/{page}?0", timeout=3)
+
+        def has_hedged():
+            with ThreadPoolExecutor(40) as pool:
+                list(pool.map(visit, range(40)))
+
+            # Without `hedge-after`, only a probation causes a hedge.
+            metrics = lb.call("GET", "/lb/metrics").body
+            return re.search(rb'lb_retries_total\{reason="hedge"\} [1-9]', metrics)
+
+        eventually(has_hedged, "a proxy process has sent a waiting request to the other replica")
