@@ -428,8 +428,8 @@ def test_replicas_with_replicated_state_are_replaced_one_at_a_time(descriptions,
     check_plan(descriptions, {"copies_state": True, **options}, expected)
 
 
-def fill_slots(instance, *, free=0):
-    return [replica(instance)] * (MAX_CONCURRENT_STARTS - free)
+def fill_slots(instance, *, free=0, **options):
+    return [replica(instance, **options)] * (MAX_CONCURRENT_STARTS - free)
 
 
 CRASHED = replica(down_count=1)
@@ -440,7 +440,13 @@ CRASHED = replica(down_count=1)
     case("no slot for a successor", [replica("serving 1", wants=2), *fill_slots("starting 1")], ""),
     case("the others have booted", [replica(), *fill_slots("starting 1 responding")], "start S1"),
     case("crashed, the others boot", [CRASHED, *fill_slots("starting 1")], "start S1"),
-    case("crashed, one slot", [CRASHED, CRASHED, *fill_slots("starting 1 uncreated", free=1)], "start S1"),
+    case("crashed, the others are being created", [CRASHED, *fill_slots("starting 1 uncreated")], "start S1"),
+    case("crashed, other repairs boot", [CRASHED, *fill_slots("starting 1", down_count=1)], "start S1"),
+    case(
+        "crashed, one slot",
+        [CRASHED, CRASHED, *fill_slots("starting 1 uncreated", free=1, down_count=1)],
+        "start S1",
+    ),
     case("a promotion needs no slot", [replica("ready 1"), *fill_slots("starting 1")], "promote S1a"),
     case("a removal needs no slot", [replica(membership=LEAVING), *fill_slots("starting 1")], "remove S1"),
 )
