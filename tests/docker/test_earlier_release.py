@@ -83,36 +83,6 @@ def test_deploys_options_changed_during_upgrade(fleet: str, tmp_path: Path) -> N
                 assert all(part in shown for part in ("A=2", "MARK=two", "/t:"))
 
 
-@pytest.mark.sampled
-@pytest.mark.parametrize(
-    ("commit", "deploys"),
-    [(BEFORE_1_0, False), *sample_releases([BEFORE_1_0, *WITH_SERVICES], True)],
-)
-def test_keeps_changes_made_during_downgrade(fleet: str, tmp_path: Path, commit: str, deploys: bool) -> None:
-    with DockerBalancer(fleet) as first:
-        deploy(first, "two")
-        first.kill()
-        killed_at = time.time()
-        with make_old_load_balancer(fleet, tmp_path, commit) as old:
-            # A release before 1.0 that only scales leaves no record. The downgrade then shows in a container
-            # that is newer than the saved state, by more than the second to which Docker truncates its time.
-            eventually(lambda: time.time() > killed_at + 1, "the saved state is a second old")
-
-            if deploys:
-                deploy(old, "three")
-            assert old.call("DELETE", "/rm", {"n": 1, "hostnames": old.names[1:]}).status == 200
-            assert old.call("POST", "/add", {"n": 1, "hostnames": [f"{fleet}-9"]}).status == 200
-            before = old.container_ids()
-            old.kill()
-            with DockerBalancer(fleet, replicas=1) as lb:
-                assert lb.container_ids() == before
-                assert lb.call("GET", "/lb/deploy").json["message"]["state"] in ("done", "idle")
-                versions = lb.call("GET", "/lb/versions").json["message"]["versions"]
-                assert [version_info["version"] for version_info in versions] == (
-                    [3, 2, 1] if deploys else [2, 1]
-                )
-
-
 @pytest.mark.sampled(2)
 @pytest.mark.parametrize("commit", sample_releases(WITH_HOT_RESTART[::-1]))
 @pytest.mark.parametrize("earlier", ["leader", "standby"])

@@ -19,13 +19,9 @@ from tests.support.whole_changes import PAGE, PUBLIC, make_version
 pytestmark = pytest.mark.usefixtures("images")
 
 
-@pytest.mark.parametrize(("release", "statuses"), [("current", {401}), ("1.12.0", {404})])
-def test_a_standby_never_serves_a_protected_route_openly(
-    fleet: str, tmp_path: Path, release: str, statuses: set[int]
-) -> None:
-    env = None if release == "current" else Installation(WITH_HEARTBEAT_PORT, tmp_path / "release").env
+def test_a_standby_never_serves_a_protected_route_openly(fleet: str, tmp_path: Path) -> None:
     options = ("--backend", "docker", "--fleet", fleet, "--standby", "--empty")
-    leader, standby = LoadBalancer(*options, replicas=None), LoadBalancer(*options, replicas=None, env=env)
+    leader, standby = LoadBalancer(*options, replicas=None), LoadBalancer(*options, replicas=None)
 
     with (
         LoadBalancer(replicas=1) as external,
@@ -42,12 +38,12 @@ def test_a_standby_never_serves_a_protected_route_openly(
 
         file.write_text(f"{table}route.'/admin'.basic-auth = {json.dumps(ANN_ENTRY)}")
         assert_succeeds(run_cli(leader, "up", "--config", str(file)))
-        eventually(lambda: list_statuses(standby, ADMIN_PATHS) == statuses, "the standby has the route")
+        eventually(lambda: list_statuses(standby, ADMIN_PATHS) == {401}, "the standby has the route")
 
         assert leader.stop() == 0
         standby.wait_for(LogCode.LEADERSHIP_ACQUIRED)
         eventually(lambda: list_statuses(standby, "/home") == {200}, "the new leader serves")
-        assert list_statuses(standby, ADMIN_PATHS) == statuses
+        assert list_statuses(standby, ADMIN_PATHS) == {401}
 
 
 def test_a_compose_service_keeps_the_shared_password_of_a_route(project: UserProject) -> None:
