@@ -1,7 +1,6 @@
 """Adopting and rolling back a fleet that an earlier release created."""
 
 import json
-import time
 from pathlib import Path
 
 import pytest

@@ -11,7 +11,6 @@ from tests.support.docker.user_project import UserProject
 from tests.support.election import extend_election_timeouts
 from tests.support.harness import LoadBalancer, eventually
 from tests.support.middleware_rig import ANN_CREDENTIALS, ANN_ENTRY
-from tests.support.releases import WITH_HEARTBEAT_PORT, Installation
 from tests.support.route_project import ADMIN_PATHS, list_statuses
 from tests.support.sites import ComposeSite
 from tests.support.whole_changes import PAGE, PUBLIC, make_version
