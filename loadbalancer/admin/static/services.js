@@ -57,7 +57,7 @@ function show(status, onService) {
   const overview = hasSeveral && !service;
   const current = services.find((entry) => entry.service === status.service);
   showSummary(getBannerLevel(status), status.verdict, status.problems);
-  setText(find("#release"), status.release ?? "");
+  setText(find("#release"), status.release);
   document.body.classList.remove("loading");
   document.body.classList.toggle("overview", overview || !services.length);
   document.body.classList.toggle("empty", !services.length);
@@ -90,7 +90,7 @@ function showService(current, hasSeveral) {
   setText(find("[data-value=abandoned]"), number(current.traffic.abandoned));
   setChildren(find("#rules"), current.front.map(rule));
   find("#front").hidden = !current.front.length;
-  showDrift(current.drift_advice ?? []);
+  showDrift(current.drift_advice);
 }
 
 /** Say how the running version differs from the configuration, and what to do about it. */
