@@ -90,7 +90,7 @@ async def _measure_batch(
 async def _wait_until_up(system: ExperimentSystem, replicas: int) -> None:
     async with asyncio.timeout(START_TIMEOUT_SECONDS):
         while True:
-            async with system.session.get(system.url("/lb/services")) as response:
+            async with system.request("GET", "/lb/services") as response:
                 services = (await response.json())["message"]["services"]
             if sum(service["up"] for service in services) >= replicas:
                 return
@@ -121,7 +121,7 @@ async def _count_responses(
 async def _fetch_problems(system: ExperimentSystem, service: str) -> list[str]:
     """Return what `status` reports about a service, such as the line at which its policy file has failed."""
     try:
-        async with system.session.get(system.url("/lb/status"), raise_for_status=True) as response:
+        async with system.request("GET", "/lb/status", raise_for_status=True) as response:
             problems = (await response.json())["message"]["problems"]
     except aiohttp.ClientError:
         return []  # `warn_about_outages` reports a load balancer that has exited.

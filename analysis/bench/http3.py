@@ -153,7 +153,7 @@ def benchmark_idle_memory(file: str, runs: int) -> None:
             print(f"5,000 connections: {memory():.0f} MiB, {(memory() - before) * 1024 / 5000:.0f} KiB each")
 
     fd_limit.raise_fd_limit()
-    with create_load_balancer(file, "--idle-timeout", "600") as lb:
+    with create_load_balancer(file, "--idle-timeout", "600", "--admin-guests") as lb:
         before = memory()
         print(f"no connection: {before:.0f} MiB")
         for _ in range(runs):

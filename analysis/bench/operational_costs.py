@@ -115,7 +115,8 @@ def measure_control_plane(folder: Path) -> list[str]:
             socket.create_connection(("127.0.0.1", lb.port), lb.wait_timeout) as events,
             events.makefile("rb") as stream,
         ):
-            events.sendall(b"GET /lb/events?traffic=true&recent=100 HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            head = b"GET /lb/events?traffic=true&recent=100 HTTP/1.1\r\nHost: localhost\r\n%b\r\n"
+            events.sendall(head % lb.admin_header_lines)
             assert any(b"traffic" in line for line in stream)
         processes = [int(replica["id"]) for replica in lb.state().values()]
         with step("kill 200") as mark:

@@ -11,6 +11,7 @@ import struct
 import threading
 import time
 from collections import Counter
+from collections.abc import Mapping
 from contextlib import closing
 from typing import Protocol, Self
 
@@ -42,8 +43,8 @@ def _create_tls_context(protocol: str) -> ssl.SSLContext:
 
 
 class _Http1Client:
-    def __init__(self, port: int, *, uses_tls: bool, keeps_alive: bool) -> None:
-        self._headers = {} if keeps_alive else {"Connection": "close"}
+    def __init__(self, port: int, headers: Mapping[str, str], *, uses_tls: bool, keeps_alive: bool) -> None:
+        self._headers = {**headers} if keeps_alive else {**headers, "Connection": "close"}
         self._connection = http.client.HTTPConnection("127.0.0.1", port, TIMEOUT_SECONDS)
         if uses_tls:
             self._connection = http.client.HTTPSConnection(
@@ -63,8 +64,9 @@ class _Http1Client:
 class _Http2Client:
     """A minimal HTTP/2 client. The h2 library drops the responses that follow a GOAWAY frame."""
 
-    def __init__(self, port: int, *, uses_tls: bool) -> None:
+    def __init__(self, port: int, headers: Mapping[str, str], *, uses_tls: bool) -> None:
         self._port = port
+        self._fields = [(name.lower(), value) for name, value in headers.items()]
         self._tls = _create_tls_context("h2") if uses_tls else None
         self._socket: socket.socket | None = None
 
@@ -73,7 +75,7 @@ class _Http2Client:
         self._stream += 2
         scheme = "https" if self._tls else "http"
         fields = [(":method", "POST"), (":scheme", scheme), (":authority", "localhost"), (":path", path)]
-        block = self._encoder.encode(fields)
+        block = self._encoder.encode(fields + self._fields)
         connection.sendall(_encode_frame(_HEADERS, _END_STREAM | _END_HEADERS, self._stream, block))
         status, is_last = 0, False
         while True:
@@ -127,12 +129,20 @@ def _receive(connection: socket.socket, size: int) -> bytes:
 class StrictLoad:
     """Sends requests for `path` from three kinds of client during a `with` block."""
 
-    def __init__(self, port: int, path: str = "/home", *, uses_tls: bool = False) -> None:
+    def __init__(
+        self,
+        port: int,
+        path: str = "/home",
+        headers: Mapping[str, str] | None = None,
+        *,
+        uses_tls: bool = False,
+    ) -> None:
+        headers = headers or {}
         self._path = path
         clients: dict[str, _Client] = {
-            "HTTP/1.1": _Http1Client(port, uses_tls=uses_tls, keeps_alive=True),
-            "HTTP/2": _Http2Client(port, uses_tls=uses_tls),
-            "new connection": _Http1Client(port, uses_tls=uses_tls, keeps_alive=False),
+            "HTTP/1.1": _Http1Client(port, headers, uses_tls=uses_tls, keeps_alive=True),
+            "HTTP/2": _Http2Client(port, headers, uses_tls=uses_tls),
+            "new connection": _Http1Client(port, headers, uses_tls=uses_tls, keeps_alive=False),
         }
         self._threads = [threading.Thread(target=self._run, args=item) for item in clients.items()]
         self._stopped = threading.Event()

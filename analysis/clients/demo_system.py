@@ -122,9 +122,9 @@ class DemoSystem:
             port, upstreams = self._allocate_port(), list(self._replica_urls)
             arguments = ["loadbalancer", "serve", "--config", self._write_config(port, upstreams)]
             name = f"Front end {len(self._front_ends) + 1}"
-            server = await self._stack.enter_async_context(run_server(name, arguments))
+            server = await self._stack.enter_async_context(run_server(name, arguments, self._front_end_env))
 
-            system = ExperimentSystem(port, server.pid, "process", session)
+            system = ExperimentSystem(port, server.pid, "process", session, server.state_folder)
             await server.wait_until(partial(_has_found_replicas, system, upstreams))
             self._front_ends.append(_FrontEnd(server, port, upstreams))
 
@@ -157,7 +157,7 @@ class DemoSystem:
         config = self._write_config(front_end.port, front_end.upstreams + added)
 
         arguments = ["loadbalancer", "apply", config, "--url", _format_url(front_end.port)]
-        async with run_server("apply", arguments) as command:
+        async with run_server("apply", arguments, self._front_end_env) as command:
             status = await command.wait()
             output = command.read_log()
 
@@ -190,6 +190,11 @@ class DemoSystem:
     def _build_environment(self, port: int) -> dict[str, str]:
         # A replica that joins ignores `SERVER_ID`.
         return {"PORT": str(port), "SERVER_ID": "Server-1", "XDG_STATE_HOME": str(self._folder)}
+
+    @property
+    def _front_end_env(self) -> dict[str, str]:
+        """The variables of the front ends, and of `apply`, which needs their admin tokens."""
+        return {"XDG_STATE_HOME": str(self._folder)}
 
     def _write_config(self, port: int, upstreams: Sequence[str]) -> str:
         """Write the file of a front end, which routes and retries as `fleet.toml` says. Return its path."""

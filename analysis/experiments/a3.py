@@ -88,7 +88,7 @@ async def _measure_recovery(context: ExperimentContext, seed: int) -> dict[str, 
 
 async def _call(system: ExperimentSystem, method: str, path: str, body: Any) -> dict[str, Any]:
     started_at = time.perf_counter()
-    async with system.session.request(method, system.url(path), json=body) as response:
+    async with system.request(method, path, json=body) as response:
         text = await response.text()
         return {
             "call": f"{method} {path}",

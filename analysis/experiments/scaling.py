@@ -69,7 +69,7 @@ async def run(context: ExperimentContext) -> dict[str, Any]:
 async def _fetch_scaling_state(system: ExperimentSystem) -> dict[str, Any]:
     async with (
         asyncio.timeout(SCALING_TIMEOUT_SECONDS),
-        system.session.get(system.url("/lb/scaling")) as response,
+        system.request("GET", "/lb/scaling") as response,
     ):
         state: dict[str, Any] = (await response.json())["message"]
         return state
@@ -133,7 +133,7 @@ async def _measure_cold_start(system: ExperimentSystem) -> dict[str, float]:
 
 async def _measure_replica_start(system: ExperimentSystem) -> float:
     """Return the seconds between a replica's `starting` and `up` events."""
-    async with system.session.get(system.url("/lb/events")) as stream:
+    async with system.request("GET", "/lb/events") as stream:
         started = math.nan
         async for line in stream.content:
             if line.startswith(b"event: starting"):
@@ -196,7 +196,7 @@ async def _measure_day(
 
 async def _count_queued_requests(system: ExperimentSystem) -> dict[str, int]:
     """Return how many requests waited for a replica (`waited`), and how many for over 1 s (`waited_long`)."""
-    async with system.session.get(system.url("/lb/metrics")) as response:
+    async with system.request("GET", "/lb/metrics") as response:
         lines = (await response.text()).splitlines()
     values = dict(line.rsplit(" ", 1) for line in lines if line.startswith("lb_request_wait_seconds"))
     waited = int(float(values["lb_request_wait_seconds_count"]))

@@ -92,9 +92,7 @@ class DeploymentInjector:
         self._fault_log.append((at, text))
 
     async def _call(self, method: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
-        async with self._system.session.request(
-            method, self._system.url("/lb/deploy"), json=body
-        ) as response:
+        async with self._system.request(method, "/lb/deploy", json=body) as response:
             if response.status not in (200, 202):
                 raise ExperimentError(
                     f"{method} /lb/deploy returned {response.status}: {await response.text()}"

@@ -252,11 +252,11 @@ async def test_sign_in_and_sign_out(page: Page, complaints: list[str]) -> None:
         dialog = page.get_by_role("dialog")
         await expect(dialog.locator("[name=token]")).to_be_visible()
         assert await find_accessibility_violations(page) == []
-        prompt = await dialog.locator("p").inner_text()
+        prompt = await dialog.locator("p").first.inner_text()
         await dialog.locator("[name=token]").fill("guess")
         await dialog.locator("button[type=submit]").click()
         await expect(dialog.locator("[name=token]")).to_have_value("")
-        await expect(dialog.locator("p")).not_to_have_text(prompt)  # The error replaces the prompt.
+        await expect(dialog.locator("p").first).not_to_have_text(prompt)  # The error replaces the prompt.
         await dialog.locator("[name=token]").fill("sesame")
         await dialog.locator("button[type=submit]").click()
         await expect_connection(page, "live")

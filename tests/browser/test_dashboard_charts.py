@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from tests.support.browser.dashboard import visit_dashboard
 from tests.support.harness import LoadBalancer
 
 pytestmark = pytest.mark.asyncio(loop_scope="session")
@@ -37,7 +38,7 @@ async def test_stall_is_drawn_as_long_as_it_was(page):
 
     with LoadBalancer(replicas=1) as lb:
         await page.route("**/lb/events*", send_stream, times=1)
-        await page.goto(f"http://127.0.0.1:{lb.port}/lb/")
+        await visit_dashboard(page, lb)
         drawn = await page.wait_for_function(
             "() => window.drawn?.['chart-rate']?.[0].at(-1) === 1068 && window.drawn['chart-rate']"
         )

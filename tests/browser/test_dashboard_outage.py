@@ -9,7 +9,14 @@ import pytest
 from playwright.async_api import Browser, Page, expect
 
 from loadbalancer.api.log_codes import LogCode
-from tests.support.browser.dashboard import confirm_dialog, open_dashboard, replica_row, run_action
+from tests.support.browser.dashboard import (
+    confirm_dialog,
+    open_dashboard,
+    replica_row,
+    run_action,
+    sign_in,
+    visit_dashboard,
+)
 from tests.support.browser.pages import (
     check_layout_and_accessibility,
     find_accessibility_violations,
@@ -56,7 +63,7 @@ async def test_outage_banner_links_to_replicas(page: Page, lb: LoadBalancer) -> 
 
 
 async def test_shows_deployment_steps_and_rolls_back_to_version(page: Page, lb: LoadBalancer) -> None:
-    await page.goto(f"http://127.0.0.1:{lb.port}/lb/services/shop/")
+    await visit_dashboard(page, lb, "/lb/services/shop/")
     command = lb.call("GET", "/lb/services/shop/versions").json["message"]["versions"][0]["command"]
     # The second replica never gets ready, so the deployment stays at that step.
     stuck = f"sh -c 'test $SERVER_NUMBER = 1 && exec {command}; exec sleep 100'"
@@ -114,5 +121,6 @@ async def test_shows_certificate_expiry(browser: Browser) -> None:
     with LoadBalancer("--tls-local", replicas=0) as lb:
         async with await new_context(browser, ignore_https_errors=True) as context:
             page = await context.new_page()
+            await sign_in(page, lb, f"https://localhost:{lb.port}")
             await page.goto(f"https://localhost:{lb.port}/lb/")
             await expect(page.locator("#place")).to_contain_text(re.compile(r"\bvalid\b.*20\d\d-\d\d-\d\d"))

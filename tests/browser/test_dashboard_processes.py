@@ -9,7 +9,13 @@ import pytest
 from playwright.async_api import Page, Route, expect
 
 from loadbalancer.api.log_codes import LogCode
-from tests.support.browser.dashboard import action_button, confirm_dialog, expect_success, replica_row
+from tests.support.browser.dashboard import (
+    action_button,
+    confirm_dialog,
+    expect_success,
+    replica_row,
+    visit_dashboard,
+)
 from tests.support.browser.pages import check_layout_and_accessibility, in_order
 from tests.support.harness import LoadBalancer, replica_command
 
@@ -59,7 +65,7 @@ def lb(chromium: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Load
 
 
 async def open_service(page: Page, lb: LoadBalancer, name: str) -> None:
-    await page.goto(f"http://127.0.0.1:{lb.port}/lb/services/{name}/")
+    await visit_dashboard(page, lb, f"/lb/services/{name}/")
     await expect(page.locator("body[data-served-by]")).to_be_attached()
 
 
@@ -160,7 +166,7 @@ async def test_offers_only_what_applies(
 
 async def test_an_empty_server_says_what_to_do(page: Page, complaints: list[str]) -> None:
     with LoadBalancer("--backend", "process", "--empty", replicas=None) as empty:
-        await page.goto(f"http://127.0.0.1:{empty.port}/lb/")
+        await visit_dashboard(page, empty)
         await expect(page.locator("#connection")).to_have_attribute("data-state", "lost")
         await expect(page.locator("#verdict code")).to_have_text("loadbalancer up")
         await expect(page.locator("section:visible")).to_have_id("verdict")

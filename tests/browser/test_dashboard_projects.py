@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Page, expect
 
+from tests.support.browser.dashboard import visit_dashboard
 from tests.support.browser.pages import check_layout_and_accessibility
 from tests.support.deployments import assert_succeeds
 from tests.support.folders import write_files
@@ -33,7 +34,7 @@ async def test_services_are_grouped_by_project(page: Page, tmp_path: Path) -> No
             project = write_project(tmp_path, name, services)
             assert_succeeds(await asyncio.to_thread(run_in, project, lb, "up"))
 
-        await page.goto(f"http://127.0.0.1:{lb.port}/lb/")
+        await visit_dashboard(page, lb)
         await expect(page.locator("#services th[scope=rowgroup]")).to_have_text(["blog", "shop"])
         for name, services in projects.items():
             await expect(page.locator(f"tbody[data-project={name}] th[scope=row]")).to_have_text(services)
@@ -51,7 +52,7 @@ async def test_failed_deployment_leaves_the_banner_green(page: Page, tmp_path: P
             project = write_files(tmp_path / "shop", {"lb.toml": config})
             assert (await asyncio.to_thread(run_in, project, lb, "up")).returncode == status
 
-        await page.goto(f"http://127.0.0.1:{lb.port}/lb/")
+        await visit_dashboard(page, lb)
         await expect(page.locator("#problems li")).to_have_attribute("data-level", "warn")
         await expect(page.locator("#verdict")).to_have_attribute("data-level", "good")
         await expect(page.locator("#deployments h2")).to_be_in_viewport()

@@ -16,6 +16,7 @@ from analysis.harness.chromium import CHROMIUM_ARGUMENTS, TOLERANT_HEARTBEATS
 from analysis.harness.http3_client import write_chromium_certificate
 from loadbalancer.api.log_codes import LogCode
 from tests.replicas.pages import SIZES, checksum
+from tests.support.browser.dashboard import sign_in
 from tests.support.browser.pages import PAGE_TIMEOUT_MS, check_layout_and_accessibility, new_context
 from tests.support.harness import LoadBalancer, free_port, replica_command, wait_until
 from tests.support.workers import get_worker_pids
@@ -111,6 +112,7 @@ async def test_worker_crash_loses_no_request(quic_browser: Browser, certificate:
         lb.wait_for(LogCode.WORKERS_READY)
         page = await context.new_page()
         await wait_for_http3(page)
+        await sign_in(page, lb, f"https://127.0.0.1:{lb.port}")
         await check_protocol_shares(page)
         for count, worker in enumerate(get_worker_pids(lb), start=1):  # One of them has the connection.
             await load_page(page)

@@ -11,7 +11,6 @@ from collections.abc import Iterator
 import pytest
 
 from analysis.harness.docker_cli import docker, remove_fleet_state
-from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.docker.containers.log_limits import DEFAULT_LOG_LIMITS
 from tests.support import tutorial
 from tests.support.docker.engine import ROOT, list_containers
@@ -163,14 +162,14 @@ def test_only_services_with_the_socket_have_a_security_option(project: ComposePr
     assert options == {"lb": ["label=disable"], "clean": ["label=disable"]}
 
 
-def test_log_is_text_with_the_published_address_and_no_warning(project: ComposeProject) -> None:
+def test_log_is_text_with_the_published_address_and_asks_for_no_token(project: ComposeProject) -> None:
     def read_log() -> str:
         argv = ["docker", "logs", f"{project.name}-lb-1"]
         return subprocess.check_output(argv, stderr=subprocess.STDOUT, text=True)
 
     eventually(lambda: f"http://127.0.0.1:{project.port}/home\n" in read_log(), "the start is announced")
     assert '"event":' not in read_log()
-    assert LogCode.ADMIN_API_EXPOSED not in read_log()
+    assert "admin token" not in read_log()
 
 
 @pytest.mark.exclusive

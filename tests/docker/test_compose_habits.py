@@ -71,6 +71,7 @@ def test_edit_rebuild_and_reset(checkout):
         project.run("up", "--build", "--wait")
         five = {f"Howdy from Server: {name}" for name in (*NAMES, "S4", "S5")}
         assert collect_greetings(project) == five
+        assert project.call("GET", "/lb/logs").status == 200, "an edited sample stays open to guests"
 
         assert project.call("GET", "/bug").status == 500
         eventually(lambda: "KeyError" in project.run("logs"), "the traceback is in the log")
@@ -98,3 +99,4 @@ def test_edit_rebuild_and_reset(checkout):
 
         deployed = project.run("exec", "-T", "lb", "loadbalancer", "deploy", "--bake", "0")
         assert f":{project.port}/home" in deployed
+        assert project.call("GET", "/lb/logs").status == 200

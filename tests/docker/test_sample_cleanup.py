@@ -13,6 +13,8 @@ pytestmark = pytest.mark.usefixtures("images")
 # The tests add replicas with names of their own, because `test_compose.py` needs `Server-1`.
 WITHOUT_REPLICAS = {"LB_REPLICAS": "0", "LB_START_TIMEOUT": "120", "LB_HEARTBEAT_TIMEOUT": "30"}
 
+TOKENS = "/var/lib/loadbalancer/admin-tokens"
+
 
 def list_objects(project):
     """Return the containers, volumes, networks and image tags that have the project's name in theirs."""
@@ -52,6 +54,7 @@ def test_own_application_stays_until_it_is_named(image_with, suffix):
         "LB_IMAGE": image_with("exec python -m server"),
         "LB_VOLUME": "bookings:/data",
         "FLEET_SUFFIX": suffix,
+        "LB_ADMIN_GUESTS": "true",
     }
 
     with ComposeProject(**WITHOUT_REPLICAS, **own) as project:
@@ -59,7 +62,12 @@ def test_own_application_stays_until_it_is_named(image_with, suffix):
             add_replica(project)
             replicas = project.wait_until_up(f"{project.name}-1")
 
+            # The state volume stays too, but without the token that a sample has left there.
+            project.run(
+                "exec", "-T", "lb", "cp", "-a", f"{TOKENS}/{project.name}{suffix}", f"{TOKENS}/{project.name}"
+            )
             assert project.name + suffix in project.run("run", "--rm", "clean")
+            assert project.run("exec", "-T", "lb", "ls", TOKENS).split() == [project.name + suffix]
             assert project.wait_until_up(f"{project.name}-1") == replicas
 
             output = project.run("run", "--rm", "clean", "--also", suffix.removeprefix("-"))

@@ -92,14 +92,15 @@ def test_push_survives_unreliable_network_and_sends_only_new_layers(
     data, cuts = write_random_file(site, 4_000_000), random.Random(2).sample(range(1000, 3_000_000), 20)
     with DockerBalancer(fleet, *FILE_SERVER_OPTIONS, replicas=1) as lb:
         docker("build", "--tag", f"{fleet}:1", str(site))
+        token = ("--token", lb.admin_token)  # A command does not send it through a proxy by itself.
         with FaultyProxy(lb.port, cuts, [3_500_000], [b"POST /lb/images"]).running() as line:
-            assert re.search(r"\b2 of \d", assert_succeeds(deploy(line.url, f"{fleet}:1", "--push")))
+            assert re.search(r"\b2 of \d", assert_succeeds(deploy(line.url, f"{fleet}:1", "--push", *token)))
         assert (line.cuts, line.flips, line.unanswered) == ([], [], [])
         assert lb.call("GET", "/noise").body == data
 
         write_files(site, {"Dockerfile": f"FROM {fleet}:1\nCOPY home /srv/\n", "home": "2"})
         with FaultyProxy(lb.port).running() as line:
-            assert re.search(r"\b1 of \d", assert_succeeds(deploy(line.url, "--build", str(site))))
+            assert re.search(r"\b1 of \d", assert_succeeds(deploy(line.url, "--build", str(site), *token)))
         print(f"{line.sent} bytes have travelled")
         assert line.sent < 100_000
         assert lb.call("GET", "/home").body == b"2"

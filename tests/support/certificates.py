@@ -5,6 +5,7 @@ import json
 import ssl
 from typing import Any
 
+from loadbalancer.config.admin_paths import is_admin_target
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer
 from tests.support.raw import connect_tls
 
@@ -14,7 +15,8 @@ def send_unverified(lb: LoadBalancer, path: str, method: str = "GET") -> http.cl
     unverified = ssl.create_default_context()
     unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
     connection = http.client.HTTPSConnection("127.0.0.1", lb.port, context=unverified, timeout=WAIT_TIMEOUT)
-    connection.request(method, path, headers={"Connection": "close"})
+    credentials = lb.admin_headers if is_admin_target(path.encode()) else {}
+    connection.request(method, path, headers={"Connection": "close", **credentials})
     return connection.getresponse()
 
 

@@ -84,12 +84,16 @@ def list_stack_objects(engines: SwarmCluster) -> list[str]:
     return found
 
 
+def run_in_container(engines: SwarmCluster, container: str, *argv: str) -> str:
+    """Return the output of a command, or an empty string if it fails."""
+    command = ["docker", "--host", engines.nodes[engines.manager], "exec", container, *argv]
+    result = subprocess.run(command, capture_output=True, text=True)
+    return "" if result.returncode else result.stdout
+
+
 def fetch(engines: SwarmCluster, container: str, path: str) -> str:
     """Return the body of a load balancer's response, or an empty string if the request fails."""
-    command = ["docker", "--host", engines.nodes[engines.manager], "exec", container]
-    return subprocess.run(
-        [*command, "python", "-c", FETCH_SCRIPT, path], capture_output=True, text=True
-    ).stdout
+    return run_in_container(engines, container, "python", "-c", FETCH_SCRIPT, path)
 
 
 def wait_for_replicas(engines: SwarmCluster) -> str:
@@ -97,7 +101,7 @@ def wait_for_replicas(engines: SwarmCluster) -> str:
     container = wait_for_healthy_container(engines)
 
     def all_up() -> bool:
-        answer = fetch(engines, container, "/lb/replicas")
+        answer = run_in_container(engines, container, "loadbalancer", "get", "/lb/replicas")
         replicas = json.loads(answer)["message"]["replicas"] if answer else []
         return [replica["state"] for replica in replicas] == ["up"] * 3
 

@@ -47,6 +47,7 @@ def test_standby_takes_over_services(anchor: OverlayNetwork) -> None:
             WAIT_TIMEOUT_SECONDS,
         )
         before = {name: replica["id"] for name, replica in active.state().items()}
+        credentials = active.admin_headers
         place = anchor.engines.task_nodes(anchor.name)["Server-1"]
         started_at = time.time()
         with LoadGenerator(other) as load:
@@ -56,6 +57,7 @@ def test_standby_takes_over_services(anchor: OverlayNetwork) -> None:
             print(f"taken over after {time.monotonic() - struck:.1f} s")
             for name in before:
                 other.wait_for(LogCode.REPLICA_UP, replica=name)
+            assert other.call("GET", "/lb/env", None, credentials).status == 200, "the token is the same"
             mark = other.mark()
             anchor.engines.docker("kill", before["Server-1"], node=place)
             other.wait_for(LogCode.REPLICA_DOWN, after=mark, replica="Server-1")

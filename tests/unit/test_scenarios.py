@@ -15,6 +15,7 @@ from analysis.scenarios import ScenarioOptions
 from analysis.scenarios.bookings_clients import BookingHistory
 from analysis.scenarios.deployments import count_other_versions
 from analysis.scenarios.faults import inject_faults
+from loadbalancer.api.defaults import get_state_folder
 from server.bookings.cache import VersionedCache
 
 pytestmark = pytest.mark.slow
@@ -109,7 +110,7 @@ async def test_injects_deployment_faults(
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     try:
         async with aiohttp.ClientSession() as session:
-            system = ExperimentSystem(runner.addresses[0][1], 0, "process", session)
+            system = ExperimentSystem(runner.addresses[0][1], 0, "process", session, get_state_folder())
             plan = ScenarioOptions(seconds=1, faults=faults, every=0.01)
             found = await inject_faults(system, plan, 0.0)
             assert await count_other_versions(system) == 0

@@ -53,7 +53,7 @@ def test_admin_responses_are_not_cached(lb: LoadBalancer) -> None:
 
 def test_warns_about_short_token() -> None:
     with LoadBalancer(replicas=0, env={"LB_ADMIN_TOKEN": "7"}) as lb:
-        assert "--admin-token" in lb.wait_for(LogCode.ADMIN_API_EXPOSED, level="warning")["reason"]
+        assert "admin-token" in lb.wait_for(LogCode.ADMIN_API_EXPOSED, level="warning")["reason"]
 
 
 def find_values(message: str) -> set[str]:

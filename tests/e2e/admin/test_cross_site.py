@@ -21,7 +21,9 @@ def lb(request: pytest.FixtureRequest) -> Iterator[LoadBalancer]:
 
 def get_status(lb: LoadBalancer, method: str, target: str, headers: dict[str, str]) -> int:
     """Send a request with the right token, because a page may make a browser send it; return the status."""
-    reply = lb.call(method, target, headers={"Authorization": f"Bearer {TOKEN}", **headers})
+    reply = lb.call(
+        method, target, headers={"Authorization": f"Bearer {TOKEN}", **lb.admin_headers, **headers}
+    )
     if reply.status == 403 and method != "HEAD":
         assert reply.json["status"] == "failure"
         assert reply.error_code is ErrorCode.CROSS_SITE_REQUEST

@@ -41,6 +41,7 @@ def test_schemathesis_finds_nothing(tmp_path: Path) -> None:
                 *(Path(sys.executable).with_name("schemathesis"), "--config-file", config, "run"),
                 *(f"http://127.0.0.1:{lb.port}/lb/openapi.json", "--exclude-path-regex", SKIPPED),
                 *("--phases", "coverage,fuzzing", "--max-examples", "10", "--seed", "1"),
+                *("--header", f"Authorization: {lb.admin_headers['Authorization']}"),
                 *("--request-timeout", "30", "--no-color", "--workers", "1"),
             ],
             cwd=tmp_path,

@@ -28,7 +28,9 @@ def test_log_readers_need_no_engine_connections(engine: FakeEngine) -> None:
     with engine.load_balancer(replicas=3) as lb:
         for _ in range(40):
             with socket.create_connection(("127.0.0.1", lb.port)) as reader:
-                reader.sendall(b"GET /lb/logs?follow=true HTTP/1.1\r\nHost: x\r\n\r\n")
+                reader.sendall(
+                    b"GET /lb/logs?follow=true HTTP/1.1\r\nHost: x\r\n%b\r\n" % lb.admin_header_lines
+                )
                 answer = b""
                 while answer.count(b"| hello") < 3:
                     answer += reader.recv(4096)

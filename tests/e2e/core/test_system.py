@@ -161,7 +161,8 @@ def test_concurrent_adds_succeed(lb: LoadBalancer) -> None:
 def test_add_completes_after_client_disconnects(lb: LoadBalancer) -> None:
     mark, body = lb.mark(), b'{"n": 1, "hostnames": ["a1"]}'
     with socket.create_connection(("127.0.0.1", lb.port)) as client:
-        client.sendall(b"POST /add HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body))
+        head = b"POST /add HTTP/1.1\r\nHost: x\r\n" + lb.admin_header_lines
+        client.sendall(head + b"Content-Length: %d\r\n\r\n%b" % (len(body), body))
         lb.wait_for(LogCode.REPLICA_STARTING, replica="a1", after=mark)
     lb.wait_for(LogCode.REPLICA_UP, replica="a1", after=mark)
     eventually(lambda: lb.members()[3:] == ["a1"], "it belongs to the fleet")
@@ -171,7 +172,7 @@ def test_add_completes_after_client_disconnects(lb: LoadBalancer) -> None:
 async def test_the_event_stream_reports_a_replacement(lb: LoadBalancer) -> None:
     async with (
         aiohttp.ClientSession() as session,
-        session.get(f"http://127.0.0.1:{lb.port}/lb/events") as stream,
+        session.get(f"http://127.0.0.1:{lb.port}/lb/events", headers=lb.admin_headers) as stream,
     ):
         assert stream.content_type == "text/event-stream"
         assert (await stream.content.readline()) == b"event: fleet\n"

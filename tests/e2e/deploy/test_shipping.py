@@ -97,7 +97,9 @@ def test_keeps_ten_folders_and_uploads_only_changes(site: Path) -> None:
     write_random_file(site, 1_000_000)
     with make_load_balancer(site) as lb, FaultyProxy(lb.port).running() as line:
         for number in range(2, 13):
-            assert_succeeds(deploy(line.url, write_files(site, {"page": str(number)})))
+            assert_succeeds(
+                deploy(line.url, write_files(site, {"page": str(number)}), "--token", lb.admin_token)
+            )
         assert line.sent < 200_000
         folders = [Path(one["folder"]) for one in versions(lb)]
         assert [int((one / "page").read_text()) for one in folders] == [*range(12, 2, -1)]
@@ -118,7 +120,7 @@ def test_upload_survives_unreliable_connection(site: Path, monkeypatch: pytest.M
         FaultyProxy(lb.port, cuts, [3_500_000], unanswered).running() as line,
     ):
         data = write_random_file(site, 4_000_000)
-        stderr = assert_succeeds(deploy(line.url, site))
+        stderr = assert_succeeds(deploy(line.url, site, "--token", lb.admin_token))
         assert (line.cuts, line.flips, line.unanswered) == ([], [], [])
         assert line.url in stderr, "a broken connection is reported"
         assert corruption.called, "the corrupted data is detected"
@@ -132,13 +134,13 @@ def test_upload_resumes_after_restart(site: Path, monkeypatch: pytest.MonkeyPatc
     cuts = [5_500_000, 5_500_100]  # aiohttp tries a second time by itself.
     with make_load_balancer(site) as lb, FaultyProxy(lb.port, cuts).running() as line:
         data = write_random_file(site, 6_000_000)
-        broken = deploy(line.url, site)
+        broken = deploy(line.url, site, "--token", lb.admin_token)
         assert (broken.returncode, line.connections) == (1, 2), "the requests share a connection"
         assert broken.error_code is ErrorCode.ADMIN_API_UNAVAILABLE
         lb.kill()
         lb.start()
         assert lb.call("GET", "/noise").status == 404
-        assert_succeeds(deploy(line.url, site))
+        assert_succeeds(deploy(line.url, site, "--token", lb.admin_token))
         assert line.sent < 7_200_000
         assert lb.call("GET", "/noise").body == data
 

@@ -46,7 +46,7 @@ def test_http3_request_may_end_after_its_headers() -> None:
     async def deploy(port: int) -> int:
         async with connect_http3(port) as client:
             body, fields = b'{"env": {"BUILD": "2"}, "bake": 0}', [(b"content-type", b"application/json")]
-            return (await client.request("/lb/deploy", "POST", body, fields)).status
+            return (await client.request("/lb/deploy", "POST", body, fields + lb.admin_fields)).status
 
     options = ("--command", replica_command("hashed_assets"), "--skew-window", "600", "--http3")
     with LoadBalancer(*options, "--tls-local", "--acme-host", "localhost", replicas=1) as lb:

@@ -59,7 +59,7 @@ def test_clients_replicas_and_jobs_notice_nothing(tmp_path: Path, options: tuple
         if "--workers" in options:
             lb.wait_for(LogCode.WORKERS_READY)
         ids, job = list_ids(lb), start_backup(lb)
-        with StrictLoad(lb.port) as load, StrictLoad(lb.port, "/lb/resume") as admin_load:
+        with StrictLoad(lb.port) as load, StrictLoad(lb.port, "/lb/resume", lb.admin_headers) as admin_load:
             second = hot_restart(lb)
             assert run_command(lb, "hot-restart").returncode == 0
             eventually(

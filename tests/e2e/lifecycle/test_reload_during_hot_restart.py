@@ -37,7 +37,9 @@ def test_new_process_serves_a_certificate_renewed_during_its_start(tmp_path: Pat
         # A deployment that begins now delays the takeover after the new process has read the certificate.
         body = json.dumps({"before": HOLD_DEPLOYMENT, "bake": 0}).encode()
         connection = certificate.connect(lb.port, "h2")
-        responses = request_over_http2(connection, "/lb/deploy", body=body, authority="127.0.0.1")
+        responses = request_over_http2(
+            connection, "/lb/deploy", body=body, authority="127.0.0.1", fields=lb.admin_fields
+        )
         assert responses["/lb/deploy"][0] == 202
         hold_start.unlink()
         lb.wait_for(LogCode.HOT_RESTART_WAITING)

@@ -71,7 +71,7 @@ def finish_imports(process: subprocess.Popen[str]) -> None:
 def test_handles_sighup_and_connections_during_imports(tmp_path: Path) -> None:
     port, file = free_port(), tmp_path / "lb.toml"
     file.write_text("replicas = 0\n")
-    with starting(tmp_path, port, "--config", str(file)) as process:
+    with starting(tmp_path, port, "--config", str(file), "--admin-guests") as process:
         file.write_text("replicas = 0\n[service.api]\npath = '/api'\nreplicas = 0\n")
         process.send_signal(signal.SIGHUP)
         connection = http.client.HTTPConnection("127.0.0.1", port, timeout=WAIT_TIMEOUT)

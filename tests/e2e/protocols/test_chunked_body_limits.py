@@ -17,18 +17,18 @@ from server.replicated import web as replicated
 from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, free_port, request
 
 
-def send_unfinished_body(port: int, path: str, limit: int) -> bytes:
+def send_unfinished_body(port: int, path: str, limit: int, lines: bytes = b"") -> bytes:
     """Send an oversized body without its last chunk, and return the status of the response."""
     chunk = b"x" * (limit + 1)
-    head = f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n".encode()
+    head = f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n".encode()
     with socket.create_connection(("127.0.0.1", port), WAIT_TIMEOUT) as client:
-        client.sendall(head + b"%x\r\n%b\r\n" % (len(chunk), chunk))
+        client.sendall(head + b"%b\r\n%x\r\n%b\r\n" % (lines, len(chunk), chunk))
         return client.recv(1000).split()[1]
 
 
 def test_admin_api(lane: str) -> None:
     with LoadBalancer("--lane", lane, replicas=0) as lb:
-        assert send_unfinished_body(lb.port, "/lb/deploy", MAX_BODY_BYTES) == b"413"
+        assert send_unfinished_body(lb.port, "/lb/deploy", MAX_BODY_BYTES, lb.admin_header_lines) == b"413"
 
 
 @pytest.mark.parametrize(

@@ -198,7 +198,9 @@ def test_sends_100_continue_once(lb: LoadBalancer, framing: bytes) -> None:
 def test_admin_api_sends_100_continue(lb: LoadBalancer) -> None:
     lines = b"Expect: 100-continue\r\nContent-Type: application/json\r\nContent-Length: 8\r\n\r\n"
     with connect(lb) as connection:
-        connection.sendall(CLOSING_GET.replace(b"GET /last", b"POST /add")[:-2] + lines)
+        connection.sendall(
+            CLOSING_GET.replace(b"GET /last", b"POST /add")[:-2] + lb.admin_header_lines + lines
+        )
         assert read_until(connection, b"\r\n\r\n").startswith(b"HTTP/1.1 100 Continue\r\n")
         connection.sendall(b'{"n": 0}')
         assert parse_statuses(read_all(connection)) == [400]

@@ -201,8 +201,8 @@ def test_frame_flood_closes_connection(lb: LoadBalancer, kind: str) -> None:
 
 def test_queued_uploads_do_not_block_connection(lane: str) -> None:
     """Uploads that wait for a replica must not use up the connection's flow-control window."""
-    message = [REQUEST[0], (b":path", b"/lb/replicas"), *REQUEST[2:]]
     with LoadBalancer("--lane", lane, replicas=0) as lb, Http2TestClient(lb.port) as client:
+        message = [REQUEST[0], (b":path", b"/lb/replicas"), *REQUEST[2:], *lb.admin_fields]
         assert client.read_response(client.send_request(message))[0] == 200, "the client knows the window now"
         for _ in range(6):
             stream = client.send_request(POST, ends=False)

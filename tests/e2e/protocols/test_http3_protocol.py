@@ -130,7 +130,7 @@ async def test_unsupported_key_is_logged_whenever_it_is_loaded(tmp_path: Path) -
 @pytest.mark.parametrize("base", ["/lb", "/lb/services/default"])
 async def test_admin_redirect_keeps_the_scheme_and_the_service(lb: LoadBalancer, base: str) -> None:
     async with connect_http3(lb.port) as client:
-        response = await client.request(f"{base}//replicas?a=1")
+        response = await client.request(f"{base}//replicas?a=1", fields=lb.admin_fields)
     assert (response.status, response.head[b"location"].decode()) == (308, f"{base}/replicas?a=1")
 
 

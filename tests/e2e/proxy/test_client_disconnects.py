@@ -121,7 +121,7 @@ def get(lb: LoadBalancer, target: str) -> bytes:
         context = ssl._create_unverified_context()
         connection = http.client.HTTPSConnection("127.0.0.1", lb.port, timeout=WAIT_TIMEOUT, context=context)
     try:
-        connection.request("GET", target)
+        connection.request("GET", target, headers=lb.admin_headers)
         return connection.getresponse().read()
     finally:
         connection.close()

@@ -57,7 +57,7 @@ def test_reserves_connections_for_admin_api(lane: str, option: str) -> None:
         assert "Server-1" in loadbalancer("status", "--url", f"http://127.0.0.1:{lb.port}").stdout
         assert lb.call("POST", "/add", {"n": 1}).status == 200
         with ExitStack() as streams:
-            events = HOME.replace(b"/home", b"/lb/events")
+            events = HOME.replace(b"/home", b"/lb/events")[:-2] + lb.admin_header_lines + b"\r\n"
             seen = [
                 get_status(streams.enter_context(connect(lb)), events) for _ in range(MAX_ADMIN_OVERFLOW + 1)
             ]

@@ -25,7 +25,7 @@ def lb(request: pytest.FixtureRequest) -> Iterator[LoadBalancer]:
 def get_history_event(lb: LoadBalancer) -> dict[str, Any]:
     """Return the first event that contains the traffic history."""
     connection = http.client.HTTPConnection("127.0.0.1", lb.port, timeout=WAIT_TIMEOUT)
-    connection.request("GET", "/lb/events?traffic=true")
+    connection.request("GET", "/lb/events?traffic=true", headers=lb.admin_headers)
     response = connection.getresponse()
     try:
         while response.readline() != b"event: history\n":

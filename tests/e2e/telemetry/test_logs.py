@@ -167,7 +167,9 @@ def test_follower_limit_evicts_oldest(lb: LoadBalancer) -> None:
             connection = stack.enter_context(
                 closing(HTTPConnection("127.0.0.1", lb.port, timeout=WAIT_TIMEOUT))
             )
-            connection.request("GET", "/lb/logs?follow=true&tail=1&hostname=Server-2")
+            connection.request(
+                "GET", "/lb/logs?follow=true&tail=1&hostname=Server-2", headers=lb.admin_headers
+            )
             followers.append(connection.getresponse())
             assert followers[-1].readline().startswith(b"Server-2 | ")
         assert followers[0].read() == b""

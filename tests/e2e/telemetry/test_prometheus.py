@@ -140,7 +140,7 @@ def test_connections_bytes_and_retries_are_counted(options: tuple[str, ...]) -> 
         scraper = http.client.HTTPConnection("127.0.0.1", lb.port, timeout=WAIT_TIMEOUT)
 
         def value(series: str) -> float:
-            scraper.request("GET", "/lb/metrics")
+            scraper.request("GET", "/lb/metrics", headers=lb.admin_headers)
             found = re.search(
                 rf"^{re.escape(series)} (\S+)$", scraper.getresponse().read().decode(), re.MULTILINE
             )

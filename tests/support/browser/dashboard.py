@@ -12,8 +12,22 @@ async def expect_connection(page: Page, state: str) -> None:
     await expect(page.locator("#connection")).to_have_attribute("data-state", state)
 
 
+async def sign_in(page: Page, lb: LoadBalancer, origin: str = "") -> None:
+    """Give the page's browser a session, without the dialog."""
+    url = (origin or f"http://127.0.0.1:{lb.port}") + "/lb/session"
+    response = await page.request.post(url, data={"token": lb.admin_token}, ignore_https_errors=True)
+    assert response.ok, await response.text()
+
+
+async def visit_dashboard(page: Page, lb: LoadBalancer, path: str = "/lb/") -> None:
+    """Load a page of the dashboard: as a guest where that is possible, and otherwise signed in."""
+    if lb.call("GET", "/lb/session").json["message"]["required"]:
+        await sign_in(page, lb)
+    await page.goto(f"http://127.0.0.1:{lb.port}{path}")
+
+
 async def open_dashboard(page: Page, lb: LoadBalancer) -> None:
-    await page.goto(f"http://127.0.0.1:{lb.port}/lb/")
+    await visit_dashboard(page, lb)
     await expect_connection(page, "live")
 
 

@@ -2,6 +2,7 @@
 
 import socket
 import ssl
+from collections.abc import Sequence
 from pathlib import Path
 
 import h2.config
@@ -47,7 +48,11 @@ def get_over_http1(connection: ssl.SSLSocket, target: str) -> str:
 
 
 def request_over_http2(
-    connection: ssl.SSLSocket, *targets: str, body: bytes = b"", authority: str = "x"
+    connection: ssl.SSLSocket,
+    *targets: str,
+    body: bytes = b"",
+    authority: str = "x",
+    fields: Sequence[tuple[bytes, bytes]] = (),
 ) -> dict[str, tuple[int, bytes]]:
     """Send all requests at once, and return the status and body of each response."""
     client = h2.connection.H2Connection(h2.config.H2Configuration(header_encoding="utf-8"))
@@ -58,7 +63,7 @@ def request_over_http2(
         streams[stream] = target
         method = "POST" if body else "GET"
         head = [(":method", method), (":path", target), (":scheme", "https"), (":authority", authority)]
-        client.send_headers(stream, head, end_stream=not body)
+        client.send_headers(stream, [*head, *fields], end_stream=not body)
         if body:
             client.send_data(stream, body, end_stream=True)
     status: dict[int, int] = {}
