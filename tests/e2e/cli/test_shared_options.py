@@ -25,7 +25,15 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.settings import GLOBAL_OPTIONS, to_option_name
 from tests.support import pebble
 from tests.support.fake_engine import FakeEngine
-from tests.support.harness import WAIT_TIMEOUT, LoadBalancer, eventually, free_port, replica_command, request
+from tests.support.harness import (
+    GUEST,
+    WAIT_TIMEOUT,
+    LoadBalancer,
+    eventually,
+    free_port,
+    replica_command,
+    request,
+)
 from tests.support.raw import (
     CLOSING_GET,
     GET,
@@ -61,8 +69,8 @@ class Run:
             self.pebble = stack.enter_context(pebble.Pebble(folder, free_port(), self.lb.port))
 
         if options.get("log_format") == "text":
-            # The text has no codes. It shows the dashboard's link once the replicas serve.
-            self.start(self.lb, "/lb/")
+            # The text has no codes. It names the dashboard once the replicas serve.
+            self.start(self.lb, "Dashboard: ")
         else:
             self.start(self.lb, LogCode.SERVING, LogCode.REPLICA_UP)
 
@@ -307,6 +315,7 @@ ROWS = {
     # Admin paths
     "admin_paths": Row("lb", lambda run: run.lb.call("GET", "/rep").json.get("target"), "/rep"),
     "admin_token": Row("sesame", lambda run: run.status("/lb/replicas"), 401),
+    "admin_guests": Row(True, lambda run: run.status("/lb/replicas", **GUEST), 200),
     "admin_listen": Row("127.0.0.1:{spare}", lambda run: request(run.spare, "GET", "/rep").status, 200),
     "admin_public": Row(
         True,
@@ -314,7 +323,11 @@ ROWS = {
         401,
         {"admin_listen": "127.0.0.1:{spare}", "admin_token": "sesame"},
     ),
-    "metrics_token": Row("open-sesame-please", lambda run: run.status("/lb/metrics"), 401),
+    "metrics_token": Row(
+        "open-sesame-please",
+        lambda run: run.status("/lb/metrics", Authorization="Bearer open-sesame-please"),
+        200,
+    ),
     # What it tells
     "webhook": Row("http://127.0.0.1:{spare}/hook", Run.first_posted_target, b"/hook"),
     "otlp": Row(OTLP["otlp"], Run.first_posted_target, b"/v1/traces"),

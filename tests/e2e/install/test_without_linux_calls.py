@@ -59,7 +59,7 @@ def test_windows_deploys_a_project(tmp_path):
     env = {**os.environ, "XDG_STATE_HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path)}
 
     with LoadBalancer("--empty", "--backend", "process", replicas=None) as lb:
-        env["LB_URL"] = url_of(lb)
+        env |= {"LB_URL": url_of(lb), "LB_ADMIN_TOKEN": lb.admin_token}
         for command in (f"init --server {url_of(lb)}", "up", "status", "backup ../saved"):
             run_on_windows("-m", "loadbalancer", *command.split(), cwd=site, env=env)
 
