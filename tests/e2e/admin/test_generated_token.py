@@ -1,15 +1,26 @@
 """The token that `serve` generates: its file, how commands find it, and what a refused client is told."""
 
+import signal
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from urllib.parse import quote
 
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.backends.fleet_parts import list_generated_token
 from tests.support.admin.credentials import TOKEN
-from tests.support.harness import GUEST, LoadBalancer, free_port, loadbalancer
+from tests.support.harness import (
+    GUEST,
+    LoadBalancer,
+    eventually,
+    free_port,
+    has_ipv6_loopback,
+    loadbalancer,
+    replica_command,
+)
 
 
 def get_token_file(lb):
@@ -51,6 +62,12 @@ def test_destroy_leaves_the_token_to_the_fleet_on_another_port(tmp_path):
 
     assert loadbalancer("destroy", "default", "--yes", "--port", str(first.port), env=env).returncode == 0
     assert get_token_file(first).exists()
+
+
+def test_destroy_leaves_a_token_that_a_load_balancer_still_uses():
+    with LoadBalancer(replicas=0) as lb:
+        assert list(list_generated_token(lb.state_folder, "default")) == []
+    assert len(list(list_generated_token(lb.state_folder, "default"))) == 1
 
 
 def test_a_refusal_has_a_command_that_prints_the_token(tmp_path):
@@ -126,6 +143,28 @@ def test_commands_find_the_token_for_each_address_of_the_admin_api():
 
     with LoadBalancer("--host", "0.0.0.0", replicas=0) as lb:
         assert list_variables(lb.port).returncode == 0
+
+
+@pytest.mark.skipif(not has_ipv6_loopback(), reason="needs IPv6")
+def test_commands_find_the_token_of_a_dual_stack_listener():
+    with LoadBalancer("--host", "::", replicas=0) as lb:
+        assert [list_variables(lb.port, host).returncode for host in ("127.0.0.1", "[::1]")] == [0, 0]
+
+
+def test_commands_stop_sending_the_token_once_the_port_is_closed(held):
+    options = ("--command", replica_command("odd"), "--drain-timeout", "600")
+    with LoadBalancer(*options, replicas=1) as lb, ThreadPoolExecutor() as pool:
+        draining = pool.submit(lb.call, "GET", f"/hold?while={quote(str(held))}")
+        try:
+            eventually(lambda: lb.state()["Server-1"]["in_flight"] == 1, "the request is in flight")
+            lb.process.send_signal(signal.SIGTERM)
+            eventually(lambda: not lb.is_accepting(), "the port is closed")
+            assert lb.admin_headers == {}
+        finally:
+            held.unlink()
+
+        assert draining.result().status == 200
+        assert lb.process.wait(lb.wait_timeout) == 0
 
 
 def test_commands_find_the_token_after_a_hot_restart():

@@ -188,6 +188,12 @@ def test_new_versions_of_a_sample_keep_it_open_but_a_command_of_the_user_does_no
         assert is_refused(lb, "GET /lb/logs")
 
 
+def test_a_configured_pre_deploy_command_closes_a_sample():
+    with LoadBalancer(*SAMPLE, "--before", "echo private output", replicas=1) as lb:
+        assert run(lb, "deploy", "--bake", "0").returncode == 0
+        assert is_refused(lb, "GET /lb/logs")
+
+
 @pytest.mark.parametrize(
     ("command", "package", "is_sample"),
     [

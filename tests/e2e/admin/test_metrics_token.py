@@ -2,13 +2,14 @@
 
 import re
 import signal
+import tempfile
 
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from tests.support.admin.credentials import BEARER, METRICS_BEARER, METRICS_TOKEN, TOKEN, sign_in
-from tests.support.harness import LoadBalancer, eventually, free_port, loadbalancer, request
+from tests.support.harness import GUEST, LoadBalancer, eventually, free_port, loadbalancer, request
 from tests.support.http2_client import Http2TestClient
 from tests.support.variants import VARIANTS
 
@@ -55,7 +56,7 @@ def test_the_dashboard_refuses_the_metrics_token(lb):
 
 
 @pytest.mark.parametrize(("variant", "paths"), [*((name, "none") for name in VARIANTS), ("fast", "all")])
-def test_the_clients_port_serves_only_the_metrics_of_an_admin_api_without_a_token(variant, paths):
+def test_the_clients_port_serves_only_the_metrics_of_a_separate_admin_api(variant, paths):
     admin_port = free_port()
     options = ("--admin-listen", f"127.0.0.1:{admin_port}", "--admin-paths", paths, *VARIANTS[variant])
 
@@ -84,7 +85,14 @@ def test_the_clients_port_serves_only_the_metrics_of_an_admin_api_without_a_toke
             assert response.error_code == (None if paths == "none" else ErrorCode.ADMIN_API_ON_OTHER_PORT)
 
         assert request(admin_port, "GET", "/lb/status").status == 200
-        assert request(admin_port, "GET", "/lb/metrics").status == 401
+        assert request(admin_port, "GET", "/lb/metrics", None, GUEST).status == 401
+
+
+def test_a_wrong_token_does_not_open_the_metrics_of_an_admin_api_without_a_token():
+    with tempfile.TemporaryDirectory() as folder:
+        options = ("--admin-listen", f"unix:{folder}/admin", "--metrics-token", METRICS_TOKEN)
+        with LoadBalancer(*options, replicas=0) as lb:
+            assert lb.call("GET", "/lb/metrics", None, WRONG_BEARER).error_code == ErrorCode.INVALID_TOKEN
 
 
 @pytest.mark.parametrize("variant", ["fast", "workers"])
