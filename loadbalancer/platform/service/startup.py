@@ -172,7 +172,7 @@ class ServiceStartup:
         the error) instead of raising that error.
         """
         check_capacity(config.fleet.size, config.fleet)
-        desired = DesiredFleet(recovery=self._recovery)
+        desired = DesiredFleet(recovery=self._recovery, has_run_application=config.has_pre_deploy_command)
         failure = None
         now = to_datetime(self._wall_clock())
 

@@ -188,9 +188,22 @@ def test_new_versions_of_a_sample_keep_it_open_but_a_command_of_the_user_does_no
         assert is_refused(lb, "GET /lb/logs")
 
 
-def test_a_configured_pre_deploy_command_closes_a_sample():
-    with LoadBalancer(*SAMPLE, "--before", "echo private output", replicas=1) as lb:
-        assert run(lb, "deploy", "--bake", "0").returncode == 0
+@pytest.mark.parametrize("option", ["--before", "--release-command"])
+def test_a_command_before_the_first_start_closes_a_sample(option):
+    with LoadBalancer(*SAMPLE, option, "echo private output", replicas=1) as lb:
+        assert b"private output" in lb.call("GET", "/lb/logs").body
+        assert is_refused(lb, "GET /lb/logs")
+
+
+def test_a_command_in_an_applied_file_closes_a_sample(tmp_path):
+    file = tmp_path / "server.toml"
+    file.write_text("replicas = 1\nbake = 0\n")
+    with LoadBalancer(*SAMPLE, "--config", str(file), replicas=None, wait_for_replicas=1) as lb:
+        assert not is_refused(lb, "GET /lb/logs")
+
+        file.write_text(file.read_text() + 'env = ["A=1"]\nrelease-command = "echo private output"\n')
+        assert run(lb, "apply", str(file)).returncode == 0
+        assert b"private output" in lb.call("GET", "/lb/logs").body
         assert is_refused(lb, "GET /lb/logs")
 
 
