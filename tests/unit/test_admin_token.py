@@ -3,6 +3,8 @@
 import random
 import shlex
 import socket
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from unittest import mock
 
@@ -12,6 +14,7 @@ from structlog.testing import capture_logs
 from loadbalancer.api.commands import COMMAND_PREFIX_VARIABLE
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.app.admin_token import adopt_token, advise_on_dashboard, set_up_access
+from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.options.global_options import IN_IMAGE_VARIABLE
 from loadbalancer.config.services import Configuration, ServiceSettings
 from loadbalancer.config.settings import Settings
@@ -20,6 +23,7 @@ from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.proxy.services.registry import ServiceRegistry
 from loadbalancer.util.shutdown import ShutdownController
 from tests.support.admin.credentials import TOKEN
+from tests.support.harness import WAIT_TIMEOUT
 
 ORIGIN = "http://127.0.0.1:5000"
 
@@ -123,3 +127,29 @@ def test_in_the_image_the_advice_needs_only_docker(start, file, monkeypatch, pre
     command = shlex.split(advice.rpartition(": ")[2])
     assert advice.startswith(f"{ORIGIN}/lb/ ")
     assert command == [*(prefix or f"docker exec {socket.gethostname()}").split(), "cat", str(file)]
+
+
+def test_a_file_with_other_text_gets_a_new_token(file):
+    load_token(file)
+    file.write_text("# the admin token of this fleet goes here\n")
+
+    assert load_token(file).isalnum()
+
+
+def test_load_balancers_that_start_together_get_one_token(file):
+    together = threading.Barrier(8)
+
+    def load(_):
+        together.wait(WAIT_TIMEOUT)
+        return load_token(file)
+
+    with ThreadPoolExecutor(together.parties) as pool:
+        assert set(pool.map(load, range(together.parties))) == {load_token(file)}
+
+
+@pytest.mark.parametrize("token", [TOKEN, "${TOKEN}"])
+def test_admin_guests_has_no_effect_with_a_given_token(token):
+    notices = []
+    configuration = load_configuration({"admin_guests": True, "admin_token": token}, None, {}, notices)
+
+    assert ("no guests" in str([*notices, *configuration.warnings])) is (token == TOKEN)

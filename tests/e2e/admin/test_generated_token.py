@@ -117,6 +117,17 @@ def test_a_placeholder_opens_neither_the_metrics_nor_the_public_port():
     assert loadbalancer("serve", "--port", str(free_port()), *options).error_code is ErrorCode.MISSING_OPTION
 
 
+def test_a_given_token_is_not_replaced_by_an_earlier_generated_one():
+    lb = LoadBalancer(replicas=0)
+    with lb:
+        generated = lb.admin_token
+
+    lb.add_options("--admin-token", TOKEN)
+    with lb:
+        assert get_status(lb, generated) == 401
+        assert list_variables(lb.port, LB_ADMIN_TOKEN=TOKEN).returncode == 0
+
+
 def test_a_damaged_file_gets_a_new_token():
     lb = LoadBalancer(replicas=0)
     get_token_file(lb).parent.mkdir(parents=True)

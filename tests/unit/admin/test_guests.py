@@ -1,5 +1,8 @@
 """What a guest gets while the load balancer changes, and which programs count as samples."""
 
+import asyncio
+from types import SimpleNamespace
+
 import pytest
 from pydantic import SecretStr
 from quart import Quart
@@ -8,9 +11,11 @@ from loadbalancer.admin.auth.access import AdminAccess
 from loadbalancer.admin.auth.token_auth import AdminAuth, add_auth
 from loadbalancer.admin.error_handlers import add_error_handlers
 from loadbalancer.api.problems import OUTPUT_SEPARATOR
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.services import runs_only_sample_code
 from loadbalancer.config.settings import Settings
+from loadbalancer.platform.service.sample_check import has_run_only_samples
+from loadbalancer.platform.state.desired import DesiredFleet
 from tests.support.admin.credentials import BEARER, TOKEN
 from tests.support.admin.rig import DirectPeer
 
@@ -24,11 +29,11 @@ class Admin:
         self.is_sample, self.deploys_during_request = is_sample, False
         access = AdminAccess(SecretStr(TOKEN), None, is_generated, "cat token", admin_guests)
 
-        async def has_run_only_samples():
+        async def is_open():
             return self.is_sample
 
         app = Quart(__name__, static_folder=None)
-        add_auth(app, AdminAuth(access, DirectPeer, has_run_only_samples))
+        add_auth(app, AdminAuth(access, DirectPeer, is_open))
         add_error_handlers(app)
         self.client = app.test_client()
 
@@ -107,3 +112,24 @@ async def test_the_dashboard_of_a_sample_needs_no_session(is_sample, is_required
 )
 def test_which_versions_run_only_the_code_of_a_sample(fields, expected):
     assert runs_only_sample_code(ServiceSpec(**fields)) is expected
+
+
+def make_service(*commands):
+    versions = tuple(ServiceVersion(spec=ServiceSpec(command=command)) for command in commands)
+    return SimpleNamespace(desired=DesiredFleet(versions=versions))
+
+
+async def test_a_server_without_a_version_has_run_no_sample():
+    assert await has_run_only_samples([make_service("")])
+
+    assert not await has_run_only_samples([])
+    assert not await has_run_only_samples([make_service(""), make_service()])
+
+
+async def test_a_deployment_that_begins_during_the_check_counts():
+    service = make_service("python -m server likes")
+    check = asyncio.create_task(has_run_only_samples([service]))
+    await asyncio.sleep(0)
+    service.desired = make_service("python -m server likes", "./shop").desired
+
+    assert not await check

@@ -372,6 +372,7 @@ def test_settings_have_the_keys_of_lb_toml(tmp_path: Path) -> None:
         ({"image": "other"}, "image"),
         ({"memory": "1g"}, "memory"),
         ({"admin-listen": "0.0.0.0:1"}, "admin-listen"),
+        ({"admin-guests": True}, "admin-guests"),
         ({"port": 80}, "port"),
         ({"max-body": "large"}, "MAX_BODY"),
         ({"basic-auth-file": "missing"}, "missing"),

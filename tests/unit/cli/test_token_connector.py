@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 
 from loadbalancer.cli.client.connection import AdminConnection
 from loadbalancer.config import token_files
@@ -87,3 +88,20 @@ async def test_a_request_that_has_waited_for_the_start_is_repeated_with_the_toke
 
     assert response.status == 200
     assert received == [None, f"Bearer {token_files.load_token(file)}"]
+
+
+@pytest.mark.parametrize(("token", "status"), [(None, 200), ("wrong", 401)])
+async def test_no_other_request_is_repeated(file, token, status):
+    received = []
+
+    async def handle(request):
+        received.append(request.path)
+        return web.Response(status=status)
+
+    async with (
+        RawTestServer(handle) as server,
+        AdminConnection(str(server.make_url("")), token) as connection,
+    ):
+        await connection.fetch("POST", "/lb/add")
+
+    assert received == ["/lb/add"]

@@ -104,6 +104,14 @@ def test_start_with_an_invalid_configuration_says_so(is_invalid: bool) -> None:
     assert ("configuration" in lines[1]) is is_invalid
 
 
+def test_start_says_how_to_open_a_dashboard_that_needs_the_token():
+    fields = {"services": 1, "replicas": 1, "desired": 1, "url": "http://x/", "dashboard": "http://x/lb/"}
+    remedy = "run `loadbalancer dashboard`"
+
+    assert format_lines(LogCode.READY, **fields)[-1].endswith("http://x/lb/")
+    assert format_lines(LogCode.READY, **fields, dashboard_remedy=remedy)[-1].endswith(remedy)
+
+
 def test_start_in_maintenance_mode_says_so() -> None:
     counts: dict[str, Any] = {"services": 1, "replicas": 1, "desired": 1}
     lines = format_lines(LogCode.READY, url="http://127.0.0.1:5000", in_maintenance=["shop"], **counts)
