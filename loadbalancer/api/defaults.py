@@ -42,5 +42,8 @@ UNNAMED_IMAGE_REPOSITORY = "loadbalancer-built"
 COMPOSE_PROJECT_PREFIX = "compose."
 """On a server, this keeps the routes to a Compose project apart from an lb.toml project of the same name."""
 
+PREDECESSOR_VARIABLE = "LOADBALANCER_PREDECESSOR"
+"""The environment variable in which `up` names the container that it restores if an upgrade fails."""
+
 RELAYED_PORTS_VARIABLE = "LOADBALANCER_RELAYED_PORTS"
 """The environment variable in which `up` lists the ports for `net.relay`, separated by spaces."""

@@ -192,6 +192,8 @@ class ErrorCode(StrEnum):
     UNSUPPORTED_METHOD = "unsupported_method"
     UNSUPPORTED_PROTOCOL = "unsupported_protocol"
     UNSUPPORTED_TRANSFER_ENCODING = "unsupported_transfer_encoding"
+    UPGRADE_NOT_REVERTIBLE = "upgrade_not_revertible"
+    UPGRADE_PENDING = "upgrade_pending"
     UPLOAD_CORRUPTED = "upload_corrupted"
     UPSTREAM_BUSY = "upstream_busy"
     UPSTREAM_CONNECT_TIMEOUT = "upstream_connect_timeout"

@@ -8,8 +8,8 @@ The modules, in reading order:
 - `frontend`: runs the proxy on the listening sockets, in this process or in proxy processes.
 - `control_plane`: connects the services, their commands and the admin API for one leadership term.
 - `config_merger`: merges the configuration into the saved state, at the start and at each reload.
+- `upgrade_obstacles`: whether whatever has started this process may still return to the earlier release.
 - `start_result`: tells the container's health check whether the start has succeeded.
 - `container_health_check`: the `HEALTHCHECK` of the image.
 - `stop_timeout`: extends systemd's stop timeout during a shutdown.
-- `sample_cleanup`: an earlier entry point of `samples.cleanup`.
 """

@@ -11,6 +11,7 @@ The modules, in reading order:
 - `formats`: the format number, and the loop that applies the steps.
 - `service_state`: the steps for the state of one service.
 - `before_1_3`: the part of them that needs the service's configuration and its running replicas.
+- `releases`: what an upgrade has to know about the release that it replaces.
 - `service_list`: the steps for the list of services.
 - `route_disguise`: undoes the form in which releases 1.13 and 1.14 stored and sent route tables.
 - `specs`: completes and compares the specs of versions.

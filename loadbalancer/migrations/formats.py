@@ -24,7 +24,9 @@ _FIRST_WRAPPED_FORMAT = 3
 """From this format on, a stored text has the fields of its document under the key `state`."""
 
 _UNREADABLE_FOR_1_X = {
-    "groups": {"SAVED BY RELEASE 2.0 OR LATER. Do not discard it. Start that release again": 0},
+    "groups": {
+        "SAVED BY RELEASE 2.0 OR LATER. Do not discard it. Start that release; see its revert-upgrade": 0
+    },
     "retired": 0,
     "members": 0,
 }

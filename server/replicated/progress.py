@@ -58,7 +58,7 @@ class Progress:
         value_timestamp: The updates that it has applied.
         folded: The updates of former members that it has applied, and has dropped from both timestamps.
         refusals: The error codes of the latest requests that it has refused, by their `X-Request-Id`.
-        inspection: None unless the request has a key. Replicas before release 1.10 never send one.
+        inspection: None unless the request has a key.
     """
 
     status: str

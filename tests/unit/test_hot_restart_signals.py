@@ -10,7 +10,6 @@ import sys
 
 import pytest
 
-from loadbalancer.app.hot_restart import relay
 from tests.support.harness import WAIT_TIMEOUT
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="a hot restart needs Linux")
@@ -117,10 +116,6 @@ def test_relay_forwards_a_signal_that_another_thread_has_caught(step):
 
 def test_relay_forwards_the_signal_if_the_exec_fails():
     assert run_relay(["-c", SIGNAL_WHILE_BECOMING_THE_RELAY], "exec", "/missing/python") == [signal.SIGTERM]
-
-
-def test_relay_takes_the_arguments_of_an_earlier_release():
-    assert run_relay(["-I", "-S", relay.__file__]) == []
 
 
 def test_forwards_the_signals_just_before_the_replacement_and_after_the_event_loop():

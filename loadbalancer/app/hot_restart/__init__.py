@@ -29,6 +29,7 @@ The modules, in reading order:
 - `lifecycle`: puts the following parts together for one process.
 - `restarter`: the old process's side.
 - `predecessor`: the new process's side.
+- `release_check`: refuses an old process whose release is too old.
 - `control_switch`: closes and reopens the control plane, and directs admin requests meanwhile.
 - `open_requests`: tells the new control plane about the requests of the previous one.
 - `messages`: the messages between the two processes.

@@ -11,8 +11,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 
+from loadbalancer import __version__
+
 INHERITANCE_VARIABLE = "LOADBALANCER_HOT_RESTART"
-"""The environment variable with the numbers of the descriptors, as JSON."""
+"""The environment variable with the numbers of the descriptors and the old process's release, as JSON."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +27,7 @@ class InheritedDescriptors:
         sockets: The old process's listening sockets.
         stderr: The descriptor of the real standard error. Until `restore_stderr` is called, errors go to the
             file `report` instead, whose last line tells the old process why the new one has failed.
+        release: The version of the old program, or "" if it is 1.14.0 or earlier.
     """
 
     channel: socket.socket
@@ -32,6 +35,7 @@ class InheritedDescriptors:
     sockets: Sequence[socket.socket]
     stderr: int
     report: int
+    release: str = ""
 
     def restore_stderr(self) -> None:
         sys.stderr.flush()
@@ -45,7 +49,8 @@ class InheritedDescriptors:
 
 def describe_inheritance(channel: int, relay: int, sockets: Sequence[int], stderr: int) -> str:
     """Return the value of `INHERITANCE_VARIABLE`."""
-    return json.dumps({"channel": channel, "relay": relay, "sockets": sockets, "stderr": stderr})
+    descriptors = {"channel": channel, "relay": relay, "sockets": sockets, "stderr": stderr}
+    return json.dumps({**descriptors, "release": __version__})
 
 
 @cache
@@ -63,6 +68,7 @@ def get_inheritance() -> InheritedDescriptors | None:
         sockets=[socket.socket(fileno=fd) for fd in fds["sockets"]],
         stderr=fds["stderr"],
         report=os.dup(sys.stderr.fileno()),
+        release=fds.get("release", ""),
     )
 
 

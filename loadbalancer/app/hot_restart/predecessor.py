@@ -14,7 +14,6 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.app.hot_restart.inheritance import InheritedDescriptors
 from loadbalancer.app.hot_restart.messages import (
     DrainUpdate,
-    OpenRequests,
     Prepared,
     Released,
     ReportOrCommitted,
@@ -24,6 +23,7 @@ from loadbalancer.app.hot_restart.messages import (
     send_changes,
 )
 from loadbalancer.app.hot_restart.open_requests import ReportedRequests
+from loadbalancer.app.hot_restart.release_check import check_release
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.autoscaler import RequestDemand
 from loadbalancer.net.listeners import listen_for_peers
@@ -59,7 +59,6 @@ class Predecessor:
         self._tasks = BackgroundTasks()
 
         self.requests = ReportedRequests()
-        self._released = Released()
 
         loop = asyncio.get_running_loop()
         self._committed: asyncio.Future[None] = loop.create_future()
@@ -73,19 +72,15 @@ class Predecessor:
     async def request_release(self) -> Released:
         """Ask the old process to close its control plane, and wait until it has. May raise `BackendError`."""
         settings = self._context.configuration.settings
-        prepared = Prepared(
-            release=__version__,
-            fleet=settings.fleet,
-            backend=settings.effective_backend(),
-            accepts_reports=True,
-        )
+        await check_release(self._inheritance.release, settings)
+
+        prepared = Prepared(release=__version__, fleet=settings.fleet, backend=settings.effective_backend())
         self._writer.write(encode_message(prepared))
         if (released := await receive_message(self._reader, Released)) is None:
             raise _make_abandoned_error()
         self._context.is_handing_over = True
 
-        self._released = released
-        self.requests.apply(released.report or _assume_report(released, orphaned=1))
+        self.requests.apply(released.report)
         self._tasks.start(self._receive_messages(), "previous process reports")
         return released
 
@@ -133,12 +128,8 @@ class Predecessor:
             while (message := await receive_message(self._reader, ReportOrCommitted)) is not None:
                 if isinstance(message.root, RequestReport):
                     self.requests.apply(message.root)
-                    continue
-
-                self._committed.set_result(None)
-                if self._released.report is None:
-                    # It has kept sending requests since the adoption, perhaps after a passed heartbeat.
-                    self.requests.apply(_assume_report(self._released, orphaned=2))
+                else:
+                    self._committed.set_result(None)
         finally:
             self._disconnected.set_result(None)
 
@@ -193,15 +184,6 @@ async def connect_to_predecessor(
             yield predecessor
         finally:
             await predecessor.close()
-
-
-def _assume_report(released: Released, orphaned: int) -> RequestReport:
-    """Return the cautious substitute for the report of an old process that sends none.
-
-    Every replica is in use until that process exits. Each further orphan makes it count as busy until it
-    passes a heartbeat.
-    """
-    return RequestReport(replicas=dict.fromkeys(released.serving, OpenRequests(orphaned=orphaned)))
 
 
 def _make_abandoned_error() -> BackendError:

@@ -91,8 +91,7 @@ def _reap_children() -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[2:]:  # The process may have been of an earlier release, which passes no pipe.
-        _raise_caught_signals(int(sys.argv[2]))
+    _raise_caught_signals(int(sys.argv[2]))
 
     # At a normal exit, Python would restore the default handlers, and a late signal would change the status.
     os._exit(run_relay(socket.socket(fileno=int(sys.argv[1]))))

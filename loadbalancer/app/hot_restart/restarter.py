@@ -219,7 +219,7 @@ class HotRestarter:
                 self._check_same_fleet(prepared)
                 await self._wait_until_idle(deadline)
                 await self._switch.release()
-                self._send_released(successor, prepared)
+                self._send_released(successor)
                 serving = await self._receive(successor, Serving)
             except BaseException:
                 await successor.stop()
@@ -232,13 +232,11 @@ class HotRestarter:
 
         return HotRestartResult(successor.process.pid, prepared.release)
 
-    def _send_released(self, successor: _Successor, prepared: Prepared) -> None:
+    def _send_released(self, successor: _Successor) -> None:
         reporter = self._switch.reporter
         released = self._switch.released.model_copy(update={"report": reporter.build_report()})
         successor.writer.write(encode_message(released))
-
-        if prepared.accepts_reports:
-            self._tasks.start(send_changes(successor.writer, reporter.build_report), "request reports")
+        self._tasks.start(send_changes(successor.writer, reporter.build_report), "request reports")
 
     async def _wait_until_idle(self, deadline: float) -> None:
         logged = ""

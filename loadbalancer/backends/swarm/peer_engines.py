@@ -118,7 +118,4 @@ def explain_unreachable(node: SwarmNode) -> str:
     """Return why a node's engine is not among the `NodeEngines`, as a clause about the node."""
     if node.attributes.get("node.role") == "worker":
         return f"it is a worker, which runs no load balancer (docker node promote {node.name} changes that)"
-    return (
-        "its load balancer is not running, is not connected yet, cannot be reached over the overlay network, "
-        "or is of an earlier release"
-    )
+    return "its load balancer is not running, is not connected yet, or is cut off from the overlay network"

@@ -17,6 +17,7 @@ The modules, in reading order:
 - `config`: the commands `apply` and `forget`.
 - `init`: the command `init`.
 - `project`: the commands `up`, `down` and `env`.
+- `revert_upgrade`: the command `revert-upgrade`.
 - `hot_restart`: the command `hot-restart`.
 - `destroy`: the command `destroy`.
 - `inspect`: the commands `status`, `services`, `certificates` and `logs`.

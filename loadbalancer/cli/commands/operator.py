@@ -21,13 +21,14 @@ _COMMANDS_BY_MODULE = {
     "jobs": ("exec", "jobs", "run"),
     "project": ("down", "env", "up"),
     "replicas": ("add", "rep", "restart", "rm", "scale"),
+    "revert_upgrade": ("revert-upgrade",),
     "ring": ("ring",),
     "rollback": ("rollback",),
     "setup": ("setup",),
     "traffic": ("client", "get", "pause", "resume"),
 }
 
-_FUNCTION_NAMES = {"exec": "exec_command", "hot-restart": "hot_restart", "run": "run_command"}
+_FUNCTION_NAMES = {"exec": "exec_command", "run": "run_command"}
 
 
 class _OperatorGroup(click.Group):
@@ -38,7 +39,7 @@ class _OperatorGroup(click.Group):
         for module, names in _COMMANDS_BY_MODULE.items():
             if cmd_name in names:
                 members = vars(import_module(f"loadbalancer.cli.commands.{module}"))
-                command: click.Command = members[_FUNCTION_NAMES.get(cmd_name, cmd_name)]
+                command: click.Command = members[_FUNCTION_NAMES.get(cmd_name, cmd_name.replace("-", "_"))]
                 return command
         return None
 

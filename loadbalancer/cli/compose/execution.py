@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, replace
 
 from loadbalancer.api.commands import Command
+from loadbalancer.api.defaults import PREDECESSOR_VARIABLE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import PlanNote
 from loadbalancer.backends.docker.containers.config import LABEL_HOSTNAME, get_labels
@@ -16,7 +17,7 @@ from loadbalancer.cli.client import containers as connection
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.containers import run_docker
 from loadbalancer.cli.compose import description
-from loadbalancer.cli.compose.checks import restarts
+from loadbalancer.cli.compose.checks import restarts, upgrades
 from loadbalancer.cli.compose.checks.orphans import Orphan
 from loadbalancer.cli.compose.description import ContainerChange
 from loadbalancer.cli.compose.reading import definitions
@@ -52,6 +53,7 @@ from loadbalancer.cli.output.steps import print_step_output
 from loadbalancer.cli.project.deployment import ProjectDeployment
 from loadbalancer.cli.project.file import ServiceTable
 from loadbalancer.config.raw_options import RawOptions
+from loadbalancer.migrations.releases import saves_earlier_format
 
 
 @dataclass(repr=False)
@@ -262,7 +264,16 @@ class Execution:
             container for process in web.processes for container in self._observed.list_plain(process.service)
         ]
         self._prepare_fleet(change)
-        if own is not None and change.container is ContainerChange.KEEP:
+
+        is_kept = change.container is ContainerChange.KEEP
+        if own is not None and not is_kept and saves_earlier_format(upgrades.get_release(own)):
+            # The earlier release could not read a deployment's state, so its container must be gone by then.
+            with self._replacing(change, own, ()):
+                self._restart_proxies(update=False)
+            own = self._project.inspect_services([name])[name][0]
+            is_kept = True
+
+        if own is not None and is_kept:
             with transaction.removing_on_success(plain):  # These are workers that have just been named.
                 if not is_running(own):
                     own = self._start_load_balancer(change)
@@ -379,7 +390,12 @@ class Execution:
         replacement = Transaction(self._project, record)
         with replacement:
             labels = {transaction.UNDO_LABEL: record.model_dump_json()}
-            successor.create_successor(self._project, model, web.web.service, replaced, labels)
+            variables = (
+                {PREDECESSOR_VARIABLE: own["Id"]}
+                if own and saves_earlier_format(upgrades.get_release(own))
+                else {}
+            )
+            successor.create_successor(self._project, model, web.web.service, replaced, labels, variables)
             replacement.switch()
             write_copy(replacement.container, self._change.choices)
             self._own_pending.add(replacement.container)

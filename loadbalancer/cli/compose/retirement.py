@@ -6,12 +6,14 @@ The next load balancer would otherwise start the last version first, whatever ha
 
 import asyncio
 import sys
+from contextlib import nullcontext
 
 from loadbalancer.backends.docker.client import connect
 from loadbalancer.backends.docker.removal import check_no_leader
 from loadbalancer.backends.docker.state.store import VolumeStorage
 from loadbalancer.backends.docker.state.volume_leader_lock import open_volume_lock
 from loadbalancer.errors import BackendError
+from loadbalancer.platform.control.earlier_state import EarlierState
 from loadbalancer.platform.plan.desired_state import STATE_SERVICE_NAME, DesiredServices
 from loadbalancer.platform.state.desired import DesiredFleet
 
@@ -24,6 +26,12 @@ async def retire_services(fleet: str) -> None:
         storage = VolumeStorage(docker, f"{fleet}.{STATE_SERVICE_NAME}")
         if (state := await DesiredServices.load(storage)) is None:
             return
+
+        # No load balancer of an earlier release is left, so this write commits the upgrade of its state.
+        earlier = EarlierState(fleet, lambda name: nullcontext(VolumeStorage(docker, name)))
+        if texts := await earlier.find():
+            await earlier.write_copy(texts)
+
         has_versions = {
             entry.name: await _keep_if_served(VolumeStorage(docker, f"{fleet}.{entry.name}"))
             for entry in state.services

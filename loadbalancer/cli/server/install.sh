@@ -5,7 +5,8 @@
 
 set -eu
 umask 022
-# This copy of the options exists only while a switch is unfinished.
+# This copy of the options exists only while a switch is unfinished. Meanwhile, a new release leaves the saved state
+# as the previous one can read it.
 backup=$CONFIG.before-setup
 is_built=0
 
@@ -300,8 +301,18 @@ hot_restart() {
 }
 
 roll_back() {
+  # A new release that is only slow would upgrade the state as soon as the copy of the options is gone.
+  is_replaced=0
+  if [ "$action" = start_service ] && [ "${fallback:-$target}" != "$target" ]; then
+    is_replaced=1
+    systemctl stop loadbalancer || true
+  fi
+
   [ -z "$fallback" ] || replace_link "$fallback" "$PREFIX/current"
   mv "$backup" "$CONFIG"
+  if [ "$is_replaced" = 1 ] && start_service; then
+    echo "The previous release serves again." >&2 || true
+  fi
   exit 1
 }
 
@@ -315,7 +326,7 @@ switch_release() {
   fallback=
   [ -z "$previous" ] || ! is_intact "$previous" || fallback=$previous
   action=start_service
-  if wait_for_response 60; then
+  if [ "$NEEDS_RESTART" = 0 ] && wait_for_response 60; then
     action=true
     ! is_outdated || action=hot_restart
   fi

@@ -20,5 +20,7 @@ The modules, in reading order:
 - `memory_waits`: finds the work for which a memory restart waits.
 - `memory_restarts`: restarts the replicas that exceed `max-memory-restart`.
 - `htpasswd_reload`: reloads the htpasswd files of applied services.
+- `state_upgrade`: commits the upgrade of an earlier release's state, and reverts it.
+- `earlier_state`: the copy of that state.
 - `process_context`: the state that a load balancer has both as leader and as standby.
 """

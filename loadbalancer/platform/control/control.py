@@ -13,6 +13,7 @@ from loadbalancer.platform.control.ended_work import EndedWorkLog
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.rollback_commands import RollbackCommands
 from loadbalancer.platform.control.service_manager import ServiceManager
+from loadbalancer.platform.control.state_upgrade import StateUpgrade
 from loadbalancer.platform.plan.desired_state import DesiredServices
 from loadbalancer.platform.status.summary import StatusProblem
 from loadbalancer.util.tasks import BackgroundTasks, get_task_result
@@ -36,11 +37,13 @@ class Control:
         self,
         context: BalancerProcessContext,
         manager: ServiceManager,
+        upgrade: StateUpgrade,
         find_platform: Callable[[], Awaitable[str]],
         make_backend: Callable[[ServiceSettings], FullBackend],
     ) -> None:
         self.context = context
         self.manager = manager
+        self.upgrade = upgrade
         self.controllers = manager.controllers
         self.config = ConfigCommands(context, manager, find_platform, make_backend)
         self.rollbacks = RollbackCommands(manager, self.config, context.shutdown)

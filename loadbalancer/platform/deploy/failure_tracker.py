@@ -46,7 +46,7 @@ class FailureTracker:
         unread = upstream.failures - self._counted[upstream]
         self._counted[upstream] = upstream.failures
 
-        # A standby of an earlier release reports only the number of its failures.
+        # Some failures are only counted, without a record of their attempt.
         attempts = self._take_attempts(upstream, unread)
         located = [(each.at, self._find_endpoint(each)) for each in attempts] or [(now, None)]
 

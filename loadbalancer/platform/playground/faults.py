@@ -112,6 +112,5 @@ class FaultClient:
 
         if status != 200:
             raise ConflictError(
-                f"{hostname} refused the fault with status {status}. It may run an earlier release "
-                "of the sample; restart it, or rebuild its image"
+                f"{hostname} refused the fault with status {status}; restart it, or rebuild its image"
             )

@@ -23,5 +23,6 @@ The modules, in reading order:
 - `playground`: `/lb/playground`, with which the dashboard tries the default sample.
 - `certificates`: `/lb/certificates`.
 - `backup`: `/lb/backup` and `/lb/restore`.
+- `upgrade`: `/lb/revert-upgrade`, and the wait of each change for a pending upgrade.
 - `serializers`: converts values to the types of `api`.
 """

@@ -20,6 +20,7 @@ from loadbalancer.platform.routes.projects import add_project_routes
 from loadbalancer.platform.routes.rollback import add_rollback_route
 from loadbalancer.platform.routes.services import add_service_hooks, add_service_routes
 from loadbalancer.platform.routes.status import add_status_route
+from loadbalancer.platform.routes.upgrade import add_upgrade_routes
 from loadbalancer.platform.routes.uploads import add_upload_routes
 
 
@@ -31,6 +32,7 @@ def add_platform_routes(app: Quart, control: Control, auth: AdminAuth, role: str
     """
     # The whole load balancer
     add_service_hooks(app, control.controllers)
+    add_upgrade_routes(app, control)
     add_service_routes(app, control)
     add_apply_routes(app, control)
     add_project_routes(app, control)

@@ -37,6 +37,7 @@ GLOBAL_PATH_PREFIXES = (
     "/lb/session",
     "/lb/backup",
     "/lb/restore",
+    "/lb/revert-upgrade",
 )
 """Prefixes of the admin paths that affect the whole load balancer rather than one service."""
 

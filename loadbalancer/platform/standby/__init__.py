@@ -38,6 +38,7 @@ The modules, in reading order:
 - `messages`: the messages between the leader and a standby.
 - `peer_server`: authenticates and routes all requests on the peer port.
 - `leader_server`: sends the replicas in rotation to the standbys, and receives their reports.
+- `earlier_standbys`: what a standby of an earlier release gets instead.
 - `rotation_client`: the other end of that connection, which a hot restart uses too.
 - `leader_client`: extends that client with what the election needs.
 - `static_files`: copies the static files that the leader serves.

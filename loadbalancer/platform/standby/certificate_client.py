@@ -74,7 +74,7 @@ class CertificateClient:
     async def run(self) -> None:
         """Follow the leader until cancelled, or until it is clear that it shares no certificates."""
         if not self._leader.encryption_key:
-            self._become_independent("it has no automatic HTTPS, or is of an earlier release")
+            self._become_independent("it has no automatic HTTPS")
             return
         while True:
             try:

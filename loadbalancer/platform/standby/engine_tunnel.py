@@ -10,8 +10,6 @@ second key from the lock, which only those who can already use a manager's engin
 
 A tunnel is a plain TCP connection because a WebSocket has no half-close, which ends the input of a job, and
 because Hypercorn applies no backpressure to one.
-
-A leader of an earlier release has no signing key, and a standby of an earlier release opens no WebSocket.
 """
 
 import asyncio
@@ -33,8 +31,13 @@ from loadbalancer.backends.swarm.peer_engines import PeerEngines
 from loadbalancer.errors import BackendError, EngineUnavailableError
 from loadbalancer.net.relay import RELAY_BYTES, copy_stream
 from loadbalancer.platform.standby.failover import FailoverManager
-from loadbalancer.platform.standby.leader_server import STANDBY_TIMEOUT_SECONDS
-from loadbalancer.platform.standby.messages import ENGINE_PATH, KEY_HEADER, EngineOffer, TunnelRequest
+from loadbalancer.platform.standby.messages import (
+    ENGINE_PATH,
+    KEY_HEADER,
+    STANDBY_TIMEOUT_SECONDS,
+    EngineOffer,
+    TunnelRequest,
+)
 from loadbalancer.platform.standby.peer_server import PeerServer
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.tasks import BackgroundTasks, run_with_helpers

@@ -10,10 +10,12 @@ from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, WebsocketSco
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.autoscaler import RequestDemand
+from loadbalancer.platform.standby.earlier_standbys import EarlierStandbys, is_earlier_release
 from loadbalancer.platform.standby.messages import (
     FOLLOW_PATH,
     KEEP_ALIVE_SECONDS,
     STANDBY_MESSAGE_ADAPTER,
+    STANDBY_TIMEOUT_SECONDS,
     LeaderUpdate,
     StandbyStatus,
     shift_times,
@@ -25,9 +27,6 @@ from loadbalancer.util.tasks import run_with_helpers
 from loadbalancer.workers.messages import SYNC_INTERVAL_SECONDS, LeaseEnded, ServiceMessage, WorkerReport
 from loadbalancer.workers.upstream_leases import UpstreamLeaseManager
 
-STANDBY_TIMEOUT_SECONDS = 10.0
-"""How long a standby may go without sending a message before it is considered lost."""
-
 log = structlog.get_logger(__name__)
 
 
@@ -38,6 +37,7 @@ class LeaderServer:
         is_leader: Returns whether this load balancer is the leader and has started its control plane.
         on_config_json: Called with a standby's configuration as JSON (see `StandbyStatus`).
         peer_label: What the log calls a standby. The old process of a hot restart also connects as one.
+        earlier_standbys: Serves the standbys of an earlier release. Without it, they follow like any other.
     """
 
     def __init__(
@@ -47,7 +47,9 @@ class LeaderServer:
         on_config_json: Callable[[str], None] = lambda _: None,
         *,
         peer_label: str = "standby",
+        earlier_standbys: EarlierStandbys | None = None,
     ) -> None:
+        self._earlier_standbys = earlier_standbys
         self._peer_label = peer_label
         self._is_leader = is_leader
         self._registry = registry
@@ -105,8 +107,12 @@ class LeaderServer:
         """Send one standby each change to the replicas in rotation, and apply its reports, until it
         disconnects.
         """
-        lease_manager = UpstreamLeaseManager(self._registry, self._get_metrics)
         address = scope["client"][0] if scope["client"] else "unknown"
+        if self._earlier_standbys is not None and is_earlier_release(scope):
+            await self._earlier_standbys.serve(address, receive, send)
+            return
+
+        lease_manager = UpstreamLeaseManager(self._registry, self._get_metrics)
         log.info(f"{self._peer_label} connected", code=LogCode.STANDBY_CONNECTED, address=address)
 
         try:
@@ -157,7 +163,6 @@ class LeaderServer:
         sent_at, leaving, changes = -KEEP_ALIVE_SECONDS, False, 0
 
         while self._is_leader():
-            updates = []
             rotations = [
                 shift_times(rotation, -clock()) for rotation in lease_manager.get_changed_rotations()
             ]
@@ -166,8 +171,9 @@ class LeaderServer:
                 current = [registered.service for registered in self._registry.services.values()]
                 services = [ServiceMessage.from_service(service, include_secrets=True) for service in current]
                 updates = [LeaderUpdate(services=services, rotations=rotations, leaving=self.is_resigning)]
+            else:
+                updates = [LeaderUpdate(rotation=each, leaving=self.is_resigning) for each in rotations]
 
-            updates += [LeaderUpdate(rotation=rotation, leaving=self.is_resigning) for rotation in rotations]
             if not updates and (leaving != self.is_resigning or clock() - sent_at >= KEEP_ALIVE_SECONDS):
                 updates = [LeaderUpdate(leaving=self.is_resigning)]
 

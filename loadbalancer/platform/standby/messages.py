@@ -26,11 +26,17 @@ ENGINE_PATH = "/engine"
 KEY_HEADER = "x-loadbalancer-key"
 """The header that carries the key from the leader lock."""
 
+FORMAT_HEADER = "x-loadbalancer-format"
+"""The header with the format in which a standby saves the state. See `earlier_standbys`."""
+
 NOT_ACTIVE_STATUS = 421
 """The response status (RFC 9110, section 15.5.20) if the key is wrong or the recipient is not the leader."""
 
 KEEP_ALIVE_SECONDS = 0.25
 """Maximum interval between messages in either direction, even if nothing has changed."""
+
+STANDBY_TIMEOUT_SECONDS = 10.0
+"""How long a standby may go without sending a message before it is considered lost."""
 
 
 class Peer(Protocol):
@@ -54,7 +60,6 @@ class LeaderUpdate(ControlMessage):
         leaving: Whether the leader is shutting down and wants a standby to take over.
         services: The services that replace the standby's configured ones, or None if they are unchanged.
         rotations: The replicas that belong to `services`, so that no request meets one without the other.
-            Each also follows in a message of its own, for a standby that runs an earlier release.
     """
 
     services: list[ServiceMessage] | None = None

@@ -17,8 +17,10 @@ import structlog
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.static.manager import StaticCache
 from loadbalancer.config.options.global_options import GlobalOptions
+from loadbalancer.migrations.formats import FORMAT
 from loadbalancer.platform.standby.messages import (
     FOLLOW_PATH,
+    FORMAT_HEADER,
     KEY_HEADER,
     LeaderUpdate,
     Peer,
@@ -226,7 +228,7 @@ async def connect_to_leader(leader: Peer, connect_timeout: float) -> AsyncIterat
             socket = await stack.enter_async_context(
                 session.ws_connect(
                     url,
-                    headers={KEY_HEADER: leader.key},
+                    headers={KEY_HEADER: leader.key, FORMAT_HEADER: str(FORMAT)},
                     max_msg_size=MAX_MESSAGE_BYTES,
                     timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_TIMEOUT_SECONDS),
                 )

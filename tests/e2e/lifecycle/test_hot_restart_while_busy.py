@@ -8,7 +8,6 @@ import pytest
 from loadbalancer.api.log_codes import LogCode
 from tests.support.harness import LoadBalancer, eventually, replica_command, request
 from tests.support.hot_restart import FAIL_AFTER_ADOPTION, hot_restart, run_command
-from tests.support.releases import WITH_GRID, Installation
 
 TIMEOUTS = ("--heartbeat-timeout", "3", "--drain-timeout", "300", "--response-timeout", "300")
 BLOCKING = ("--command", replica_command("blocking"), *TIMEOUTS)
@@ -46,15 +45,6 @@ def test_request_of_the_old_process_explains_missed_heartbeats(tmp_path, workers
         hot_restart(lb)
         wait_until_busy(lb, name)
         eventually(lambda: lb.state()[name]["in_flight"] == 1, "the request is reported")
-
-
-def test_request_outlasts_a_hot_restart_from_a_release_that_reports_nothing(tmp_path):
-    installation = Installation(WITH_GRID, tmp_path / "release")
-
-    with LoadBalancer(*BLOCKING, replicas=1, env=installation.env) as lb, slow_request(lb, tmp_path) as name:
-        installation.upgrade()
-        hot_restart(lb)
-        wait_until_busy(lb, name)
 
 
 def test_request_outlasts_a_failed_hot_restart(tmp_path):

@@ -27,6 +27,7 @@ WITHOUT_A_VERSION = {
         "down",
         "forget",
         "hot-restart",
+        "revert-upgrade",
         "pause",
         "restart",
         "resume",

@@ -33,7 +33,7 @@ def build_labels(model: Model, web: str) -> dict[str, str]:
 
 def is_upgrade(own: Container) -> bool:
     """Return whether this release is later than the one that has created the container."""
-    return _parse_release(loadbalancer.__version__) > _parse_release(get_release(own))
+    return parse_release(loadbalancer.__version__) > parse_release(get_release(own))
 
 
 def has_definition(own: Container, wanted: Service) -> bool:
@@ -44,7 +44,7 @@ def has_definition(own: Container, wanted: Service) -> bool:
     """
     labels = get_labels(own)
     release = get_release(own)
-    is_later = _parse_release(release) > _parse_release(loadbalancer.__version__)
+    is_later = parse_release(release) > parse_release(loadbalancer.__version__)
     if not is_later or wanted["image"] != own["Config"]["Image"]:
         return bool(labels.get(DIGEST_LABEL) == wanted["labels"][DIGEST_LABEL])
     if labels.get(INPUT_LABEL) != wanted["labels"][INPUT_LABEL]:
@@ -60,6 +60,6 @@ def get_release(own: Container) -> str:
     return get_labels(own).get(RELEASE_LABEL, "1.1.0")
 
 
-def _parse_release(version: str) -> list[int]:
+def parse_release(version: str) -> list[int]:
     """Return the numbers of a version such as `1.2.0` or `1.2.0.post15+g1a2b3c4`."""
     return [*map(int, re.findall(r"\d+", version.partition("+")[0]))]

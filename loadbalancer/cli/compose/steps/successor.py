@@ -31,6 +31,7 @@ def create_successor(
     service: str,
     replaced: Sequence[Container],
     labels: Mapping[str, str],
+    variables: Mapping[str, str],
 ) -> None:
     """Create the stopped container of `service`, under its final name followed by `PENDING_SUFFIX`.
 
@@ -38,6 +39,7 @@ def create_successor(
         model: The project with the load balancer as `service`.
         replaced: The containers that it replaces, starting with that of the web service.
         labels: Further labels for the container.
+        variables: Further environment variables.
     """
     name = get_container_name(model, service)
     definition = {**model["services"][service], "container_name": name}
@@ -53,6 +55,7 @@ def create_successor(
     template = ContainerTemplate.model_validate(original)
     request = template.build_request()
     request["Image"] = template.image
+    request["Env"] = [*(request.get("Env") or ()), *map("=".join, variables.items())]
     request["Labels"] = {
         **get_labels(original),
         **labels,
