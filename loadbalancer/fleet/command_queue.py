@@ -121,4 +121,4 @@ class CommandQueue:
 
         # An addition that does not fit beside the running ones may still fit if one of them fails.
         reserved = sum(other.additions for other in running)
-        return bool(command.additions and reserved) and command.additions + reserved > self._count_room()
+        return reserved > 0 and command.additions + reserved > self._count_room()

@@ -204,6 +204,16 @@ async def test_configured_count_includes_an_earlier_addition(is_awaited):
 
 
 @pytest.mark.virtual_time
+async def test_restart_waits_for_the_addition_that_has_generated_its_hostname():
+    async with running_fleet(FakeBackend()) as (fleet, recorder):
+        await submit(fleet.add(1))
+        hostname = recorder.hostnames_for("starting")[-1]
+        await fleet.restart(hostname)
+
+        assert recorder.hostnames_for("replaced") == [hostname]
+
+
+@pytest.mark.virtual_time
 async def test_worker_commands_keep_their_order():
     async with running_fleet(FakeBackend(), spec=WITH_WORKERS, min_uptime=1) as (fleet, recorder):
         await advance_time(2)
@@ -229,9 +239,10 @@ async def test_waiting_command_is_logged_and_runs_although_its_client_has_left()
         with capture_logs() as logs:
             await submit(fleet.add(1, ["new"]))
             (await submit(fleet.remove(1, ["Server-1"]))).cancel()
+            (await submit(fleet.add(1, ["newest"]))).cancel()
 
-        assert [line["code"] for line in logs].count(LogCode.CHANGE_QUEUED) == 1
-        assert await fleet.remove(1) == ["Server-2", "Server-3"]
+        assert [line["code"] for line in logs].count(LogCode.CHANGE_QUEUED) == 2
+        assert await fleet.remove(1) == ["Server-2", "Server-3", "new"]
 
 
 @pytest.mark.virtual_time
