@@ -16,7 +16,9 @@ def decode_text(data: bytes) -> str:
     try:
         text = io.TextIOWrapper(io.BytesIO(data), json.detect_encoding(data)).read()
     except UnicodeDecodeError as error:
-        raise ValueError(f"it is not valid {error.encoding.upper()}; save the file as UTF-8") from None
+        line = error.object[: error.start].decode(error.encoding).count("\n") + 1
+        name = error.encoding.upper()
+        raise ValueError(f"line {line} is not valid {name}; save the file as UTF-8") from None
 
     if "\0" in text:
         raise ValueError("it has NUL bytes, which PowerShell's >> may append; save the file as UTF-8")
