@@ -1,7 +1,6 @@
 """With hedges, each client gets one whole response, and nothing stays in flight."""
 
 import json
-import re
 import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -51,20 +50,22 @@ def test_second_replica_serves_a_waiting_read(options, tmp_path):
 def test_proxy_processes_hedge_for_a_stuck_replica_on_probation(tmp_path):
     fault = tmp_path / "fault.json"
     command = f"{replica_command('sick')} {quote_path(fault)} 0"
-    with LoadBalancer("--command", command, "--workers", "2", "--eject-time", "0.5", replicas=2) as lb:
+    with LoadBalancer("--command", command, "--workers", "2", replicas=2) as lb:
         lb.wait_for(LogCode.WORKERS_READY)
         fault.write_text(json.dumps({"replicas": [1], "stuck_every": 1}))
 
-        def visit(page):
+        def give_up_soon(page):
             with suppress(TimeoutError):
-                request(lb.port, "GET", f"/page/{page}?0", timeout=3)
+                request(lb.port, "GET", f"/page/{page}?0", timeout=1.5)
 
-        def has_hedged():
-            with ThreadPoolExecutor(40) as pool:
-                list(pool.map(visit, range(40)))
+        def is_recognized():
+            list(pool.map(give_up_soon, range(30)))
+            return lb.state()["Server-1"]["condition"] == "stuck"
 
-            # Without `hedge-after`, only a probation causes a hedge.
-            metrics = lb.call("GET", "/lb/metrics").body
-            return re.search(rb'lb_retries_total\{reason="hedge"\} [1-9]', metrics)
+        with ThreadPoolExecutor(40) as pool:
+            patient = [pool.submit(lb.call, "GET", f"/page/{page}?0") for page in range(10)]
+            eventually(lambda: lb.state()["Server-1"]["in_flight"], "a request waits on the stuck replica")
+            eventually(is_recognized, "the replica counts as stuck")
 
-        eventually(has_hedged, "a proxy process has sent a waiting request to the other replica")
+            # Without `hedge-after`, only a probation sends a waiting request to the other replica.
+            assert [future.result().status for future in patient] == [200] * 10
