@@ -126,7 +126,7 @@ class Packer:
         with_aof = [
             root.number for root in self._roots if any(name.startswith(f"{root.name}/") for name in aof_files)
         ]
-        return {"findings": self._findings, "has_whiteouts": bool(self._outdated), "with_aof": with_aof}
+        return {"findings": self._findings, "with_aof": with_aof}
 
     def close(self) -> None:
         self._include_databases()

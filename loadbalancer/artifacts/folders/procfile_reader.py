@@ -23,7 +23,7 @@ _READ_LIMIT = MAX_PROCFILE_BYTES + 1
 """One more byte than is allowed, so that the parser notices an oversized file."""
 
 _ALWAYS_ALLOWED_TYPE_LENGTH = 20
-"""Earlier releases accepted a type of this length in any service."""
+"""The manual promises that a type of this length is valid in any service."""
 
 
 class VersionFiles(Protocol):

@@ -40,6 +40,7 @@ from loadbalancer.artifacts.manifest import (
     read_manifest,
 )
 from loadbalancer.artifacts.uploads import CorruptedUploadError, compute_blob
+from loadbalancer.migrations.folders import OBSOLETE_SUFFIXES
 from loadbalancer.util import private_files
 
 PERSISTENT_DIRECTORY = "persistent"
@@ -256,7 +257,7 @@ class FolderStore:
             self.root / f"{name}.constraints",
             self.root / f"{name}.linked",
             self.root / f"{name}.merged",
-            self.root / f"{name}.dependencies",  # Only release 1.4.0 has written this file.
+            *(self.root / f"{name}{suffix}" for suffix in OBSOLETE_SUFFIXES),
             self._get_manifest_path(name),
             self._get_index_path(name),
             self._get_marker_path(name),

@@ -101,7 +101,7 @@ class ReplicaNetworks:
         label: The name of the label that marks a fleet's objects.
         shared_fleet: The fleet after which the network of all services is named.
         own_details: The inspect data of the load balancer's container, or None if it runs on the host.
-        former: The network that an earlier release created for this service alone, if it still exists.
+        former: A network on which adopted replicas may still run. See `name_former_network`.
     """
 
     def __init__(
@@ -183,7 +183,7 @@ async def find_or_create_network(
 
     name = f"loadbalancer-{fleet}"
     async with _get_network_lock():
-        if (existing := await find_fleet_network(docker, fleet, label)) is not None:
+        if (existing := await find_fleet_network(docker, name, fleet, label)) is not None:
             return existing
         created = await docker.networks.create(
             {"Name": name, "Driver": "bridge", "CheckDuplicate": True, "Labels": {label: fleet}}
@@ -191,9 +191,8 @@ async def find_or_create_network(
     return ReplicaNetwork(created.id, name, is_managed=True)
 
 
-async def find_fleet_network(docker: Docker, fleet: str, label: str) -> ReplicaNetwork | None:
-    """Return the bridge network that is named after a fleet, or None if there is none."""
-    name = f"loadbalancer-{fleet}"
+async def find_fleet_network(docker: Docker, name: str, fleet: str, label: str) -> ReplicaNetwork | None:
+    """Return a bridge network that may have been created for a fleet, or None if none has this name."""
     for network in await engine_api.list_networks(docker, filters={"name": [name]}):
         if network["Name"] == name:
             return ReplicaNetwork(network["Id"], name, is_managed=network["Labels"] == {label: fleet})

@@ -12,7 +12,6 @@ The modules, in reading order:
 - `placement`: ranks the nodes for a replica.
 - `volume_records`: the configs that keep the users of a volume on its node.
 - `local_volumes`: finds the local mounts, and writes those records.
-- `legacy_volume_labels`: the node labels that earlier releases wrote instead.
 - `overlaps`: finds the tasks that must end before an instance starts.
 - `rebalancer`: moves replicas when nodes are drained or added.
 - `poller`: polls the tasks and nodes for all services.

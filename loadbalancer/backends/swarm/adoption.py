@@ -91,7 +91,7 @@ class SwarmAdopter:
         self, task: dict[str, Any], identity: ReplicaIdentity | None = None
     ) -> LocalMounts:
         """Record the node of a task's data, and return its local mounts. The load balancer that has started
-        the task may have been killed before it could do that, or be of an earlier release.
+        the task may have been killed before it could do that.
         """
         mounts = await self.volumes.find_local(get_mounts(task["Spec"]))
         await self.volumes.record(task["NodeID"], mounts, identity)

@@ -56,7 +56,7 @@ class SwarmBackupDriver(EngineBackupDriver):
         """A version from a registry names its image by a digest, which every node can pull."""
         await self._images.prepare(version.image_id)
         if version.image_origin is None and version.image_id and not self._images.is_uploaded(version):
-            # Releases before 1.2 did not record the origin, so a missing image may be in a registry.
+            # The origin is unknown, so a missing image may be in a registry.
             return await get_image_id(self._docker, version.image_id) is not None
         return version.image_origin is not ImageOrigin.PULLED and await super().needs_image(version)
 

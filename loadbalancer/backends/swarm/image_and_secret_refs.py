@@ -169,7 +169,8 @@ async def resolve_image_reference(docker: Docker, version: ServiceVersion) -> st
     by_digest = f"{parse_repository(version.spec.image)}@{version.image_id}"
     if version.image_origin is not None:
         return by_digest if version.image_origin is ImageOrigin.PULLED else version.image_id
-    # Releases before 1.2 did not record the origin.
+
+    # The origin is unknown, so the engine must tell which form it knows.
     for reference in (by_digest, version.image_id):
         with ignore_not_found():
             await engine_api.inspect_image(docker, reference)

@@ -165,7 +165,8 @@ class ImageDistributor:
     def is_uploaded(self, version: ServiceVersion) -> bool:
         if version.image_origin is not None:
             return version.image_origin is ImageOrigin.UPLOADED
-        # Releases before 1.2 did not record the origin.
+
+        # The origin is unknown, but only uploads get a generated name, or are kept for other nodes.
         return version.image_id is not None and (
             version.spec.image.startswith(f"{UNNAMED_IMAGE_REPOSITORY}:")
             or any(version.image_id in images for images in self._images.values())

@@ -11,14 +11,25 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.backends.docker import compose_labels, engine_api
 from loadbalancer.backends.docker.client import CONFLICT, ignore_not_found
 from loadbalancer.backends.docker.volumes.compose_names import LABEL_PROJECT
-from loadbalancer.backends.swarm import legacy_volume_labels, volume_records
+from loadbalancer.backends.fleet_parts import belongs_to
+from loadbalancer.backends.swarm import volume_records
 from loadbalancer.backends.swarm.client import swarm_call, update_labels
-from loadbalancer.backends.swarm.legacy_volume_labels import LegacyLabel, list_legacy_labels
+from loadbalancer.backends.swarm.placement import SwarmNode
 from loadbalancer.backends.swarm.poller import ClusterSnapshot, SwarmPoller
 from loadbalancer.backends.swarm.service_spec import is_named_anonymous_volume, select_anonymous_volumes
 from loadbalancer.backends.swarm.volume_records import LocalMounts, VolumeRecord
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.identity import ReplicaIdentity
+from loadbalancer.migrations.node_labels import VolumeLabel, list_volume_labels
+
+
+def select_volume_labels(nodes: Iterable[SwarmNode], fleet: str) -> list[VolumeLabel]:
+    """Return the node labels of a load balancer's services. Another one may still need its own."""
+    return [
+        label._replace(mounts=volume_records.normalize_mounts(label.mounts))
+        for label in list_volume_labels({node.id: node.attributes for node in nodes})
+        if belongs_to(label.fleet, fleet)
+    ]
 
 
 class LocalVolumes:
@@ -97,17 +108,17 @@ class LocalVolumes:
             await self._write(node_id, mounts, user)
 
     async def import_labels(self) -> ClusterSnapshot:
-        """Replace the node labels of an earlier release with records, and return a snapshot that has them.
+        """Replace the labels of `migrations.node_labels` with records, and return a snapshot that has them.
         May raise `BackendError`.
 
         This covers all services at once. One that is down or not open yet may share a volume with this one.
         """
         snapshot = await self._fetch_snapshot()
-        if not list_legacy_labels(snapshot.nodes.values(), self._server_fleet):
+        if not select_volume_labels(snapshot.nodes.values(), self._server_fleet):
             return snapshot
 
         async with self._lock:
-            for label in list_legacy_labels(self._poller.latest.nodes.values(), self._server_fleet):
+            for label in select_volume_labels(self._poller.latest.nodes.values(), self._server_fleet):
                 if label.mounts:
                     async with swarm_call("record the nodes of the volumes"):
                         await self._replace_label(label)
@@ -116,17 +127,16 @@ class LocalVolumes:
     async def import_bare_label(self, replica: ReplicaIdentity, mounts: LocalMounts) -> None:
         """Replace a label that the operator has set for a replica. It does not name the replica's volumes."""
         user = volume_records.format_user(self._fleet, replica)
-        for label in list_legacy_labels(self._poller.latest.nodes.values(), self._fleet):
+        for label in select_volume_labels(self._poller.latest.nodes.values(), self._fleet):
             if mounts and label.user == user:
                 async with self._lock:
                     await self._replace_label(label._replace(mounts=mounts))
 
-    async def _replace_label(self, label: LegacyLabel) -> None:
+    async def _replace_label(self, label: VolumeLabel) -> None:
         await self._write(label.node_id, label.mounts, label.user)
 
         # A label that stayed would bring a record back after the operator has removed it.
-        name = legacy_volume_labels.LABEL_PREFIX + label.user
-        await update_labels(self._docker, f"nodes/{label.node_id}", {name: None})
+        await update_labels(self._docker, f"nodes/{label.node_id}", {label.name: None})
         await self._fetch_snapshot()
 
     async def _write(self, node_id: str, mounts: LocalMounts, user: str) -> None:

@@ -8,8 +8,8 @@ Each record is a Swarm config of its own. It must last as long as the data, so i
 or stack: it survives `docker node rm`, `forget` and `docker stack rm`, and the services that share a volume
 read the same record. The operator gives the data up by removing the config.
 
-Releases up to 1.4 gave each replica a separate volume on its own node. Such a volume has one record for each
-copy, until the operator has removed all but one.
+A volume that has separate copies on several nodes, as `migrations.node_labels` can show, has one record for
+each copy, until the operator has removed all but one.
 """
 
 import hashlib

@@ -1,7 +1,6 @@
 """Finds the dump from which a user can load a database that a backup lacks.
 
-Release 1.4.0 left running databases out, and its manual had them dump themselves into another volume. A dump
-is recognized by its name alone, so the result is only advice.
+A dump is recognized by its name alone, so the result is only advice.
 """
 
 import re
@@ -19,8 +18,8 @@ def advise_on_dumps(reader: BackupReader, project: str) -> list[str]:
     """Return a line for each project of which the backup lacks data. An empty `project` selects all."""
     manifest = reader.manifest
 
-    # Such a backup of release 1.4.0 may be that of a server whose only data was a database.
-    if not manifest.data and not manifest.release.startswith("1.4."):
+    # A backup that skips databases may be that of a server whose only data was one.
+    if not manifest.data and not manifest.skips_databases:
         return []
 
     lines = []

@@ -282,7 +282,6 @@ def _build_report(copy: LiveCopy, problems: Sequence[str], move: str) -> DataRep
         warnings=[] if move else list(_check_redis(copy)),  # Redis saves when a move stops it.
         problems=[*problems, *_shorten(unreadable), *_shorten(changed)],
         frozen_seconds=copy.frozen_seconds,
-        has_whiteouts=copy.has_whiteouts,
         move=move,
     )
 

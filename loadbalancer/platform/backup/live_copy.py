@@ -75,7 +75,6 @@ class LiveCopy:
         """The tool of each node."""
         self.findings: list[Message] = []
         self.frozen_seconds: dict[str, float] = {}
-        self.has_whiteouts = False
         self.with_aof: list[Source] = []
         """The sources that have an append-only file of Redis."""
 
@@ -113,7 +112,6 @@ class LiveCopy:
                 result = tool.parse_message(frame)
                 self.findings += result["findings"]
                 self.with_aof += [self.sources[number] for number in result["with_aof"]]
-                self.has_whiteouts |= result["has_whiteouts"]
 
     async def _copy_frozen(self, sources: Sequence[Source], tools: Sequence[DataTool]) -> None:
         users = {

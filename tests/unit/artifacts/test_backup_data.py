@@ -174,7 +174,7 @@ async def test_the_copy_is_the_tree_of_the_freeze(tmp_path: Path, seed: int) -> 
     change()
 
     assert describe_tree(await live.restore(tmp_path / "restored")) == frozen
-    assert live.result == {"findings": [], "has_whiteouts": not seed % 2, "with_aof": []}
+    assert live.result == {"findings": [], "with_aof": []}
 
 
 async def test_sees_a_write_that_leaves_the_times_alone(tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from loadbalancer.artifacts.folders.data_merge import DataMerge
 from loadbalancer.artifacts.folders.persistent_paths import PersistentPaths
 from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.artifacts.uploads import compute_blob
+from loadbalancer.migrations.backups import BACKUP_FORMAT
 from tests.support.version_folders import VersionFolders, read_files
 
 NAME = "20260101-000000-00000000"
@@ -62,7 +63,7 @@ def test_rejects_truncated_modified_and_newer_files(format: int) -> None:
     verify(data)
     truncated = [data[:size] for size in range(0, len(data.rstrip(b"\0")), 16)]
     modified = [data.replace(part, part.upper(), 1) for part in (b"the code", b"process", b"blobs")]
-    for damaged in (*truncated, *modified, write_backup(format=4)):
+    for damaged in (*truncated, *modified, write_backup(format=BACKUP_FORMAT + 1)):
         with pytest.raises(InvalidBackupError):
             verify(damaged)
 

@@ -170,7 +170,7 @@ class ContainerAdopter:
     async def _record_volumes(
         self, found: Sequence[Instance], containers: Sequence[ContainerDetails]
     ) -> None:
-        """Record the anonymous volumes of each replica's first instance, which earlier releases did not."""
+        """Record the anonymous volumes of each replica's first instance, which may have no marker yet."""
         details = {container["Id"]: container for container in containers}
         first = {instance.identity: instance for instance in reversed(found)}
         for instance in first.values():

@@ -21,6 +21,7 @@ from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.shared_secret import TOKEN_ENV_VAR, FleetToken
 from loadbalancer.fleet.rules.names import lowest_free_number
+from loadbalancer.migrations.containers import infer_spec
 
 LABEL_FLEET = "loadbalancer.fleet"
 LABEL_HOSTNAME = "loadbalancer.hostname"
@@ -30,9 +31,7 @@ LABEL_PROCESS = "loadbalancer.process"
 LABEL_IMAGE = "loadbalancer.image"
 """The label with the image name. It is needed because the container is created from the image ID."""
 LABEL_VERSION = "loadbalancer.version"
-"""The label with the number of the service version. Earlier releases stored the load balancer's release in
-it.
-"""
+"""The label with the number of the service version."""
 LABEL_SPEC = "loadbalancer.spec"
 """The label with the replica's `ServiceVersion` as JSON. See `config.service_spec`."""
 LABEL_REPLICA_COUNT = "loadbalancer.replicas"
@@ -256,9 +255,9 @@ def read_legacy_replica_count(containers: Iterable[ContainerDetails]) -> int:
 def read_versions(containers: Iterable[ContainerDetails]) -> dict[str, ServiceVersion]:
     """Return a mapping from container ID to service version, given the containers' inspect data.
 
-    Containers of earlier releases have no `LABEL_SPEC`. Such a container belongs to a known version with the
-    same image ID, if there is one. Otherwise a version with the lowest unused number is created for its
-    image, starting with the oldest container.
+    A container without a readable `LABEL_SPEC` belongs to a known version with the same image ID, if there is
+    one. Otherwise a version with the lowest unused number is created for its image, starting with the oldest
+    container.
     """
     versions: dict[str, ServiceVersion] = {}
     by_image: dict[str, ServiceVersion] = {}
@@ -277,19 +276,11 @@ def read_versions(containers: Iterable[ContainerDetails]) -> dict[str, ServiceVe
         image_id = details["Image"]
         if image_id not in by_image:
             number = lowest_free_number({version.number for version in by_image.values()})
-            by_image[image_id] = ServiceVersion(
-                number=number, spec=_infer_legacy_spec(details), image_id=image_id
-            )
+            spec = ServiceSpec(**infer_spec(details["Config"]["Image"], get_container_env(details)))
+            by_image[image_id] = ServiceVersion(number=number, spec=spec, image_id=image_id)
         versions[details["Id"]] = by_image[image_id]
 
     return versions
-
-
-def _infer_legacy_spec(details: ContainerDetails) -> ServiceSpec:
-    """Infer the image and the port of a container that an earlier release created."""
-    port = get_container_env(details).get("PORT", "")
-    image = details["Config"]["Image"]
-    return ServiceSpec(image=image, port=int(port)) if port.isdigit() else ServiceSpec(image=image)
 
 
 def get_container_env(details: ContainerDetails) -> dict[str, str]:

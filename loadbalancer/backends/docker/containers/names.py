@@ -5,8 +5,7 @@ unique on an engine, which may run several fleets. If an unrelated container has
 name is prepended (`shop-Server-1`). A suffix marks any container of a replica other than the serving one.
 """
 
-GONE_MARKER = "-gone-"
-"""The name suffix that releases before 1.0 gave to dead containers."""
+from loadbalancer.migrations.containers import is_discarded
 
 NEXT_MARKER = "-next-"
 """The name suffix of a replacement container that was started while the old container still had the replica's
@@ -23,8 +22,8 @@ def candidate_names(hostname: str, fleet: str) -> tuple[str, str]:
 
 
 def parse_role(name: str, hostname: str, fleet: str) -> str | None:
-    """Return the suffix marker in a container's name, which tells whether the container is serving, new,
-    draining or dead.
+    """Return the suffix marker in a container's name, which tells whether the container is serving, new
+    or draining.
 
     The hostname and the fleet name may themselves contain text that looks like a marker.
 
@@ -36,15 +35,10 @@ def parse_role(name: str, hostname: str, fleet: str) -> str | None:
         rest = name.removeprefix(base)
         if rest == "":
             return ""
-        if name != rest and rest.startswith((GONE_MARKER, NEXT_MARKER, FORMER_MARKER)):
-            return (
-                GONE_MARKER
-                if GONE_MARKER in rest
-                else NEXT_MARKER
-                if rest.startswith(NEXT_MARKER)
-                else FORMER_MARKER
-            )
-    return GONE_MARKER if GONE_MARKER in name else None
+        for marker in (NEXT_MARKER, FORMER_MARKER):
+            if name != rest and rest.startswith(marker):
+                return marker
+    return None
 
 
 def rank_container(name: str, hostname: str, fleet: str) -> int:
@@ -54,4 +48,7 @@ def rank_container(name: str, hostname: str, fleet: str) -> int:
     If no container is named after the replica's hostname, a rename was interrupted, and the replacement
     container is the one in rotation. A manually renamed container sorts before a draining one.
     """
-    return ("", NEXT_MARKER, None, FORMER_MARKER, GONE_MARKER).index(parse_role(name, hostname, fleet))
+    roles = ("", NEXT_MARKER, None, FORMER_MARKER)
+    if is_discarded(name, candidate_names(hostname, fleet)):
+        return len(roles)
+    return roles.index(parse_role(name, hostname, fleet))

@@ -13,6 +13,6 @@ The modules, in reading order:
 - `seeding_labels`: the labels that record such a copy.
 - `late_files`: saves the other files that a new mount hides, when their replica stops.
 - `salvage`: completes an interrupted copy whose replicas are gone.
-- `legacy_seeding`: recovers a copy that release 1.4.0 has left unfinished.
+- `first_copies`: recovers an unfinished copy from the volumes that its marker lists.
 - `data_container`: runs the program that copies volumes for a backup.
 """

@@ -24,6 +24,7 @@ from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.instance import Instance
+from loadbalancer.migrations.volumes import migrate_marker_labels
 from loadbalancer.util.clock_and_random import wall_time
 
 LABEL_FLEET = "loadbalancer.volume.fleet"
@@ -34,7 +35,7 @@ LABEL_ORDER = "loadbalancer.volume.order"
 """The label with a marker's sequence number. Labels cannot change, so the highest number is what counts."""
 LABEL_IMAGE = "loadbalancer.volume.image"
 LABEL_IMAGE_CONTENT = "loadbalancer.volume.image-content"
-"""The label with the content digest of that image. Releases up to 1.2.0 did not set it."""
+"""The label with the content digest of that image. It is empty if that is unknown."""
 LABEL_MOUNTS = "loadbalancer.volume.mounts"
 """The label with a JSON object that maps mount points to volume names."""
 
@@ -120,17 +121,18 @@ def find_unnamed_mounts(details: ContainerDetails) -> dict[str, str]:
 
 def parse_markers(volumes: Iterable[VolumeRequest]) -> list[VolumeMarker]:
     """Return markers, oldest first, given their inspect data."""
-    markers = [
-        VolumeMarker(
+    markers = []
+    for volume in volumes:
+        labels = migrate_marker_labels(volume["Labels"])
+        marker = VolumeMarker(
             volume["Name"],
-            int(volume["Labels"][LABEL_ORDER]),
-            volume["Labels"][LABEL_IMAGE],
-            json.loads(volume["Labels"][LABEL_MOUNTS]),
-            volume["Labels"][LABEL_REPLICA],
-            volume["Labels"].get(LABEL_IMAGE_CONTENT, ""),
+            int(labels[LABEL_ORDER]),
+            labels[LABEL_IMAGE],
+            json.loads(labels[LABEL_MOUNTS]),
+            labels[LABEL_REPLICA],
+            labels[LABEL_IMAGE_CONTENT],
         )
-        for volume in volumes
-    ]
+        markers.append(marker)
     return sorted(markers, key=lambda marker: marker.order)
 
 

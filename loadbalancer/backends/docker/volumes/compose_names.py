@@ -1,7 +1,7 @@
 """Resolves `--volume` names for a load balancer that runs in a Docker Compose project.
 
 As in a Compose file, `data` means the project-scoped volume `PROJECT_data`, so that staging never writes to
-production's volume. Earlier releases used the name literally, and projects with data in such a volume keep
+production's volume. A project that already has its data in a volume of that exact name keeps
 using it. An empty marker volume records that choice, because nothing else survives `docker compose down`.
 """
 
@@ -62,15 +62,14 @@ class ComposeVolumeResolver:
     Args:
         project: The load balancer's Compose project, or an empty string to use names without a project
             prefix.
-        legacy_state: The saved state as JSON if it was written by a release that added no project prefix,
-            otherwise an empty string.
+        unprefixed: The volumes that the saved state is known to name without that prefix.
     """
 
-    def __init__(self, docker: Docker, fleet: str, project: str, legacy_state: str) -> None:
+    def __init__(self, docker: Docker, fleet: str, project: str, unprefixed: Collection[str] = ()) -> None:
         self._docker = docker
         self._fleet = fleet
         self._project = project
-        self._legacy_state = legacy_state
+        self._unprefixed = unprefixed
         self._resolved: dict[str, str] = {}
         self._lock = asyncio.Lock()
 
@@ -131,7 +130,7 @@ class ComposeVolumeResolver:
         ):
             fleet = container["Labels"][LABEL_FLEET]
             users.add(self._project if fleet == self._fleet else fleet.partition(".")[0])
-        if f'"{name}:/' in self._legacy_state:
+        if name in self._unprefixed:
             users.add(self._project)
         return users
 

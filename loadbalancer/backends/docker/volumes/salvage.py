@@ -34,7 +34,7 @@ async def salvage_volume(
     """Fill a volume again with everything that is left of its files. May raise `BackendError`.
 
     Args:
-        copies: The first copies of `legacy_seeding`, by hostname.
+        copies: Volumes with earlier copies of the replicas' directories, by hostname.
         replicas: The directories of the containers that still exist, which are newer than their copies.
         image: Any image that the engine has.
     """

@@ -21,8 +21,6 @@ LABEL_TARGETS = "loadbalancer.seeded.targets"
 """The label of a marker with a JSON object that maps those volumes to their mount points."""
 LABEL_CONTAINERS = "loadbalancer.seeded.containers"
 """The label of a marker with a JSON object that says of each replica's container whether it was running."""
-LABEL_FIRST_COPIES = "loadbalancer.seeded.first-copies"
-"""The label of a marker that lists the first copies of `legacy_seeding`. Only release 1.4.0 makes them."""
 
 
 def build_labels(fleet: str, target: str, time: float, *, is_empty: bool = False) -> dict[str, str]:

@@ -25,6 +25,7 @@ from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.config.values.mounts import Mount, list_data_mounts
 from loadbalancer.fleet.model.update_order import demands_stop_first
 from loadbalancer.fleet.single_writers import IF_SINGLE_WRITER
+from loadbalancer.migrations.compose import find_former_hostname
 from loadbalancer.platform.state.config_merge import add_deployed_variables
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.shared_replicas import restarts_replicas
@@ -81,15 +82,15 @@ def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -
 
 
 def _compare_hostname(plan: Plan, web: WebPlan, observed: ObservedProject) -> Iterator[PlanNote]:
-    """Releases up to 1.2.0 gave `hostname` only to the load balancer. Some programs name their data by it."""
+    """Warn if the replicas get another hostname, because some programs name their data by it."""
     name = web.web.service
     hostname = plan.model["services"][name].get("hostname")
     own = observed.find_load_balancer(web.fleet)
-    if own is None or hostname is None or own["Config"]["Hostname"] != hostname:
+    if own is None or hostname is None:
         return
 
     for replica in observed.list_replicas(web.fleet, WEB)[:1]:
-        if (old := replica["Config"]["Hostname"]) != hostname:
+        if old := find_former_hostname(hostname, own, replica):
             message = f"gets its hostname {hostname}, and no longer finds data that it has stored under {old}"
             has_data = any(mount.is_writable for mount in mounts.list_container_mounts([replica]))
             yield make_data_note(name, "detaches_data", message, is_edited=not has_data)

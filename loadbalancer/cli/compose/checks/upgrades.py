@@ -14,9 +14,10 @@ from loadbalancer.cli.compose.reading.definitions import DIGEST_LABEL
 from loadbalancer.cli.compose.reading.model import Model, ProjectRefusedError, Service
 from loadbalancer.cli.compose.reading.project import Container
 from loadbalancer.cli.compose.reading.settings import read_settings
+from loadbalancer.migrations.compose import migrate_load_balancer_labels
 
 RELEASE_LABEL = "loadbalancer.compose.release"
-"""The label with the release of the `up` that has created a load balancer. Release 1.1.0 did not set it."""
+"""The label with the release of the `up` that has created a load balancer."""
 
 INPUT_LABEL = "loadbalancer.compose.input"
 """The label with a hash of the user's part of the definition. All releases must compute it the same way."""
@@ -57,7 +58,7 @@ def has_definition(own: Container, wanted: Service) -> bool:
 
 
 def get_release(own: Container) -> str:
-    return get_labels(own).get(RELEASE_LABEL, "1.1.0")
+    return migrate_load_balancer_labels(get_labels(own))[RELEASE_LABEL]
 
 
 def parse_release(version: str) -> list[int]:

@@ -18,8 +18,8 @@ from loadbalancer.config.service_spec import WEB
 def find_anonymous_volumes(web: WebPlan, observed: ObservedProject) -> dict[str, str]:
     """Return the existing anonymous volumes of a web service, by mount point.
 
-    The container that Compose has for the service has the newest data. A load balancer of an earlier release
-    mounts none of it, so the first replica and its marker are read too.
+    The container that Compose has for the service has the newest data. If that is a load balancer, it may
+    mount none of it, so the first replica and its marker are read too.
     """
     if not web.web.anonymous_volumes:
         return {}

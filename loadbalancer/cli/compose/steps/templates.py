@@ -15,6 +15,7 @@ from loadbalancer.cli.project.file import ServiceTable
 from loadbalancer.config.container_template import CONTENT_DIGEST_KEY, ContainerTemplate
 from loadbalancer.config.image_record import compute_content_digest
 from loadbalancer.config.service_spec import WEB, ServiceSpec
+from loadbalancer.migrations.compose import lacks_compose_services
 from loadbalancer.platform.plan.container_notes import find_autoscaling_limit
 
 Templates = dict[str, ContainerTemplate]
@@ -61,10 +62,11 @@ def add_new(
         identify_image(template, current.get(name), digests)
     tables.set_templates(table, web, by_service)
 
-    # The workers that release 1.1.0 has deployed are not containers of their Compose services. Changing
-    # that takes a new version, which replaces every replica and discards its files. It therefore waits
-    # until the user changes something that replaces them anyway.
-    if web.workers and comparison.keeps_replicas(web, observed, tables.load_spec(plan, web, table)):
+    # Making the workers containers of their Compose services takes a new version, which replaces every
+    # replica and discards its files. It therefore waits until another change replaces them anyway.
+    workers = [current[worker.service] for worker in web.workers if worker.service in current]
+    is_pending = lacks_compose_services(template.compose_service for template in workers)
+    if is_pending and comparison.keeps_replicas(web, observed, tables.load_spec(plan, web, table)):
         return
 
     replicas.identify_workers(project, web, by_service)

@@ -13,9 +13,9 @@ from loadbalancer.backends.docker.backup_driver import DockerBackupDriver, Engin
 from loadbalancer.backends.docker.client import connect
 from loadbalancer.backends.docker.volumes.anonymous import AnonymousVolumes
 from loadbalancer.backends.docker.volumes.compose_names import ComposeVolumeResolver
-from loadbalancer.backends.docker.volumes.legacy_seeding import group_first_copies
 from loadbalancer.backends.docker.volumes.seeding import DockerVolumeSeeder
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
+from loadbalancer.migrations.volumes import group_first_copies
 from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes
 from tests.support.fake_engine import FakeEngine
 
@@ -48,7 +48,7 @@ async def test_backup_has_the_volume_that_a_rollback_has_detached(docker: Docker
     versions = [VERSION, ServiceVersion(number=2, spec=spec)]
     driver = DockerBackupDriver(
         docker,
-        ComposeVolumeResolver(docker, "shop", "", ""),
+        ComposeVolumeResolver(docker, "shop", ""),
         AnonymousVolumes(docker, "shop", {}),
         in_container=False,
     )

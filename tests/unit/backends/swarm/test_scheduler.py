@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from loadbalancer.backends.swarm.legacy_volume_labels import list_legacy_labels
+from loadbalancer.backends.swarm.local_volumes import select_volume_labels
 from loadbalancer.backends.swarm.placement import LABEL_DRAIN, Platform
 from loadbalancer.backends.swarm.poller import ClusterSnapshot
 from loadbalancer.backends.swarm.scheduler import SwarmScheduler
@@ -185,7 +185,7 @@ def test_reads_the_labels_of_its_own_services_with_the_first_web_replica_first(s
         swarm.set_attribute(node, f"node.labels.loadbalancer.volumes.{user}", '{"data": "/data"}')
     swarm.set_attribute("c", "node.labels.loadbalancer.volumes.shop.web-3", "")
 
-    assert list_legacy_labels(swarm.nodes.values(), "shop") == [
+    assert select_volume_labels(swarm.nodes.values(), "shop") == [
         ("b", "shop.web-2", DATA),
         ("c", "shop.web-3", {}),
         ("a", "shop.web-10", DATA),

@@ -1,11 +1,9 @@
-"""Undoes or completes a copy into a new volume that release 1.4.0 has left unfinished.
+"""Undoes or completes an unfinished copy into new volumes whose marker lists first copies.
 
-That release removed the replicas for the copy. It had first copied the directory of each one to a volume
-`VOLUME-HOSTNAME-TOKEN`, so those first copies may be all that is left.
+The replicas may be gone, so those copies may be all that is left. See `migrations.volumes.read_first_copies`.
 """
 
-import re
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 from aiodocker import Docker
 
@@ -25,10 +23,8 @@ from loadbalancer.backends.docker.volumes.named import (
     remove_volume,
 )
 from loadbalancer.backends.docker.volumes.seeding_labels import (
-    LABEL_FIRST_COPIES,
     LABEL_SEEDED_FLEET,
     LABEL_SEEDED_TARGET,
-    LABEL_UNFINISHED,
     build_labels,
 )
 from loadbalancer.config.service_spec import ServiceVersion
@@ -40,6 +36,7 @@ from loadbalancer.util.clock_and_random import wall_time
 async def recover_copy(
     docker: Docker,
     marker: VolumeDetails,
+    copies: Mapping[str, Mapping[str, str]],
     seeded: Sequence[VolumeDetails],
     versions: Sequence[ServiceVersion],
     replicas: Sequence[ContainerDetails],
@@ -48,20 +45,19 @@ async def recover_copy(
     """Return True if the copy has been completed, and False if it has been undone.
 
     Args:
+        copies: The first copies for each new volume, by hostname.
         seeded: The inspect data of the fleet's seeded volumes.
         versions: The saved versions. They have the mount points, which the marker lacks.
         stop: Stops the containers of replicas.
     """
     labels = marker["Labels"]
-    names = labels[LABEL_UNFINISHED].split(", ")
-    copies = group_first_copies(names, labels[LABEL_FIRST_COPIES].split(", "))
-    created = {volume["Name"]: volume["Labels"] for volume in seeded if volume["Name"] in names}
+    created = {volume["Name"]: volume["Labels"] for volume in seeded if volume["Name"] in copies}
 
     running = {get_labels(details)[LABEL_HOSTNAME] for details in replicas if is_running(details)}
     if running and all(running.issuperset(by_hostname) for by_hostname in copies.values()):
         for volume in created:
             await remove_volume(docker, volume)
-        for volume in names:
+        for volume in copies:
             salvage.log_unused_copies(volume, copies[volume].values())
         return False
 
@@ -74,25 +70,13 @@ async def recover_copy(
     image = await find_image(docker, images, marker["Name"])
 
     await stop(replicas)
-    for volume in names:
+    for volume in copies:
         # Without its mount point, the volume gets no labels, and waits for a version that names it.
         target = targets.get(volume)
         sources = await find_sources(docker, replicas, target) if target else []
         record = build_labels(labels[LABEL_SEEDED_FLEET], target, wall_time()) if target else {}
         await salvage.salvage_volume(docker, volume, record, copies[volume], sources, image)
     return True
-
-
-def group_first_copies(volumes: Collection[str], copies: Sequence[str]) -> dict[str, dict[str, str]]:
-    """Return the first copies of each volume, by the hostname of their replica."""
-    groups: dict[str, dict[str, str]] = {volume: {} for volume in volumes}
-    for copy in copies:
-        # The name of one volume may start with that of another, as `shop-data-old` does.
-        for volume in sorted(volumes, key=len, reverse=True):
-            if match := re.fullmatch(rf"{re.escape(volume)}-(.*\D.*)-\w+", copy):
-                groups[volume][match[1]] = copy
-                break
-    return groups
 
 
 async def find_image(docker: Docker, candidates: Sequence[str], marker: str) -> str:
