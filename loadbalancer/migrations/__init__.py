@@ -17,4 +17,10 @@ The modules, in reading order:
 - `specs`: completes and compares the specs of versions.
 - `request_settings`: compares and combines request settings by the rules of release 1.2.0.
 - `sample_fleets`: recognizes the state of a sample that had no fleet name of its own.
+- `backups`: the format of a backup, and its manifest.
+- `containers`: the containers and the networks of a Docker Engine.
+- `volumes`: the labels of Docker volumes.
+- `node_labels`: the labels that said which node of a Swarm has a volume.
+- `compose`: the choices and the containers of a Compose project.
+- `folders`: the files beside the version folders of processes.
 """

@@ -15,8 +15,9 @@ from loadbalancer.cli.client.containers import PENDING_SUFFIX
 from loadbalancer.cli.compose.reading.image import ensure_image
 from loadbalancer.cli.compose.steps.transaction import UNDO_LABEL
 from tests.support.docker.user_project import BASE_IMAGE, UserProject
+from tests.support.frozen.compose import deploy_with_release
 from tests.support.harness import eventually, request
-from tests.support.releases import WITH_PROJECTS, Installation
+from tests.support.releases import WITH_PROJECTS
 
 NOTES = """\
 services:
@@ -158,31 +159,13 @@ def test_up_leaves_the_container_of_a_concurrent_up_alone(project: UserProject) 
     check_serving(project, "one")
 
 
-def deploy_with_release_1_1(project: UserProject, folder: Path, *arguments: str) -> str:
-    """Run `up` of that release, and return the image of its load balancer."""
-    earlier = Installation(WITH_PROJECTS, folder)
-    image = f"{project.name}-earlier"
-
-    # The container cannot write bytecode, so each of its starts would compile the release again.
-    (folder / ".dockerignore").write_text("**/__pycache__")
-    dockerfile = (
-        f"FROM {ensure_image(None)}\nCOPY . /earlier\nENV PYTHONPATH=/earlier\n"
-        "RUN python -m compileall -q /earlier/loadbalancer\n"
-    )
-    docker("build", "--tag", image, "--file=-", str(folder), stdin=dockerfile)
-
-    with project.setting(**earlier.env):
-        project.loadbalancer("up", *arguments, "--lb-image", image)
-    return image
-
-
 @pytest.mark.long
 def test_the_workers_of_release_1_1_stay_until_something_changes(
     project: UserProject, tmp_path: Path
 ) -> None:
     project.write("compose.yaml", NOTES)
     project.write("compose.override.yaml", WORKER)
-    deploy_with_release_1_1(project, tmp_path / "release", "notes", "--worker", "jobs")
+    deploy_with_release(project, WITH_PROJECTS, tmp_path / "release", "notes", "--worker", "jobs")
     replicas = sorted(project.list_replicas("notes"))
     assert len(replicas) == 2
 
@@ -203,7 +186,7 @@ def test_a_project_of_release_1_1_keeps_its_history_data_and_options(
 ) -> None:
     project.write("compose.yaml", NOTES)
     project.write("production.env", f"PORT={project.port}\nSTAGE=production\n")
-    image = deploy_with_release_1_1(project, tmp_path / "release", "--env-file", "production.env")
+    image = deploy_with_release(project, WITH_PROJECTS, tmp_path / "release", "--env-file", "production.env")
     check_serving(project, "one")
 
     def get_own_image() -> str:

@@ -15,7 +15,7 @@ from tests.support.hot_restart import FAIL_AFTER_ADOPTION, hot_restart
 pytestmark = pytest.mark.usefixtures("images")
 
 
-@pytest.mark.long  # `test_earlier_release.py` also keeps containers across a hot restart.
+@pytest.mark.long  # `test_state_upgrade.py` also keeps containers across a hot restart.
 def test_containers_and_jobs_continue(fleet: str, tmp_path: Path) -> None:
     script = "trap 'exit 7' USR1; echo begun; for _ in $(seq 600); do sleep 1; done"
     with DockerBalancer(fleet, env={"PYTHONPATH": str(tmp_path)}) as lb:

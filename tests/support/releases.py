@@ -16,53 +16,14 @@ ROOT = Path(__file__).parents[2]
 BYTECODE_FOLDER = ROOT / "build" / "release-bytecode"
 PACKAGES = ("loadbalancer", "server", "analysis")
 
-BEFORE_1_0 = "4f5ee20"
-"""0.2.0, the last release that stored its deployments in containers that are never started."""
-
-BEFORE_GLOBAL_STATE = "00453e4"
-"""1.0.0, the last release that stored the state of each service, but not the list of services."""
-
-FIRST_RELEASE = "6762202"
-"""0.1.0, the first release. It has no deployments."""
-
 WITH_MIDDLEWARE = "dea37d5"
 """1.0.1, the first release with middleware and HTTP/3."""
-
-WITH_PROCESS_TYPES = "6d56b850"
-"""1.0.2, the first release with process types, cron jobs and static files."""
 
 WITH_PROJECTS = "5d67778d"
 """1.1.0, the first release with `up` and hot restarts."""
 
-WITH_BACKUPS = "f959da8e"
-"""1.2.0, the first release with `backup` and buffering."""
-
-WITH_WHOLE_CHANGES = "3c7e2cc3"
-"""1.3.0, the first release in which a change to several services happens whole or not at all."""
-
 WITH_DATA_BACKUPS = "55fbeba0"
-"""1.4.0, the first release whose backups contain data. It leaves running databases out."""
-
-WITH_LIVE_BACKUPS = "c8a0b595"
-"""1.5.0, the first release whose backups contain running databases."""
-
-WITH_PROBATION = "5a082d78"
-"""1.6.0, the first release that restarts stuck replicas."""
-
-WITH_HEDGING = "b4bce98e"
-"""1.7.0, the first release with `hedge-after`."""
-
-WITH_POLICY_FILES = "565fcb13"
-"""1.8.0, the first release with policy files and weight 0."""
-
-WITH_GRID = "bcea5158"
-"""1.9.0, the first release with `make grid`."""
-
-WITH_MEMORY_RESTARTS = "e347dd27"
-"""1.10.0, the first release with `max-memory-restart`."""
-
-WITH_CRASH_SUSPECTS = "6b2f7381"
-"""1.11.0, the first release that names a request that may crash its replica."""
+"""1.4.0, the first release whose backups contain data."""
 
 WITH_HEARTBEAT_PORT = "539ac3c0"
 """1.12.0, the first release with `heartbeat-port`."""
@@ -73,47 +34,8 @@ WITH_ROUTE_TABLES = "ebfec980"
 BEFORE_2_0 = "478378cb"
 """1.14.0, the last release that stored format 2."""
 
-WITH_HOT_RESTART = (
-    WITH_PROJECTS,
-    WITH_BACKUPS,
-    WITH_WHOLE_CHANGES,
-    WITH_DATA_BACKUPS,
-    WITH_LIVE_BACKUPS,
-    WITH_PROBATION,
-    WITH_HEDGING,
-    WITH_POLICY_FILES,
-    WITH_GRID,
-    WITH_MEMORY_RESTARTS,
-    WITH_CRASH_SUSPECTS,
-    WITH_HEARTBEAT_PORT,
-    WITH_ROUTE_TABLES,
-    BEFORE_2_0,
-)
-"""The releases that a hot restart can replace, oldest first. Append the commit of each new release."""
-
-WITH_SERVICES = (BEFORE_GLOBAL_STATE, WITH_MIDDLEWARE, WITH_PROCESS_TYPES, *WITH_HOT_RESTART)
-"""The releases that run several services, oldest first."""
-
-
-RELEASES = (FIRST_RELEASE, BEFORE_1_0, *WITH_SERVICES)
-"""All releases, oldest first."""
-
-
-def list_releases_since(commit: str) -> tuple[str, ...]:
-    """Return a release and all later ones, oldest first."""
-    return RELEASES[RELEASES.index(commit) :]
-
-
-def sample_releases(commits: Sequence[str], *values: object) -> list[object]:
-    """Return a test case for each release, with `values` as its further parameters.
-
-    CI runs the oldest release, which differs most from the current code, and the latest, which most users
-    upgrade from. The releases in between are marked `long`, so a new release does not make CI slower.
-    """
-    in_ci = (commits[0], commits[-1])
-    return [
-        pytest.param(commit, *values, marks=() if commit in in_ci else pytest.mark.long) for commit in commits
-    ]
+RECENT_RELEASES = (WITH_ROUTE_TABLES, BEFORE_2_0)
+"""The releases whose links into the manual must still work. Append the commit of each new release."""
 
 
 def extract_release(commit: str, folder: Path, paths: tuple[str, ...] = ("loadbalancer", "server")) -> Path:

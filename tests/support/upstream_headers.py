@@ -17,7 +17,6 @@ from tests.support.harness import (
     loadbalancer,
     replica_command,
 )
-from tests.support.releases import extract_release
 
 
 class Site:
@@ -46,13 +45,10 @@ class Site:
         lines = [f"{name} = {json.dumps(value)}\n" for name, value in options.items()]
         self.file.write_text("".join(lines))
 
-    def make_load_balancer(self, *options: str, release: str = "") -> LoadBalancer:
+    def make_load_balancer(self, *options: str) -> LoadBalancer:
         env = {"XDG_STATE_HOME": str(self.folder / "state")}
         lb = LoadBalancer("--config", str(self.file), "--fleet", "keys", *options, replicas=None, env=env)
-        if release:
-            lb.wrap("env", "--chdir", str(extract_release(release, self.folder / "release")))
-        else:
-            lb.change("loadbalancer.platform.deploy.deployer", DEFAULT_BAKE_SECONDS=0.2)
+        lb.change("loadbalancer.platform.deploy.deployer", DEFAULT_BAKE_SECONDS=0.2)
         return lb
 
     def apply(self, lb: LoadBalancer, server: str, key: str | None) -> int:

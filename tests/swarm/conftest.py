@@ -4,7 +4,6 @@
 """
 
 import os
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,19 +17,11 @@ TEST_TIMEOUT_SECONDS = 600
 SCRIPT = os.environ.get("TEST_SWARM", "")
 
 
-def _nodes() -> dict[str, str]:
-    if not SCRIPT:
-        return {}
-    listing = subprocess.run([SCRIPT, "sockets"], capture_output=True, text=True, timeout=60).stdout
-    rows = [line.split() for line in listing.splitlines()]
-    return {name: socket for name, role, _, socket in rows if role != "down"}
-
-
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     here = [item for item in items if Path(__file__).parent in item.path.parents]
     for item in here:
         item.add_marker(pytest.mark.timeout(TEST_TIMEOUT_SECONDS))
-    if here and len(_nodes()) < 2:
+    if here and (not SCRIPT or len(SwarmCluster.find(SCRIPT).nodes) < 2):
         reason = "no Docker Engines that are one Swarm: TEST_SWARM names a script that makes them"
         for item in here:
             item.add_marker(pytest.mark.skip(reason=reason))
@@ -38,7 +29,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.fixture(scope="session")
 def engines() -> SwarmCluster:
-    return SwarmCluster(SCRIPT, _nodes())
+    return SwarmCluster.find(SCRIPT)
 
 
 @pytest.fixture

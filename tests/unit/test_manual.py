@@ -10,7 +10,7 @@ import pytest
 
 from loadbalancer.cli.commands.root import commands
 from tests.support.harness import loadbalancer
-from tests.support.releases import WITH_ROUTE_TABLES, list_releases_since, read_release
+from tests.support.releases import RECENT_RELEASES, read_release
 
 ROOT = Path(__file__).parent.parent.parent
 PAGES = [
@@ -79,7 +79,7 @@ def test_code_references_existing_pages() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("commit", list_releases_since(WITH_ROUTE_TABLES))
+@pytest.mark.parametrize("commit", RECENT_RELEASES)
 def test_pages_that_a_release_cites_still_exist(commit: str) -> None:
     """An installation has no manual, so its messages send users to today's pages. This holds since 1.13.0."""
     source = "".join(read_release(commit, "loadbalancer/*.py").values())

@@ -16,13 +16,14 @@ from loadbalancer.api.defaults import COMPOSE_PROJECT_PREFIX
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import format_note
 from loadbalancer.artifacts.backup.folder_archive import pack_folder
-from loadbalancer.artifacts.backup.format import BACKUP_FORMAT, ExternalData, ServerBackup, ServiceBackup
+from loadbalancer.artifacts.backup.format import ExternalData, ServerBackup, ServiceBackup
 from loadbalancer.artifacts.backup.shared_layers import drop_layers
 from loadbalancer.artifacts.disk import run_disk_io
 from loadbalancer.artifacts.folders.manager import FolderManager
 from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.config.services import is_sample
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError
+from loadbalancer.migrations.backups import BACKUP_FORMAT
 from loadbalancer.platform.backup.data_export import DataExporter
 from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes, look_up
 from loadbalancer.platform.backup.removed_services import RemovedServices

@@ -11,16 +11,15 @@ from loadbalancer.backends.docker import compose_labels
 from loadbalancer.backends.docker.volumes.compose_names import LABEL_PROJECT, Labels, resolve_volume_name
 from tests.support.fake_compose import compose_up
 from tests.support.fake_engine import FakeEngine
+from tests.support.frozen.documents import FROZEN, read_document
+from tests.support.frozen.engine import DOCUMENT_LABEL, encode_text
 from tests.support.harness import LoadBalancer
-from tests.support.releases import BEFORE_1_0, extract_release
 
 
 @contextmanager
-def run_project(engine: FakeEngine, project: str, release: Path | None = None) -> Iterator[LoadBalancer]:
+def run_project(engine: FakeEngine, project: str) -> Iterator[LoadBalancer]:
     ours = compose_up(engine, project)
     lb = engine.load_balancer("--fleet", project, "--volume", "data:/data:ro", ours=ours, replicas=1)
-    if release is not None:
-        lb.wrap("env", "--chdir", str(release))
     with lb:
         yield lb
     engine.remove(ours)
@@ -39,18 +38,22 @@ def test_each_project_has_its_own_volume(tmp_path: Path) -> None:
         assert [mounted_volume(engine, one) for one in ("shop", "staging")] == ["shop_data", "staging_data"]
 
 
-@pytest.mark.parametrize(("commit", "end"), [(BEFORE_1_0, "power cut"), ("00453e4", "down")])
-def test_keeps_volume_of_earlier_release(tmp_path: Path, commit: str, end: str) -> None:
+@pytest.mark.parametrize("release", ["0.2.0", "1.0.0"])
+def test_keeps_volume_of_earlier_release(tmp_path: Path, release: str) -> None:
     with FakeEngine(tmp_path) as engine:
-        engine.volumes["shop_data"] = {
-            "Id": "",
-            "Name": "shop_data",
-            "Labels": {compose_labels.LABEL_PROJECT: "shop"},
-        }
-        with run_project(engine, "shop", extract_release(commit, tmp_path)) as old:
-            if end == "power cut":
-                old.kill()
-                engine.kill("Server-1")
+        file = FROZEN / "cases" / f"unprefixed-volume-{release}" / "state.json"
+        objects = read_document(file, {"PORT": str(engine.replica_port)})
+
+        for name, labels in {
+            **objects["volumes"],
+            "shop_data": {compose_labels.LABEL_PROJECT: "shop"},
+        }.items():
+            if DOCUMENT_LABEL in labels:
+                labels[DOCUMENT_LABEL] = encode_text(labels[DOCUMENT_LABEL])
+            engine.volumes[name] = {"Id": "", "Name": name, "Labels": labels}
+        for name, config in objects["containers"].items():
+            engine.add(name, config["Labels"], network="shop_default", **config).status = "exited"
+
         found = [mounted_volume(engine, project) for project in ("shop", "staging", "shop")]
         assert found == ["data", "staging_data", "data"]
 

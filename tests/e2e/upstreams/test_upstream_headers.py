@@ -1,8 +1,6 @@
 """A server gets the `request-header` values that were configured with it, and no others."""
 
 import json
-import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -10,12 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.api.log_codes import LogCode
-from tests.support.deployments import url_of
 from tests.support.harness import (
     LoadBalancer,
 )
-from tests.support.releases import WITH_PROCESS_TYPES
 from tests.support.upstream_headers import Site, expect, run, run_site
 
 
@@ -123,27 +118,3 @@ def test_own_replicas_and_an_upstream_keep_their_headers(site: Site) -> None:
             assert run(lb, "rollback").returncode == 0
             expect(lb, "a outer")
     assert site.received == {"own inner", "own none", "a outer"}
-
-
-def test_an_upgrade_keeps_the_headers_without_a_deployment(site: Site) -> None:
-    site.configure("a", "secret-a")
-    with site.make_load_balancer(release=WITH_PROCESS_TYPES) as old:
-        expect(old, "a secret-a")
-        site.configure("b", "secret-b")
-        command = [sys.executable, "-m", "loadbalancer", "apply", site.file, "--url", url_of(old)]
-        subprocess.run(command, cwd=site.folder / "release", check=True)
-    site.record.write_text("")
-
-    lb = site.make_load_balancer("--port", str(old.port))
-    lb.port = old.port
-    with lb:
-        expect(lb, "b secret-b")
-        assert run(lb, "apply", str(site.file)).returncode == 0
-        restart(lb)
-        expect(lb, "b secret-b")
-        assert list_versions(lb) == [2, 1]
-        lb.assert_not_logged(LogCode.CONFIG_CHANGE_DEPLOYING)
-        # The earlier release has not stored the key of `a`.
-        assert run(lb, "rollback").returncode == 0
-        expect(lb, "a none")
-    assert site.received == {"b secret-b", "a none"}

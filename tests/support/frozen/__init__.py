@@ -1,9 +1,16 @@
 """What earlier releases have stored, as the data in `tests/frozen`.
 
-documents   reads and writes that data, with placeholders for whatever belongs to one machine
-scenario    the services that each release runs before it is frozen
-view        describes a running server as its users see it
-process     freezes and thaws a state directory
-backups     freezes and thaws a backup file
-freeze      the command that adds a release
+To read it:
+
+- `documents`: reads and writes that data, with placeholders for whatever belongs to one machine.
+- `process`, `backups`, `engine`, `swarm`: freeze and thaw a state directory, a backup, and the objects of a
+  Docker Engine or a Swarm.
+- `thawed_server`: runs the current code on it.
+- `view`: describes a running server as its users see it.
+
+To make it:
+
+- `freeze`: the command that adds a release.
+- `released_server`: runs that release.
+- `scenario`, `engine_scenario`, `compose`, `cases`, `option_files`: what the release is made to store.
 """

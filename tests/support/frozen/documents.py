@@ -5,9 +5,11 @@ A placeholder such as `@ROOT@` stands for a value that belongs to one machine or
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
+
+import pytest
 
 FROZEN = Path(__file__).parents[2] / "frozen"
 
@@ -27,6 +29,16 @@ def list_releases(kind: str, file: str = "state.json") -> list[str]:
     return sorted((path.parent.name for path in (FROZEN / kind).glob(f"*/{file}")), key=parse_release)
 
 
+def sample_releases(releases: Sequence[str]) -> list[object]:
+    """Return a test case for each release.
+
+    CI runs the oldest release, which differs most from the current code, and the latest, which most users
+    upgrade from. The releases in between are marked `long`, so a new release does not make CI slower.
+    """
+    in_ci = (releases[0], releases[-1])
+    return [pytest.param(release, marks=() if release in in_ci else pytest.mark.long) for release in releases]
+
+
 def read_document(path: Path, values: Mapping[str, str] = EXAMPLE_VALUES) -> Any:
     """Parse a frozen file, with `values` in place of its placeholders."""
     text = path.read_text("utf-8")
@@ -40,7 +52,7 @@ def write_document(path: Path, document: Any, values: Mapping[str, str]) -> None
     text = _format(document, "") + "\n"
     for name, value in values.items():
         # The digits of a port can also be part of a time or a digest.
-        pattern = rf"(?<=[:-]){value}\b" if name.endswith("PORT") else re.escape(value)
+        pattern = rf"(?<=[:=-]){value}\b" if name.endswith("PORT") else re.escape(value)
         text = re.sub(pattern, f"@{name}@", text)
 
     path.parent.mkdir(parents=True, exist_ok=True)

@@ -30,7 +30,7 @@ CMD ["python", "-S", "app.py"]
 COPY . .
 """
 
-_DOCUMENT_LABEL = "loadbalancer.document.text"
+DOCUMENT_LABEL = "loadbalancer.document.text"
 _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
 
 MAX_ANONYMOUS_VOLUMES = 9
@@ -120,17 +120,17 @@ def freeze_objects(run: str) -> tuple[dict[str, Any], dict[str, str]]:
 def _decode_documents(volumes: dict[str, Any]) -> None:
     first_names: dict[str, str] = {}
     for name, volume in volumes.items():
-        if payload := volume["labels"].pop(_DOCUMENT_LABEL, None):
+        if payload := volume["labels"].pop(DOCUMENT_LABEL, None):
             first = first_names.setdefault(payload, name)
-            volume |= {"document": decode_document(payload)} if first == name else {"same_as": first}
+            volume |= {"document": json.loads(decode_text(payload))} if first == name else {"same_as": first}
 
 
-def decode_document(payload: str) -> Any:
-    return json.loads(zlib.decompress(urlsafe_b64decode(payload)))
+def decode_text(payload: str) -> str:
+    return zlib.decompress(urlsafe_b64decode(payload)).decode()
 
 
-def encode_document(document: Any) -> str:
-    return urlsafe_b64encode(zlib.compress(json.dumps(document).encode())).decode()
+def encode_text(text: str) -> str:
+    return urlsafe_b64encode(zlib.compress(text.encode())).decode()
 
 
 def _describe_container(details: dict[str, Any]) -> dict[str, Any]:
@@ -166,7 +166,7 @@ def thaw_objects(objects: Mapping[str, Any]) -> None:
     for name, volume in objects["volumes"].items():
         labels = dict(volume["labels"])
         if (document := objects["volumes"][volume.get("same_as", name)].get("document")) is not None:
-            labels[_DOCUMENT_LABEL] = encode_document(document)
+            labels[DOCUMENT_LABEL] = encode_text(json.dumps(document))
         docker("volume", "create", *_format_options("label", labels), name)
         if volume.get("orders"):
             _run_on_volume(name, f"printf '{volume['orders']}' > orders.txt")

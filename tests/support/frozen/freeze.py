@@ -1,15 +1,16 @@
 """Runs a release from the Git history, and adds what it has stored to `tests/frozen`.
 
-    python -m tests.support.frozen.freeze process 1.14.0
+\b
+    python -m tests.support.frozen.freeze KIND RELEASE...
+
+KIND is a folder of `tests/frozen`. `docker` and `compose` need a Docker Engine, and `swarm` needs TEST_SWARM.
+For `cases`, name a case in place of a release.
 
 The release's own responses become the expected ones, in `expected.json`: `started` before it is stopped, and
 `rolled_back` after a restart and a rollback. Read that file before you commit it.
 """
 
-import os
 import re
-import subprocess
-import sys
 import tempfile
 from contextlib import chdir
 from pathlib import Path
@@ -20,29 +21,18 @@ import click
 from analysis.harness.docker_cli import docker
 from analysis.harness.load_balancer import LoadBalancer, eventually
 from tests.support.frozen.backups import freeze_backup
+from tests.support.frozen.cases import CASES
+from tests.support.frozen.compose import freeze_compose_project
 from tests.support.frozen.documents import FROZEN, write_document
 from tests.support.frozen.engine import build_images, freeze_objects, new_run
 from tests.support.frozen.engine_scenario import EngineScenario
-from tests.support.frozen.process import build_environment, freeze_files, list_values
+from tests.support.frozen.option_files import freeze_option_files
+from tests.support.frozen.process import freeze_files, list_values
+from tests.support.frozen.released_server import ReleasedServer
 from tests.support.frozen.scenario import Scenario
+from tests.support.frozen.swarm import freeze_swarm_backend
 from tests.support.frozen.view import PASSWORDS, call_admin, observe, run_upstream
 from tests.support.middleware_rig import make_basic_auth_header
-from tests.support.releases import ROOT, Installation
-
-
-class ReleasedServer(LoadBalancer):
-    """A server of an earlier release, with that release's command line."""
-
-    def __init__(self, installation: Installation, *options: str, env: dict[str, str]) -> None:
-        self._client_env = os.environ | installation.env | env
-        super().__init__(*options, replicas=None, env=installation.env | env)
-
-    def run(self, *arguments: str, status: int = 0) -> None:
-        argv = [sys.executable, "-m", "loadbalancer", *arguments, "--url", f"http://127.0.0.1:{self.port}"]
-        result = subprocess.run(
-            argv, env=self._client_env, stdin=subprocess.DEVNULL, capture_output=True, text=True
-        )
-        assert result.returncode == status, f"{arguments}: {result.stdout}{result.stderr}"
 
 
 def observe_settled(lb: LoadBalancer, outline: dict[str, Any]) -> dict[str, Any]:
@@ -99,15 +89,14 @@ def place_order(lb: LoadBalancer, host: str) -> None:
     assert lb.call("POST", "/", None, headers).status == 200
 
 
-def freeze_process_backend(release: str, root: Path, installation: Installation) -> None:
+def freeze_process_backend(release: str, root: Path) -> None:
     folder = FROZEN / "process" / release
     with run_upstream() as upstream_port:
         scenario = Scenario(release, root, upstream_port)
         scenario.write_server()
         outline = scenario.build_outline()
 
-        lb = ReleasedServer(installation, "--config", "lb.toml", env=build_environment(root))
-        lb.wrap("env", "--chdir", str(root / "server"))
+        lb = ReleasedServer(release, root)
         values = list_values(root, lb.port) | {"UPSTREAM_PORT": str(upstream_port)}
 
         with lb:
@@ -146,15 +135,14 @@ def deploy_containers(lb: ReleasedServer, scenario: EngineScenario) -> None:
         place_order(lb, "shop.test")
 
 
-def freeze_docker_backend(release: str, root: Path, installation: Installation) -> None:
+def freeze_docker_backend(release: str, root: Path) -> None:
     folder = FROZEN / "docker" / release
     with new_run() as run:
         scenario = EngineScenario(release, root, run)
         scenario.write_server()
         outline = scenario.build_outline()
 
-        lb = ReleasedServer(installation, "--config", "lb.toml", env=build_environment(root))
-        lb.wrap("env", "--chdir", str(root / "server"))
+        lb = ReleasedServer(release, root)
         values = list_values(root, lb.port) | build_images(run, root) | {"RUN": run}
 
         with lb:
@@ -164,10 +152,13 @@ def freeze_docker_backend(release: str, root: Path, installation: Installation) 
             files = freeze_files(root, "server", "state")
             write_document(folder / "state.json", {"files": files, **objects}, values | anonymous)
 
-            if scenario.has("0.2.0"):
+            if scenario.has("1.0.0"):
+                for service in ("default", scenario.shop):
+                    lb.run("rollback", "--service", service)
+            elif scenario.has("0.2.0"):
                 lb.run("rollback")
-                if scenario.has("1.0.0"):
-                    lb.run("rollback", "--service", scenario.shop)
+
+            if scenario.has("0.2.0"):
                 expected["rolled_back"] = observe_settled(lb, outline)
 
         # Releases before 1.1 gave each container new anonymous volumes. A rollback now keeps the data.
@@ -185,14 +176,18 @@ def freeze_settled_objects(run: str) -> tuple[dict[str, Any], dict[str, str]]:
     return freeze_objects(run)
 
 
-def find_commit(release: str) -> str:
-    changelog = (ROOT / "CHANGELOG.md").read_text("utf-8")
-    if row := re.search(rf"^\| {re.escape(release)} \| (\w+) \|$", changelog, re.MULTILINE):
-        return row[1]
-    raise click.UsageError(f"CHANGELOG.md lists no commit for {release}; add it to the last table")
+def freeze_case(name: str, root: Path) -> None:
+    CASES[name](root)
 
 
-_FREEZERS = {"process": freeze_process_backend, "docker": freeze_docker_backend}
+_FREEZERS = {
+    "cases": freeze_case,
+    "compose": freeze_compose_project,
+    "swarm": freeze_swarm_backend,
+    "options": freeze_option_files,
+    "process": freeze_process_backend,
+    "docker": freeze_docker_backend,
+}
 
 
 @click.command(help=__doc__)
@@ -202,7 +197,7 @@ def main(kind: str, releases: tuple[str, ...]) -> None:
     for release in releases:
         with tempfile.TemporaryDirectory(prefix="frozen-") as name, chdir(name):
             root = Path(name).resolve()
-            _FREEZERS[kind](release, root, Installation(find_commit(release), root / "release"))
+            _FREEZERS[kind](release, root)
         click.echo(f"froze {kind} {release}")
 
 

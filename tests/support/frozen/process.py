@@ -37,9 +37,10 @@ def freeze_files(root: Path, *folders: str) -> dict[str, Any]:
     files: dict[str, Any] = {}
     first_paths: dict[bytes, str] = {}
     for path in sorted(path for folder in folders for path in (root / folder, *(root / folder).rglob("*"))):
-        name, mode = str(path.relative_to(root)), f"{stat.S_IMODE(path.lstat().st_mode):o}"
         if "__pycache__" in path.parts or not os.path.lexists(path):
             continue
+
+        name, mode = str(path.relative_to(root)), f"{stat.S_IMODE(path.lstat().st_mode):o}"
         if path.is_symlink():
             files[name] = {"link": os.readlink(path)}
         elif path.is_dir():

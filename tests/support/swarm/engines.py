@@ -52,6 +52,13 @@ class SwarmCluster:
     script: str
     nodes: dict[str, str]
 
+    @classmethod
+    def find(cls, script: str) -> Self:
+        """Return the nodes that are up."""
+        listing = subprocess.run([script, "sockets"], capture_output=True, text=True, timeout=60).stdout
+        rows = [line.split() for line in listing.splitlines()]
+        return cls(script, {name: socket for name, role, _, socket in rows if role != "down"})
+
     @property
     def manager(self) -> str:
         """The name of the manager."""

@@ -2,10 +2,13 @@
 
 import pytest
 
-from loadbalancer.platform.plan.desired_state import DesiredServices, index_by_name
+from loadbalancer.artifacts.backup.file import BackupReader
+from loadbalancer.migrations.service_list import migrate_entry
+from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.desired import DesiredFleet
-from tests.support.frozen.documents import list_releases
+from tests.support.frozen.backups import thaw_backup
+from tests.support.frozen.documents import EXAMPLE_VALUES, FROZEN, list_releases, read_document
 from tests.support.frozen.process import read_stored_documents
 
 RELEASES = list_releases("process")
@@ -19,3 +22,88 @@ def test_each_change_is_still_recognized_by_its_fingerprint(release):
     for name, stage in (("shop", ChangeStage.DONE), ("blog", ChangeStage.FAILED)):
         change = DesiredFleet.from_document(documents[f"default.{name}"]).change
         assert (change.stage, change.fingerprint) == (stage, wanted[name].compute_fingerprint())
+
+
+def describe(state):
+    """Return the versions and the web replicas of a service, as `expected.json` has them."""
+    numbers = sorted(
+        (version.number for version in state.versions if version.number in state.served), reverse=True
+    )
+    return numbers, {member.hostname: f"version {member.version}, up" for member in state.members}
+
+
+def assert_has_services(states, view):
+    assert states.keys() == view["services"].keys()
+
+    for name, shown in view["services"].items():
+        # Reading what was just written must change nothing.
+        state = DesiredFleet.from_document(states[name])
+        assert DesiredFleet.parse(state.serialize()) == state
+
+        versions, replicas = describe(state)
+        assert versions == shown["versions"], name
+        assert replicas == shown.get("replicas", replicas), name
+
+    [shop] = [name for name in states if name.startswith("shop")]
+    versions = DesiredFleet.from_document(states[shop]).versions
+    assert {version.number: dict(version.spec.env)["APP_KEY"] for version in versions} == {
+        1: "key-1",
+        2: "key-2",
+    }
+
+
+def assert_has_controls(entry, view):
+    requests = view["requests"]
+    assert entry.options["private"] == ["/internal"]
+    assert len(entry.options.get("basic_auth", ())) == (2 if requests["shop.test/"]["status"] == 401 else 0)
+    assert ("/admin" in entry.options.get("route", {})) == ("shop.test/admin/ as bob" in requests)
+
+
+def check_documents(documents, fleet, view):
+    service_list = documents.pop(f"{fleet}._plan", None)
+    assert_has_services({name.partition(".")[2] or "default": text for name, text in documents.items()}, view)
+
+    # Release 1.0.0 stored no list.
+    if service_list is not None:
+        services = DesiredServices.from_document(service_list)
+        assert DesiredServices.parse(services.serialize()) == services
+        assert {entry.name for entry in services.wanted} == view["services"].keys()
+        assert_has_controls(next(entry for entry in services.wanted if entry.name.startswith("shop")), view)
+
+
+def read_view(kind, release):
+    return read_document(FROZEN / kind / release / "expected.json")["started"]
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_state_directory_has_all_that_its_release_has_shown(release):
+    check_documents(read_stored_documents(release), "default", read_view("process", release))
+
+
+@pytest.mark.parametrize(
+    "release", [release for release in list_releases("docker", "expected.json") if release >= "1"]
+)
+def test_the_volumes_of_an_engine_have_all_that_their_release_has_shown(release):
+    volumes = read_document(FROZEN / "docker" / release / "state.json")["volumes"].values()
+    documents = {
+        volume["labels"]["loadbalancer.document"]: volume["document"]
+        for volume in volumes
+        if "document" in volume
+    }
+    check_documents(documents, f"test-{EXAMPLE_VALUES['RUN']}", read_view("docker", release))
+
+
+@pytest.mark.parametrize("release", list_releases("process", "backup.json"))
+def test_a_backup_has_all_that_its_release_has_shown(tmp_path, release):
+    with thaw_backup(FROZEN / "process" / release, tmp_path / "backup.tar", EXAMPLE_VALUES).open(
+        "rb"
+    ) as file:
+        manifest = BackupReader(file).manifest
+
+    view = read_view("process", release)
+    services = {service.name: service for service in manifest.services}
+    assert_has_services({name: service.state for name, service in services.items()}, view)
+    assert_has_controls(ServiceEntry.model_validate(migrate_entry(services["shop"].wanted)), view)
+
+    assert len(manifest.data) == (0 if release in ("1.2.0", "1.3.0") else 1)
+    assert manifest.skips_databases == (release == "1.4.0")
