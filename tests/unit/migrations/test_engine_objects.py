@@ -15,7 +15,8 @@ from loadbalancer.migrations.volumes import list_unprefixed_volumes, read_first_
 def test_a_discarded_container_comes_last(hostname):
     suffixes = ("", "-next-1a", "-former-1a", "-former-1a-gone-2b")
     names = [f"shop-{hostname}{suffix}" for suffix in suffixes]
-    assert sorted(names[::-1], key=lambda name: rank_container(name, hostname, "shop")) == names
+    ranks = [rank_container(name, hostname, "shop") for name in names]
+    assert ranks == sorted({*ranks})
 
 
 def test_a_marker_without_a_content_digest_is_read():
