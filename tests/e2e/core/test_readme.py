@@ -35,6 +35,12 @@ POLICY_PAGE = "docs/learning/custom-policy.md"
 SAMPLES_PAGE = "docs/learning/sample-services.md"
 
 
+@pytest.fixture(autouse=True)
+def state_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A reader's load balancer and commands share a state folder, which has the admin token."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+
+
 class Checkout:
     """A directory in which every example gets the same port and the same state directory."""
 
@@ -49,7 +55,7 @@ class Checkout:
     @contextmanager
     def serve(self, command: str, replicas: int) -> Iterator[None]:
         """Run a command that starts a load balancer, and end it as Ctrl-C does."""
-        environment = make_environment(LB_PORT=str(self.port), XDG_STATE_HOME=str(self.folder / "state"))
+        environment = make_environment(LB_PORT=str(self.port))
         argv = ["sh", "-c", "exec " + command.replace("make run", f"make run {NO_INSTALLATION}")]
         with self.log.open("w") as file:
             process = subprocess.Popen(
@@ -229,7 +235,6 @@ def test_first_tutorial_works_as_printed(tmp_path: Path, monkeypatch: pytest.Mon
     tutorial.save_application(folder)
     checkout = Checkout(folder)
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setenv("XDG_STATE_HOME", str(folder / "state"))
     monkeypatch.setenv("LB_LOG_FORMAT", "text")  # A reader has a terminal.
 
     # A stall of the machine must not move a key to another replica.
@@ -254,7 +259,7 @@ def test_first_tutorial_works_as_printed(tmp_path: Path, monkeypatch: pytest.Mon
         assert run(visit) == usual_greetings.replace("Hello", "Hi")
 
     run(destroy)
-    assert not list(folder.glob("state/loadbalancer/hello*"))
+    assert not list(tmp_path.glob("state/loadbalancer/**/hello*"))
 
 
 def test_pictures_exist() -> None:
