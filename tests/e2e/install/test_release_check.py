@@ -112,7 +112,8 @@ def test_old_command_line_cannot_deploy(release: Installation, tmp_path: Path) -
     file = write_notes(tmp_path / "notes") / "lb.toml"
     with create_server(tmp_path / "new") as new:
         command = [sys.executable, "-m", "loadbalancer", "up", "--config", file, "--url", url_of(new)]
-        refused = subprocess.run(command, env=os.environ | release.env, capture_output=True, text=True)
+        env = {**os.environ, **release.env, "LB_ADMIN_TOKEN": new.admin_token}
+        refused = subprocess.run(command, env=env, capture_output=True, text=True)
 
         assert refused.returncode == 1
         assert f"this server runs release {__version__}" in refused.stderr
