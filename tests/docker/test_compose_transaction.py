@@ -194,12 +194,11 @@ def test_a_project_of_release_1_1_keeps_its_history_data_and_options(
 
     project.write("release", "store fails")
     assert "store is broken" in project.loadbalancer("up", status=1)
-    assert get_own_image() == image
+    assert get_own_image() != image, "the upgrade is committed before the deployment"
     check_serving(project, "one")
 
     project.write("release", "two")
     project.loadbalancer("up")
-    assert get_own_image() != image
     check_serving(project, "two")
     project.loadbalancer("rollback")
     check_serving(project, "one")

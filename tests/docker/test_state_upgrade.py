@@ -121,11 +121,12 @@ def test_the_earlier_release_leads_until_its_last_standby_is_gone(fleet: str, tm
         with StrictLoad(new.port) as load:
             # Only the new release can take over from the first, and it then meets the second.
             second.process.send_signal(signal.SIGSTOP)
-            assert first.stop() == 0
+            first.process.terminate()
             new.wait_for(LogCode.LEADERSHIP_ACQUIRED)
             second.process.send_signal(signal.SIGCONT)
             second.wait_for(LogCode.LEADERSHIP_ACQUIRED)
             second.wait_for(LogCode.STANDBY_CONNECTED)
+            assert first.process.wait(first.wait_timeout) == 0
 
             deploy(new, "two")
             assert get_release(new) == "1.14.0"
@@ -164,7 +165,7 @@ def test_an_earlier_release_neither_serves_nor_changes_the_new_state(
     leader = DockerBalancer(fleet, "--on-exit", "keep", replicas=1)
     with leader, make_member(fleet, earlier) as standby:
         leader.wait_for(LogCode.STANDBY_OUTDATED)
-        assert standby.request_status() == 404
+        assert standby.request_status() == standby.request_status(path="/lb/health") == 503
 
     before = read_documents(fleet), list_containers(fleet, "{{.ID}} {{.State}}")
     options = ("--backend", "docker", "--fleet", fleet, *build_replica_options("plain"))

@@ -23,7 +23,6 @@ from loadbalancer.backends.docker.images.pulled import PULLED_REPOSITORY
 from loadbalancer.backends.docker.images.resolver import RETAINED_REPOSITORY, get_tags, untag_image
 from loadbalancer.backends.docker.state.copy import STATE_COPY_FOLDER
 from loadbalancer.backends.docker.state.leader_lock import LeaderLock
-from loadbalancer.backends.docker.state.legacy import LABEL_RECORD, LABEL_SLEEP
 from loadbalancer.backends.docker.state.store import LABEL_DOCUMENT
 from loadbalancer.backends.docker.state.volume_leader_lock import open_volume_lock
 from loadbalancer.backends.docker.volumes.compose_names import LABEL_PROJECT, LABEL_USES
@@ -35,8 +34,9 @@ from loadbalancer.backends.fleet_parts import (
     make_file_part,
     make_running_error,
 )
+from loadbalancer.migrations.state_records import RECORD_LABELS
 
-_FLEET_LABELS = (LABEL_FLEET, LABEL_DOCUMENT, LABEL_RECORD, LABEL_SLEEP)
+_FLEET_LABELS = (LABEL_FLEET, LABEL_DOCUMENT, *RECORD_LABELS)
 """The labels whose value is a fleet name. The volumes with an application's data have none of them."""
 
 _IMAGE_NAME = re.compile(

@@ -7,18 +7,16 @@ from aiodocker import Docker
 
 from loadbalancer.backends.docker import client
 from loadbalancer.backends.docker.network import inspect_own_container
-from loadbalancer.backends.docker.state import legacy as legacy_state
 from loadbalancer.backends.docker.state.store import LABEL_DOCUMENT, EngineStateStore
 from loadbalancer.backends.swarm.client import swarm_call
 from loadbalancer.backends.swarm.own_task import OwnTask
 from loadbalancer.backends.swarm.state_store import ConfigObjectStore
 from loadbalancer.fleet.model.storage import StateStorage
+from loadbalancer.migrations.state_records import convert_records
 
 
 class ConfigStorage(EngineStateStore, StateStorage):
-    """The storage of the Swarm backend. It also reads the configs in which releases before 1.0 saved their
-    state, until the first write removes them.
-    """
+    """The storage of the Swarm backend. For its records, see `migrations.state_records`."""
 
     def __init__(self, docker: Docker, fleet: str, own_task: OwnTask) -> None:
         self._configs = ConfigObjectStore(docker, fleet, own_task.stack_label)
@@ -26,32 +24,28 @@ class ConfigStorage(EngineStateStore, StateStorage):
         self._docker = docker
         self._fleet = fleet
         self._own_task = own_task
-        self._is_legacy_state_removed = False
+        self._may_have_records = True
 
     async def read_state(self) -> str:
         stored = await self.read()
-        if stored or self._is_legacy_state_removed:
+        if stored or not self._may_have_records:
             return stored
+
         async with swarm_call("read the saved state"):
-            records = await self._configs.list_legacy_records(legacy_state.LABEL_RECORD)
-            sleeps = await self._configs.list_legacy_records(legacy_state.LABEL_SLEEP)
-        return legacy_state.convert_legacy_state(
-            list(records.values()), list(sleeps.values()), replica_count=0
-        )
+            records = await self._configs.list_records()
+        return convert_records([*records.values()], replica_labels={})
 
     async def write_state(self, text: str) -> None:
         async with swarm_call("save the desired state"):
             if await self._own_task.is_stopping():
                 return  # `docker stack rm` is removing the stack's objects, and would miss a new one.
         await self.write(text)
-        if self._is_legacy_state_removed:
-            return
-        async with swarm_call("save the desired state"):
-            for label in (legacy_state.LABEL_RECORD, legacy_state.LABEL_SLEEP):
-                for config in await self._configs.list_legacy_records(label):
+        if self._may_have_records:
+            async with swarm_call("save the desired state"):
+                for config in await self._configs.list_records():
                     with client.ignore_not_found():
                         await self._docker.configs.delete(config)
-        self._is_legacy_state_removed = True
+            self._may_have_records = False
 
     @property
     def reset_command(self) -> str:

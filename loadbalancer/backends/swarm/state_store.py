@@ -8,13 +8,13 @@ from hashlib import sha256
 from aiodocker import Docker
 
 from loadbalancer.backends.docker.client import ignore_not_found
-from loadbalancer.backends.docker.state.legacy import LegacyRecord
 from loadbalancer.backends.docker.state.store import (
     LABEL_DOCUMENT,
     LABEL_ORDER,
     EngineStateObject,
     parse_sequence,
 )
+from loadbalancer.migrations.state_records import RECORD_LABELS, StateRecord
 
 MAX_FLEET_NAME_LENGTH = 34
 """Maximum length of the fleet name within a config or service name, which is limited to 63 characters."""
@@ -60,14 +60,12 @@ class ConfigObjectStore:
         with ignore_not_found():
             await self._docker.configs.delete(stored.id)
 
-    async def list_legacy_records(self, label: str) -> dict[str, LegacyRecord]:
-        """Return a mapping from config ID to record for the fleet's Swarm configs with `label`, in which a
-        release before 1.0 saved state. May raise `DockerError`.
-        """
-        listed = await self._docker.configs.list(filters={"label": f"{label}={self._fleet}"})
+    async def list_records(self) -> dict[str, StateRecord]:
+        """Return the fleet's records by the ID of their config. May raise `DockerError`."""
         return {
-            config["ID"]: LegacyRecord(
+            config["ID"]: StateRecord(
                 config["Spec"]["Labels"], json.loads(urlsafe_b64decode(config["Spec"]["Data"]))
             )
-            for config in listed
+            for label in RECORD_LABELS
+            for config in await self._docker.configs.list(filters={"label": f"{label}={self._fleet}"})
         }

@@ -4,7 +4,8 @@ Such a standby never gets the services, because it may ignore some of their acce
 
 - While the upgrade is pending, the leader asks it to take over. The earlier release thus leads, and saves
   every change in its own format, until its last load balancer has been replaced.
-- After the commit, it could never lead. It is told that there are no services, and so serves nothing.
+- After the commit, it could never lead. It gets one service without replicas in place of all others. It
+  then responds with 503 to every request, and also to the health checks of whatever sends it traffic.
 """
 
 import asyncio
@@ -24,11 +25,20 @@ from loadbalancer.platform.standby.messages import (
     LeaderUpdate,
 )
 from loadbalancer.util.tasks import run_with_helpers
+from loadbalancer.workers.messages import RotationUpdate, ServiceMessage
 
 CONNECT_SECONDS = 5.0
 """How long a new leader waits for such standbys before it concludes that there are none. They need about a
 second, but a wrong conclusion cannot be taken back.
 """
+
+_NO_SERVICE = "outdated-standby"
+"""Under the name of a real service, the standby would find replicas through the engine, and serve them."""
+
+_SERVE_NOTHING = LeaderUpdate(
+    services=[ServiceMessage(name=_NO_SERVICE, settings={}, described=True)],
+    rotation=RotationUpdate(service=_NO_SERVICE, expects_upstream=False, members=[]),
+)
 
 log = structlog.get_logger(__name__)
 
@@ -95,7 +105,7 @@ class EarlierStandbys:
 
     async def _send_updates(self, send: ASGISendCallable) -> None:
         while self._is_leader():
-            update = LeaderUpdate(leaving=True) if self._is_upgrade_pending() else LeaderUpdate(services=[])
+            update = LeaderUpdate(leaving=True) if self._is_upgrade_pending() else _SERVE_NOTHING
             await send({"type": "websocket.send", "bytes": None, "text": update.model_dump_json()})
             await asyncio.sleep(KEEP_ALIVE_SECONDS)
 

@@ -34,8 +34,6 @@ LABEL_VERSION = "loadbalancer.version"
 """The label with the number of the service version."""
 LABEL_SPEC = "loadbalancer.spec"
 """The label with the replica's `ServiceVersion` as JSON. See `config.service_spec`."""
-LABEL_REPLICA_COUNT = "loadbalancer.replicas"
-"""The configured replica count when the container was created. Only earlier releases set it."""
 LABEL_RELEASE = "loadbalancer.release"
 LABEL_JOB = "loadbalancer.job"
 """The label with `Instance.job_label`. Only a job that can be adopted has it."""
@@ -242,14 +240,6 @@ def instance_from_labels(host: str, id: str, labels: dict[str, str]) -> Instance
 def get_labels(details: ContainerDetails) -> dict[str, str]:
     """Return the labels from a container's inspect data."""
     return details["Config"]["Labels"] or {}
-
-
-def read_legacy_replica_count(containers: Iterable[ContainerDetails]) -> int:
-    """Return the configured replica count that an earlier release stored in a label of the newest container,
-    or 0 if there is no such label.
-    """
-    newest = max(containers, key=lambda details: details["Created"], default=None)
-    return int(get_labels(newest).get(LABEL_REPLICA_COUNT, 0)) if newest else 0
 
 
 def read_versions(containers: Iterable[ContainerDetails]) -> dict[str, ServiceVersion]:

@@ -13,6 +13,7 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from operator import itemgetter
 from typing import Protocol
 from zlib import compress, decompress, error
 
@@ -30,12 +31,11 @@ from loadbalancer.backends.docker.containers.config import (
     LABEL_RELEASE,
     get_container_env,
     get_labels,
-    read_legacy_replica_count,
 )
 from loadbalancer.backends.docker.engine_types import ContainerDetails
-from loadbalancer.backends.docker.state import legacy as legacy_state
 from loadbalancer.backends.docker.state.copy import StateCopy
 from loadbalancer.fleet.model.storage import StateCorruptedError, StateStorage
+from loadbalancer.migrations.state_records import RECORD_LABELS, StateRecord, convert_records
 
 LABEL_DOCUMENT = "loadbalancer.document"
 """The label of a volume or Swarm config that holds the desired state. The value is the fleet name."""
@@ -53,7 +53,7 @@ class EngineStateObject:
     Args:
         id: The object's ID or name.
         payload: The compressed and base64-encoded state.
-        release: The load balancer release that wrote the object, or an empty string for releases up to 1.0.0.
+        release: The load balancer release that wrote the object, or an empty string if it names none.
     """
 
     id: str
@@ -101,7 +101,7 @@ class EngineStateStore:
         return decode_fallback(objects)
 
     async def read_legacy(self) -> str:
-        """Return the saved state if it is intact and a release up to 1.0.0 wrote it, else an empty string."""
+        """Return the saved state if it is intact and names no release (see `migrations.volumes`), else ""."""
         async with engine_call("read the saved state"):
             objects = await self._object_store.list_objects()
         return "" if any(stored.release for stored in objects) else decode_newest(objects) or ""
@@ -192,33 +192,35 @@ class VolumeObjectStore:
 
 
 class VolumeStorage(EngineStateStore, StateStorage):
-    """The storage of the Docker backend. It also reads the containers in which releases before 1.0 saved
-    their state, until the first write removes them.
-    """
+    """The storage of the Docker backend. For its records, see `migrations.state_records`."""
 
     def __init__(self, docker: Docker, fleet: str) -> None:
         super().__init__(VolumeObjectStore(docker, fleet))
         self._docker = docker
         self._fleet = fleet
-        self._is_legacy_state_removed = False
+        self._may_have_records = True
         self._copy = StateCopy(fleet)
 
     async def read_state(self) -> str:
         stored = await self.read()
         if not stored and (stored := await self._copy.read()):
             await self.write(stored)
-        if stored or self._is_legacy_state_removed:
+        if stored or not self._may_have_records:
             return stored
-        return await self._convert_legacy_state()
+
+        records = [
+            StateRecord(get_labels(each), get_container_env(each)) for each in await self._list_records()
+        ]
+        newest = max(await self._inspect_containers(LABEL_FLEET), key=itemgetter("Created"), default=None)
+        return convert_records(records, get_labels(newest) if newest else {})
 
     async def write_state(self, text: str) -> None:
         await self._copy.write(text)
         await self.write(text)
-        if not self._is_legacy_state_removed:
-            for label in (legacy_state.LABEL_RECORD, legacy_state.LABEL_SLEEP):
-                for container in await self._inspect_containers(label):
-                    await remove_container(self._docker, container["Id"])
-            self._is_legacy_state_removed = True
+        if self._may_have_records:
+            for container in await self._list_records():
+                await remove_container(self._docker, container["Id"])
+            self._may_have_records = False
 
     @property
     def reset_command(self) -> str:
@@ -226,18 +228,8 @@ class VolumeStorage(EngineStateStore, StateStorage):
             f"docker volume rm $(docker volume ls --quiet --filter 'name={_build_name_pattern(self._fleet)}')"
         )
 
-    async def _convert_legacy_state(self) -> str:
-        """Return the desired state that a release before 1.0 saved, as JSON, or "" if there is none."""
-        records = await self._list_legacy_records(legacy_state.LABEL_RECORD)
-        sleeps = await self._list_legacy_records(legacy_state.LABEL_SLEEP)
-        replicas = await self._inspect_containers(LABEL_FLEET)
-        return legacy_state.convert_legacy_state(records, sleeps, read_legacy_replica_count(replicas))
-
-    async def _list_legacy_records(self, label: str) -> list[legacy_state.LegacyRecord]:
-        return [
-            legacy_state.LegacyRecord(get_labels(container), get_container_env(container))
-            for container in await self._inspect_containers(label)
-        ]
+    async def _list_records(self) -> list[ContainerDetails]:
+        return [container for label in RECORD_LABELS for container in await self._inspect_containers(label)]
 
     async def _inspect_containers(self, label: str) -> list[ContainerDetails]:
         return await client.inspect_labelled_containers(self._docker, label, self._fleet)
