@@ -8,7 +8,9 @@ from tests.support.harness import LoadBalancer, loadbalancer
 
 
 def list_files(folder: Path) -> set[str]:
-    return {path.name for path in (folder / "state" / "loadbalancer").iterdir()}
+    """Return the names in the state folder, and in the folder that all fleets share for their tokens."""
+    state = folder / "state" / "loadbalancer"
+    return {path.name for path in (*state.iterdir(), *state.glob("admin-tokens/*"))} - {"admin-tokens"}
 
 
 def test_destroy_removes_kept_processes_and_state(tmp_path: Path) -> None:
