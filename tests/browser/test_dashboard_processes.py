@@ -158,7 +158,7 @@ async def test_offers_only_what_applies(
     await open_service(page, lb, service)
     await expect(page.locator("[data-action=deploy]")).to_be_enabled()  # The versions have been loaded.
     buttons = page.locator("[data-action]:visible, .replicas [data-act]:visible")
-    assert await buttons.evaluate_all("all => all.map((one) => one.dataset.action)") == actions
+    assert await buttons.evaluate_all("all => all.map((one) => one.dataset.action)") == [*actions, "sign-out"]
     await expect(page.locator("section.ring")).to_be_hidden()  # None of them has two replicas.
     sections = page.locator("section:not(#verdict):visible")
     assert await sections.evaluate_all("all => all.map((one) => one.id || one.className)") == panels
