@@ -95,7 +95,7 @@ def test_a_hot_restart_and_the_return_fail_no_request(fleet: str, tmp_path: Path
             lb.wait_for(LogCode.STATE_UPGRADED)
             assert list_formats(fleet) == {3}
 
-            assert_succeeds(run_cli(lb, "revert-upgrade", "--yes"))
+            assert_succeeds(run_cli(lb, "revert-upgrade", "--yes", "--token", lb.admin_token))
             installation.downgrade()
             hot_restart(lb)
 
@@ -175,6 +175,9 @@ def test_an_earlier_release_neither_serves_nor_changes_the_new_state(
 
     assert alone.process.wait(alone.wait_timeout) == 1
     assert (read_documents(fleet), list_containers(fleet, "{{.ID}} {{.State}}")) == before
+
+    with DockerBalancer(fleet, replicas=1) as lb:
+        assert lb.request_status() == 200
 
 
 NOTES = """\
