@@ -44,16 +44,24 @@ async def build_argv(command: str, environ: Mapping[str, str], folder: Path | No
         folder: The working directory, or None for the current one.
     """
     argv = shlex.split(command)
-    is_sample = not argv or (
-        argv[1:3] == ["-m", "server"]
-        and _PYTHON_PATTERN.fullmatch(argv[0]) is not None
-        and await asyncio.to_thread(_find_user_server_module, argv[0], environ, folder) is None
-    )
+    try:
+        is_sample = not argv or (
+            argv[1:3] == ["-m", "server"]
+            and _PYTHON_PATTERN.fullmatch(argv[0]) is not None
+            and await asyncio.to_thread(_find_user_server_module, argv[0], environ, folder) is None
+        )
+    except subprocess.TimeoutExpired:
+        is_sample = True  # The interpreter is broken.
+
     return [sys.executable, "-P", bundled.__file__, "server", *argv[3:]] if is_sample else argv
 
 
 def is_sample_module(environ: Mapping[str, str]) -> bool:
-    """Return whether `python -m server` runs the samples: the bundled ones, or those of any clone."""
+    """Return whether `python -m server` runs the samples: the bundled ones, or those of any clone.
+
+    Raises:
+        subprocess.TimeoutExpired: The interpreter has not told in time.
+    """
     found = _find_user_server_module("python", environ, None)
     return found is None or (found.parent.parent / "loadbalancer" / "bundled.py").exists()
 
@@ -69,8 +77,8 @@ def _find_user_server_module(python: str, environ: Mapping[str, str], folder: Pa
             text=True,
             timeout=_PROBE_TIMEOUT_SECONDS,
         )
-    except (OSError, subprocess.TimeoutExpired):
-        return None  # The interpreter is missing or broken.
+    except OSError:
+        return None  # The interpreter is missing.
     found = probe.stdout.strip()
     own = os.path.join(bundled.PACKAGES_FOLDER, "server", "__main__.py")
     return Path(found) if found and os.path.realpath(found) != os.path.realpath(own) else None

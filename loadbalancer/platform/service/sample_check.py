@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import subprocess
 from collections.abc import Collection
 from functools import lru_cache
 
@@ -21,8 +22,11 @@ async def has_run_only_samples(services: Collection[Service]) -> bool:
 
     specs = [version.spec for service in services for version in service.desired.versions]
     for env in {spec.env for spec in specs if spec.command and not spec.image}:
-        if not await asyncio.to_thread(_finds_sample_module, env):
-            return False
+        try:
+            if not await asyncio.to_thread(_finds_sample_module, env):
+                return False
+        except subprocess.TimeoutExpired:
+            return False  # It may be the user's package. The next call asks again.
 
     # A deployment may have begun in the meantime.
     return _has_only_sample_specs(services)

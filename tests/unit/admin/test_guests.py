@@ -114,8 +114,8 @@ def test_which_versions_run_only_the_code_of_a_sample(fields, expected):
     assert runs_only_sample_code(ServiceSpec(**fields)) is expected
 
 
-def make_service(*commands):
-    versions = tuple(ServiceVersion(spec=ServiceSpec(command=command)) for command in commands)
+def make_service(*commands, env=()):
+    versions = tuple(ServiceVersion(spec=ServiceSpec(command=command, env=env)) for command in commands)
     return SimpleNamespace(desired=DesiredFleet(versions=versions))
 
 
@@ -124,6 +124,19 @@ async def test_a_server_without_a_version_has_run_no_sample():
 
     assert not await has_run_only_samples([])
     assert not await has_run_only_samples([make_service(""), make_service()])
+
+
+async def test_an_interpreter_that_hangs_admits_no_guest(tmp_path, monkeypatch):
+    python = tmp_path / "python"
+    python.write_text("#!/bin/sh\nexec /bin/sleep 60\n")
+    python.chmod(0o755)
+    monkeypatch.setattr("loadbalancer.backends.process.command._PROBE_TIMEOUT_SECONDS", 0.05)
+    service = make_service("python -m server likes", env=(("PATH", str(tmp_path)),))
+
+    assert not await has_run_only_samples([service])
+
+    python.unlink()
+    assert await has_run_only_samples([service])
 
 
 async def test_a_deployment_that_begins_during_the_check_counts():
