@@ -68,7 +68,9 @@ async def test_working_version_stays_if_the_earlier_one_cannot_serve(
 
 @pytest.mark.parametrize(("works", "end"), [(True, "rolled-back"), (False, "failed")])
 @pytest.mark.virtual_time
-async def test_client_of_delete_deploy_sees_its_rollback_end(world: ControlPlaneRig, works: bool, end: str) -> None:
+async def test_client_of_delete_deploy_sees_its_rollback_end(
+    world: ControlPlaneRig, works: bool, end: str
+) -> None:
     world.is_bad_image_fixed = True
     await world.start(service_table("web", image="bad:1"))
     await world.call("POST", "/web/deploy", {"image": "web:2", "bake": 0})
