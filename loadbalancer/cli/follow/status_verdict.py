@@ -164,6 +164,10 @@ def _make_problem(row: ServiceSummary, level: Severity, predicate: str, trouble:
         "output": "",
         "problem": Problem(trouble).as_dict(),
         "services": [row["service"]],
+        "logs": None,
+        "replica": None,
+        "deployment": None,
+        "warning": "",
     }
 
 

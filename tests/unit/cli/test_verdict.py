@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import click
 import pytest
 
+from loadbalancer.api.status import StatusProblem
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.commands.operator import operator_commands
 from loadbalancer.cli.errors import CommandError
@@ -122,6 +123,7 @@ def test_status_judges_as_up_does(
 
     assert report["verdict"] == verdict
     assert not proxy or report["problems"][0]["trouble"] == proxy
+    assert all(problem.keys() == StatusProblem.__required_keys__ for problem in report["problems"])
 
 
 @pytest.mark.parametrize(
