@@ -81,11 +81,11 @@ def test_setup_upgrades_a_server_that_other_commands_refuse(tmp_path: Path) -> N
     url = ("--url", f"ssh://{LOGIN}")
     with run_server(tmp_path) as server:
         write_files(server.project, {"lb.toml": '[service.shop]\nstatic = "site"', "site/index.html": "one"})
-        server.client("setup", LOGIN, sources=old)
+        server.client("setup", LOGIN, "--backend", "process", "--yes", sources=old)
         server.client("up", *url, sources=old)
 
         assert f"loadbalancer setup {LOGIN}`" in " ".join(server.client("down", *url, status=1).split())
         server.client("backup", str(tmp_path / "backup.tar"), *url)
 
-        server.client("setup", LOGIN)
+        server.client("setup", LOGIN, "--yes")
         assert "nothing changes" in server.client("up", *url)
