@@ -80,13 +80,25 @@ def _convert_2_to_3(state: Json, surroundings: Surroundings | None) -> None:
     _add_applied_image(state)
     _add_has_served(state)
 
-    # Nothing tells what a dropped version ran, so it must not pass for a sample, which admits guests.
-    if state.get("last_version", 0) > len(state.get("versions", ())):
+    if _may_have_run_unknown_code(state):
         state["has_run_application"] = True
 
     for key in _OBSOLETE_KEYS:
         state.pop(key, None)
     state.get("change", {}).pop("controls", None)
+
+
+def _may_have_run_unknown_code(state: Json) -> bool:
+    """Return whether more may have run than the versions show. Such a service must not admit guests.
+
+    Nothing tells what a dropped version ran, or whether a `deploy` had a pre-deploy command.
+    """
+    versions = state.get("versions", ())
+    return (
+        state.get("last_version", 0) > len(versions)
+        or any(version.get("number", 1) > 1 and version.get("cause") != "config" for version in versions)
+        or "before" in (state.get("config") or {}).get("operation", ())
+    )
 
 
 def _list_request_settings(state: Json) -> list[Json]:

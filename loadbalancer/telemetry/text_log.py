@@ -273,7 +273,7 @@ def _describe_resize(verb: str, record: Record) -> str:
 
 
 def _describe_request(record: Record) -> str:
-    credential = "" if record["by"] == "anybody" else f", with a {record['by']}"
+    credential = {"anybody": "", "guest": ", as a guest"}.get(record["by"], f", with a {record['by']}")
     return f"{record['method']} {record['path']} from {record['client'] or 'a local socket'}{credential}"
 
 

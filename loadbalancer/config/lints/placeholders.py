@@ -33,7 +33,7 @@ _PLACEHOLDER_TOKEN = re.compile(
     r"""
     \$[a-z_]+ | \{\{.*\}\} | <[\w-]+> | env:\w+
     | (?:file:/*|@)?(?:/var)?/run/secrets/.+
-    | (?:[A-Z]+[_-])+(?:TOKEN|SECRET|PASSWORD)      # the manual's example, or the name of a variable
+    | (?:[A-Z]+[_-])*(?:TOKEN|SECRET|PASSWORD)      # the manual's examples, or the name of a variable
     """,
     re.VERBOSE,
 )

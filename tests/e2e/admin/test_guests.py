@@ -178,6 +178,21 @@ def test_an_application_closes_a_fleet_until_a_fresh_start(application):
         assert b"private output" not in logs.body
 
 
+def test_a_removed_project_keeps_a_fleet_closed_until_it_is_forgotten(tmp_path, monkeypatch):
+    (tmp_path / "lb.toml").write_text('[service.shop]\nhost = "shop.test"\nstatic = "public"\n')
+    (tmp_path / "public").mkdir()
+    (tmp_path / "public" / "index.html").write_text("shop")
+    monkeypatch.chdir(tmp_path)
+
+    with LoadBalancer(*SAMPLE, replicas=1) as lb:
+        assert run(lb, "up").returncode == run(lb, "down", "--yes").returncode == 0
+        assert lb.call("GET", "/home").status == 200
+        assert is_refused(lb, "GET /lb/services")
+
+        assert run(lb, "forget", "shop").returncode == 0
+        assert not is_refused(lb, "GET /lb/services")
+
+
 def test_new_versions_of_a_sample_keep_it_open_but_a_command_of_the_user_does_not():
     with LoadBalancer(*SAMPLE, "--keep-versions", "1", replicas=1) as lb:
         for number in range(3):

@@ -257,6 +257,7 @@ def test_variables_that_are_as_intended():
         ("${SHOP_ADMIN_TOKEN}", True),
         ("{$SHOP_ADMIN_TOKEN}", True),
         ("/run/secrets/admin", True),
+        ("SECRET", True),
         (tomllib.loads(GlobalOptions.model_fields["admin_token"].examples[0])["admin-token"], True),
         ("$k3Jx9${a}Qm2Zp8Lw4", False),
     ],

@@ -162,9 +162,19 @@ def test_a_build_that_was_rolled_back_is_not_new(digest: str | None) -> None:
     assert reconfiguration.is_new_build(desired, "shop", ImageRecord("third", "other"))
 
 
-@pytest.mark.parametrize(("last_version", "expected"), [(2, False), (3, True)])
-def test_a_dropped_version_counts_as_an_application(last_version: int, expected: bool) -> None:
-    assert load_format_2(last_version=last_version).has_run_application is expected
+@pytest.mark.parametrize(
+    ("cause", "fields", "expected"),
+    [
+        ("config", {}, False),
+        ("config", {"last_version": 3}, True),
+        ("config", {"config": {"operation": {"before": "env"}}}, True),
+        ("deploy", {}, True),
+        (None, {}, True),
+    ],
+)
+def test_whatever_may_have_run_counts_as_an_application(cause, fields, expected) -> None:
+    versions = [{"number": 1}, {"number": 2, "cause": cause}]
+    assert load_format_2(versions=versions, **fields).has_run_application is expected
 
 
 FAILED = {"stage": "rolled-back", "reason": "it failed"}
