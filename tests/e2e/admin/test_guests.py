@@ -59,7 +59,7 @@ ROUTES = {
         POST /lb/backup | POST /lb/backup/<service>/<artifact> | POST /lb/backup/data
         PUT /lb/backup/moves/<id> | DELETE /lb/backup/moves/<id> | GET /lb/restore | POST /lb/restore
         PUT /lb/uploads/<digest> | PUT /lb/uploads/data-<digest> | GET /lb/folders | POST /lb/folders
-        GET /lb/images | POST /lb/images | POST /lb/images/reuse
+        POST /lb/revert-upgrade | GET /lb/images | POST /lb/images | POST /lb/images/reuse
         GET /lb/services/<name> | POST /lb/services/<name> | DELETE /lb/services/<name>
         GET /lb/services/<name>/<path:rest> | POST /lb/services/<name>/<path:rest>
         PUT /lb/services/<name>/<path:rest> | DELETE /lb/services/<name>/<path:rest>

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 from pydantic import SecretStr
 from quart import Quart
@@ -74,6 +75,7 @@ def create_admin(
         controllers={DEFAULT_SERVICE: controller},
         desired=DesiredServices(),
         startup_problems=[],
+        upgrade=SimpleNamespace(obstacle="", wait_for_commit=mock.AsyncMock()),
         list_config_errors=list,
         rollbacks=SimpleNamespace(make_request=lambda _, to, key: RollbackRequest(to, key)),
     )

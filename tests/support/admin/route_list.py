@@ -30,5 +30,6 @@ async def _build_applications():
     configuration = Configuration(settings, (ServiceSettings("default", settings),), mock.Mock())
     with closing(ShutdownController()) as shutdown:
         context = BalancerProcessContext(configuration, settings, ServiceRegistry((), rng), shutdown, rng)
-        ProcessLifecycle(context, (), mock.Mock())
+        lifecycle = ProcessLifecycle(context, (), mock.Mock())
+        await lifecycle._switch.close()
         ControlPlane(context, mock.Mock(), open_storage=mock.Mock(), standby_demand=mock.Mock())

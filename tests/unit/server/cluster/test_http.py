@@ -28,7 +28,7 @@ async def test_redirect_counts_as_rejection(caplog: pytest.LogCaptureFixture) ->
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     host, port = runner.addresses[0][:2]
     async with aiohttp.ClientSession() as session:
-        outbox = PeerOutbox(session, EnvelopeCodec({}), f"{host}:{port}", "token")
+        outbox = PeerOutbox(session, EnvelopeCodec({}), f"{host}:{port}", "token", pytest.fail)
         with caplog.at_level(logging.WARNING):
             outbox.put(b"\xc0")
             refused = partial(eventually, lambda: bool(caplog.records) or len(paths) > 1, "it is logged")
