@@ -49,9 +49,18 @@ def list_values(anchor: OverlayNetwork) -> dict[str, str]:
     return values
 
 
-def run_in_replica(lb: SwarmLoadBalancer, hostname: str, script: str) -> str:
-    replica = lb.state()[hostname]
-    return lb.anchor.engines.docker("exec", replica["id"], "sh", "-c", script, node=replica["node"])
+def _run_in_replica(lb: SwarmLoadBalancer, hostname: str, script: str) -> str:
+    # The admin API of releases before 1.1 does not name the node.
+    engines = lb.anchor.engines
+    labels = (f"loadbalancer.fleet={lb.anchor.name}", f"loadbalancer.hostname={hostname}")
+    services = engines.docker("service", "ls", "--quiet", *(f"--filter=label={label}" for label in labels))
+    [service] = engines.docker("service", "inspect", "--format={{.ID}}", *services.split()).split()
+
+    listing = ("ps", "--quiet", f"--filter=label=com.docker.swarm.service.id={service}")
+    [(node, container)] = [
+        (node, id) for node in engines.nodes for id in engines.docker(*listing, node=node).split()
+    ]
+    return engines.docker("exec", container, "sh", "-c", script, node=node)
 
 
 def observe(lb: SwarmLoadBalancer) -> dict[str, Any]:
@@ -68,8 +77,8 @@ def observe(lb: SwarmLoadBalancer) -> dict[str, Any]:
     return {
         hostname: {
             "version": replica["version"],
-            "mark": run_in_replica(lb, hostname, "echo $MARK"),
-            "rows": run_in_replica(lb, hostname, "cat /data/rows || true"),
+            "mark": _run_in_replica(lb, hostname, "echo $MARK"),
+            "rows": _run_in_replica(lb, hostname, "cat /data/rows || true"),
         }
         for hostname, replica in lb.state().items()
     }
@@ -89,7 +98,7 @@ def freeze_swarm_backend(release: str, root: Path) -> None:
             if "--volume" in lb.options:
                 for hostname, replica in sorted(lb.state().items()):
                     script = f"printf '{hostname};' >>/data/rows && cat /data/rows"
-                    rows[replica["node"]] = run_in_replica(lb, hostname, script)
+                    rows[replica["node"]] = _run_in_replica(lb, hostname, script)
 
             expected = {"started": observe(lb)}
             write_document(folder / "state.json", _freeze_objects(anchor) | {"rows": rows}, values)
@@ -146,8 +155,10 @@ def thaw_objects(anchor: OverlayNetwork, objects: Mapping[str, Any]) -> None:
         options = ("--rm", "--network=none", f"--volume={anchor.name}:/data")
         engines.docker("run", *options, IMAGE, "sh", "-c", f"printf '{rows}' >/data/rows", node=node)
 
+    # Another test may have the plain name. The load balancer then adds this prefix too.
     for spec in objects["services"]:
-        _create_service(engines, spec)
+        name = spec["Name"].removeprefix(f"{anchor.name}-")
+        _create_service(engines, spec | {"Name": f"{anchor.name}-{name}"})
 
     def are_running() -> bool:
         listing = engines.docker("service", "ls", f"--filter=label=loadbalancer.fleet={anchor.name}")

@@ -1,8 +1,13 @@
 """The documents that each release has really stored."""
 
+import json
+
 import pytest
 
 from loadbalancer.artifacts.backup.file import BackupReader
+from loadbalancer.cli.compose.checks.upgrades import get_release
+from loadbalancer.cli.compose.reading.choices import ComposeOptions, parse_choices
+from loadbalancer.migrations.compose import lacks_compose_services
 from loadbalancer.migrations.service_list import migrate_entry
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.state.changes import ChangeStage
@@ -107,3 +112,26 @@ def test_a_backup_has_all_that_its_release_has_shown(tmp_path, release):
 
     assert len(manifest.data) == (0 if release in ("1.2.0", "1.3.0") else 1)
     assert manifest.skips_databases == (release == "1.4.0")
+
+
+@pytest.mark.parametrize("release", list_releases("compose"))
+def test_a_compose_project_has_its_choices_and_its_templates(release):
+    frozen = read_document(FROZEN / "compose" / release / "state.json", EXAMPLE_VALUES | {"PROJECT": "shop"})
+    assert get_release({"Config": {"Labels": frozen["load_balancer_labels"]}}) == release
+
+    choices = parse_choices(json.dumps(frozen["choices"]))
+    assert (choices.webs, choices.options.env_files) == ({"notes": ("jobs",)}, ("production.env",))
+    assert choices.applies_to(ComposeOptions())
+    assert not choices.applies_to(ComposeOptions(files=("other.yaml",)))
+
+    state = DesiredFleet.from_document(frozen["documents"]["shop-notes.notes"])
+    assert DesiredFleet.parse(state.serialize()) == state
+    assert (state.current, state.rollback_target) == (2, 1)
+
+    for number, stage in ((1, "first"), (2, "second")):
+        spec = state.get_version(number).spec
+        assert f"STAGE={stage}" in json.loads(spec.container_template.body)["Env"]
+
+        [worker] = spec.processes
+        assert json.loads(worker.container_template.body)["Entrypoint"] == ["sleep", "900"]
+        assert lacks_compose_services([worker.container_template.compose_service]) == (release == "1.1.0")
