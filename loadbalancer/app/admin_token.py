@@ -14,6 +14,7 @@ from loadbalancer.admin.auth.access import AdminAccess
 from loadbalancer.api.commands import COMMAND_PREFIX_VARIABLE, Command
 from loadbalancer.api.defaults import DEFAULT_HOST, DEFAULT_PORT, get_state_folder
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.api.problems import Remedy
 from loadbalancer.config import token_files
 from loadbalancer.config.lints.placeholders import is_placeholder_token
 from loadbalancer.config.options.global_options import IN_IMAGE_VARIABLE, GlobalOptions
@@ -86,7 +87,7 @@ def advise_on_dashboard(context: BalancerProcessContext, origin: str | None) -> 
     options = [] if origin == f"http://{DEFAULT_HOST}:{DEFAULT_PORT}" else ["--url", origin]
     if origin.startswith("https:") and not settings.tls_local:
         options.append("--insecure")  # The certificate is for a name, and `origin` has an address.
-    return f"run `{Command('dashboard', options)}`"
+    return Remedy("run", Command("dashboard", options))
 
 
 def _has_admin_port(settings: GlobalOptions) -> bool:
