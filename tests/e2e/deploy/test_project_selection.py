@@ -134,7 +134,8 @@ def test_other_files_and_names_of_one_directory(tmp_path: Path, lb: LoadBalancer
 
 def test_token_goes_only_to_an_accepted_server(tmp_path: Path, lb: LoadBalancer) -> None:
     (tmp_path / "lb.toml").write_text(f'[project]\nserver = "{url_of(lb)}"')
-    env = {"LB_ADMIN_TOKEN": "secret", "XDG_STATE_HOME": str(tmp_path / "state")}
+    token = lb.admin_headers["Authorization"].removeprefix("Bearer ")
+    env = {"LB_ADMIN_TOKEN": token, "XDG_STATE_HOME": str(tmp_path / "state")}
     with chdir(tmp_path):
         for command in ("services", "up", "status", "hot-restart"):
             assert loadbalancer(command, env=env).error_code is ErrorCode.CONFIRMATION_REQUIRED
