@@ -44,15 +44,12 @@ StateUpgrade.start = start_and_die
 """
 
 # Only the previous container then keeps the upgrade from being committed.
-FAIL_BEFORE_RESPONDING = f"""{FAIL_BEFORE_SERVING}
-start = ProcessLifecycle.open
-
-async def start_and_fail(self):
-    await start(self)
-    self._context.has_served = True
+FAIL_WHILE_SERVING = f"""{FAIL_BEFORE_SERVING}
+async def confirm_and_fail(self):
+    await self._switch.confirm()
     await fail(self)
 
-ProcessLifecycle.open = start_and_fail
+ProcessLifecycle.mark_serving = confirm_and_fail
 """
 
 
@@ -227,9 +224,9 @@ def test_up_upgrades_a_compose_project_and_the_manual_returns(
     project.add_row()
     replicas = project.list_replicas("notes")
 
-    # The new load balancer resumes the services, and exits before it responds.
+    # The new load balancer serves for a moment, and exits.
     (tmp_path / "fault").mkdir()
-    (tmp_path / "fault/sitecustomize.py").write_text(FAIL_BEFORE_RESPONDING)
+    (tmp_path / "fault/sitecustomize.py").write_text(FAIL_WHILE_SERVING)
     broken = build_image(project, "broken", tmp_path / "fault", "true")
     assert "out of luck" in project.loadbalancer("up", "--lb-image", broken, status=1)
     assert get_own_release() == "1.14.0"

@@ -268,8 +268,9 @@ class Execution:
         is_kept = change.container is ContainerChange.KEEP
         if own is not None and not is_kept and saves_earlier_format(upgrades.get_release(own)):
             # The earlier release could not read a deployment's state, so its container must be gone by then.
-            with self._replacing(change, own, ()):
+            with self._replacing(change, own, ()) as container:
                 self._restart_proxies(update=False)
+                connection.wait_until_stable(container)
             own = self._project.inspect_services([name])[name][0]
             is_kept = True
 

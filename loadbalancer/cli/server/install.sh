@@ -281,10 +281,21 @@ wait_for_response() {
   return 1
 }
 
+# A new release may respond, and then exit because it cannot start the applications. If it keeps running
+# while they are down, it is no worse than the previous one.
+wait_until_stable() {
+  [ "${fallback:-$target}" != "$target" ] || return 0
+  for attempt in $(seq 12); do
+    sleep 5
+    [ -d "/proc/$pid" ] || return 1
+    ! ask_admin_api /lb/health >/dev/null || return 0
+  done
+}
+
 start_service() {
   say "Starting the load balancer"
   install_system_files || return 1
-  systemctl restart loadbalancer && wait_for_response 120 && return 0
+  systemctl restart loadbalancer && wait_for_response 120 && wait_until_stable && return 0
 
   report_unit loadbalancer "The load balancer does not start"
   # On a server that has served, systemd keeps trying, so the sites return as soon as the cause is gone.
