@@ -63,9 +63,8 @@ def test_own_application_stays_until_it_is_named(image_with, suffix):
             replicas = project.wait_until_up(f"{project.name}-1")
 
             # The state volume stays too, but without the token that a sample has left there.
-            project.run(
-                "exec", "-T", "lb", "cp", "-a", f"{TOKENS}/{project.name}{suffix}", f"{TOKENS}/{project.name}"
-            )
+            folders = (f"{TOKENS}/{project.name}{suffix}", f"{TOKENS}/{project.name}")
+            project.run("exec", "-T", "--user", "65532", "lb", "cp", "-a", *folders)
             assert project.name + suffix in project.run("run", "--rm", "clean")
             assert project.run("exec", "-T", "lb", "ls", TOKENS).split() == [project.name + suffix]
             assert project.wait_until_up(f"{project.name}-1") == replicas
