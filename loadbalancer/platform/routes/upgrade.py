@@ -27,7 +27,12 @@ def add_upgrade_routes(app: Quart, control: Control) -> None:
     async def revert_upgrade() -> Response:
         """Put back the state that the previous major release has saved, so that it can start again."""
         await control.run(control.upgrade.revert())
-        return success_response(
+        message = (
             "the state of the earlier release is back; this load balancer keeps serving, but saves nothing "
             "and runs no cron job, so replace it with that release now"
         )
+
+        # The commands of that release do not look for a generated token.
+        if command := control.context.admin_access.token_command:
+            message += f"; for its hot-restart, first run: export LB_ADMIN_TOKEN=$({command})"
+        return success_response(message)

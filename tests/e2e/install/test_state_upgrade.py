@@ -2,6 +2,7 @@
 
 import json
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
@@ -108,6 +109,16 @@ def test_a_hot_restart_and_the_return_fail_no_request(lb: Server) -> None:
     assert list_ids() == ids
     assert not any("_before_upgrade" in name for name in lb.read_documents())
     lb.deploy_as_earlier(2)
+
+
+def test_the_earlier_command_line_returns_with_the_line_that_the_revert_prints(lb: Server) -> None:
+    lb.upgrade()
+    line = run_cli(lb, "revert-upgrade", "--yes").stdout.partition("first run: ")[2]
+    token = subprocess.check_output(["sh", "-c", f"{line}printenv LB_ADMIN_TOKEN"], text=True).strip()
+
+    lb.installation.downgrade()
+    lb.run_earlier("hot-restart", "--token", token)
+    lb.assert_serves("1.14.0")
 
 
 def test_a_failed_hot_restart_leaves_the_earlier_release_in_charge(lb: Server) -> None:
