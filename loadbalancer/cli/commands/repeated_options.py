@@ -26,8 +26,8 @@ repeated, the last value applies, with a warning.
 """
 
 SERVER_COMMANDS = ("serve", "unit")
-"""Commands for which a repeated option is only a warning, because a command line that an earlier release
-accepted must still start the load balancer.
+"""Commands for which a repeated option is only a warning, because a stored command line, such as that of a
+systemd unit, must still start the load balancer.
 """
 
 

@@ -106,12 +106,6 @@ def _check_conflicts(settings: Settings, origin: DescribeOrigin) -> None:
         )
 
     _check_https(settings, origin)
-    if settings.admin_public and settings.given_admin_token is None:
-        raise SettingsError(
-            f"{origin('admin_public')}: needs a real --admin-token, and not a placeholder; generate one "
-            "with: openssl rand -hex 32",
-            code=ErrorCode.MISSING_OPTION,
-        )
     if settings.admin_paths == "none" and settings.admin_public:
         raise SettingsError(
             f"{origin('admin_public')}: conflicts with --admin-paths none; use --admin-paths lb",
