@@ -28,11 +28,9 @@ _SET_TOKEN_ADVICE = "set admin-token (LB_ADMIN_TOKEN) to the output of `openssl 
 
 
 def set_up_access(context: BalancerProcessContext) -> None:
-    """Fill in `context.admin_access`. A token that cannot be saved is no reason not to serve."""
+    """Complete `context.admin_access`. A token that cannot be saved is no reason not to serve."""
     settings = context.settings
     access = context.admin_access
-    access.token = settings.given_admin_token
-    access.metrics_token = settings.metrics_token
 
     # The user wants the metrics guarded, so a placeholder leaves them to the admin token.
     if access.metrics_token is not None and is_placeholder_token(access.metrics_token):
