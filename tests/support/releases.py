@@ -22,9 +22,6 @@ WITH_MIDDLEWARE = "dea37d5"
 WITH_PROJECTS = "5d67778d"
 """1.1.0, the first release with `up` and hot restarts."""
 
-WITH_DATA_BACKUPS = "55fbeba0"
-"""1.4.0, the first release whose backups contain data."""
-
 WITH_HEARTBEAT_PORT = "539ac3c0"
 """1.12.0, the first release with `heartbeat-port`."""
 

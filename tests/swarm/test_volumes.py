@@ -9,8 +9,9 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from tests.support.assertions import assert_mentions
 from tests.support.deployments import assert_succeeds, url_of
+from tests.support.frozen.documents import FROZEN, read_document
+from tests.support.frozen.swarm import list_values, make_load_balancer, thaw_objects
 from tests.support.harness import CommandResult, eventually, loadbalancer
-from tests.support.releases import WITH_DATA_BACKUPS, Installation
 from tests.support.swarm.engines import (
     IMAGE,
     WAIT_TIMEOUT_SECONDS,
@@ -33,23 +34,16 @@ def read_rows(lb: SwarmLoadBalancer) -> list[str]:
     return [run_in_replica(lb, hostname, "cat /data/rows") for hostname in sorted(lb.members())]
 
 
-def test_upgrade_keeps_separate_copies_until_one_is_given_up(anchor: OverlayNetwork, tmp_path: Path) -> None:
+def test_upgrade_keeps_separate_copies_until_one_is_given_up(anchor: OverlayNetwork) -> None:
     engines = anchor.engines
-    installation = Installation(WITH_DATA_BACKUPS, tmp_path)
-    lb = SwarmLoadBalancer(anchor, "--volume", f"{anchor.name}:/data", "--stop-timeout", "1", replicas=2)
-    lb.wrap("env", *(f"{name}={value}" for name, value in installation.env.items()))
+    objects = read_document(FROZEN / "swarm/1.4.0/state.json", list_values(anchor))
+    [second_node] = [node for node, rows in objects["rows"].items() if rows == "Server-2;"]
 
-    with lb:
-        run_in_replica(lb, "Server-1", "echo one >/data/rows")
-        run_in_replica(lb, "Server-2", "echo two >/data/rows")
-        second_node = lb.state()["Server-2"]["node"]
+    # The replicas have stopped with the load balancer, so only the labels can lead them back.
+    thaw_objects(anchor, objects | {"services": []})
 
-        # The replicas stop with the load balancer, so only the labels can lead them back.
-        assert lb.stop() == 0
-        installation.upgrade()
-        lb.start()
-
-        assert read_rows(lb) == ["one", "two"]
+    with make_load_balancer(anchor, "1.4.0") as lb:
+        assert read_rows(lb) == ["Server-1;", "Server-2;"]
         assert not any(anchor.name in label for node in engines.nodes for label in engines.node_labels(node))
 
         [problem] = lb.call("GET", "/lb/status").json["message"]["problems"]
@@ -60,7 +54,7 @@ def test_upgrade_keeps_separate_copies_until_one_is_given_up(anchor: OverlayNetw
         lb.wait_for(LogCode.REPLICA_MOVED, replica="Server-2")
         assert lb.call("POST", "/add", {"n": 1, "hostnames": ["Server-3"]}).status == 200
 
-        assert read_rows(lb) == ["one"] * 3
+        assert read_rows(lb) == ["Server-1;"] * 3
         assert lb.call("GET", "/lb/status").json["message"]["problems"] == []
 
 
@@ -120,7 +114,7 @@ def test_backup_freezes_and_reads_each_volume_on_its_node(anchor: OverlayNetwork
     ):
         lb.wait_for(LogCode.NODE_CONNECTED)
         assert_succeeds(run(lb, "restore", str(file), "--replace-data"))
-        assert read_rows(lb) == ["one", "two"]
+        assert read_rows(lb) == ["Server-1;", "Server-2;"]
         assert {replica["node"] for replica in lb.state().values()} == {second}
 
     for node in (engines.manager, second):

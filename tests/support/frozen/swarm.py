@@ -17,6 +17,7 @@ from tests.support.frozen.documents import FROZEN, parse_release, write_document
 from tests.support.frozen.engine import decode_text, encode_text
 from tests.support.frozen.released_server import install_release
 from tests.support.harness import eventually
+from tests.support.startup.sitecustomize import LOG_SOCKET_VARIABLE
 from tests.support.swarm.engines import (
     IMAGE,
     WAIT_TIMEOUT_SECONDS,
@@ -28,7 +29,11 @@ from tests.support.swarm.engines import (
 
 def make_load_balancer(anchor: OverlayNetwork, release: str) -> SwarmLoadBalancer:
     volume = ("--volume", f"{anchor.name}:/data") if parse_release(release) >= (1, 1) else ()
-    return SwarmLoadBalancer(anchor, *volume, "--stop-timeout", "1", replicas=2)
+    lb = SwarmLoadBalancer(anchor, *volume, "--stop-timeout", "1", replicas=2)
+
+    # With this variable, the harness changes some defaults, which would count as an edit.
+    lb.wrap("env", "-u", LOG_SOCKET_VARIABLE)
+    return lb
 
 
 def list_values(anchor: OverlayNetwork) -> dict[str, str]:
