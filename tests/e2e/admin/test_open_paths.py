@@ -2,11 +2,13 @@
 
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 
 import pytest
 
 from tests.support.admin.credentials import BEARER, TOKEN
+from tests.support.admin.route_list import list_admin_routes
 from tests.support.harness import LoadBalancer
 
 ROOT = Path(__file__).parents[3]
@@ -22,13 +24,10 @@ def fill_placeholders(path: str) -> str:
     return re.sub(r"<[^>]+>|\{[^}]+\}|FILE", "main.js", path)
 
 
+@cache
 def find_routes() -> set[str]:
-    """Return all paths in the code, also those that `/lb/openapi.json` leaves out."""
-    code = "".join(file.read_text() for file in ROOT.glob("loadbalancer/**/*.py"))
-    return {
-        "/lb/openapi.json",
-        *map(fill_placeholders, re.findall(r'@(?:app|replica_routes)\.\w+\(\s*"(/[^"]*)"', code)),
-    }
+    """Return all paths, also those that `/lb/openapi.json` leaves out."""
+    return {fill_placeholders(route.split()[1]) for route in list_admin_routes()}
 
 
 @pytest.mark.parametrize("below", ["/lb/", "/lb/services/default/"])
