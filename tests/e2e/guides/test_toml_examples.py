@@ -140,7 +140,9 @@ def complete_project(example: str, *, has_containers: bool) -> str:
 def check_example(text: str, servers: Servers, directory: Path) -> list[str]:
     """Check that a block is accepted, and return the warnings."""
     # A reader must replace a token, because a published one rightly gets a warning.
-    text = re.sub(r'(admin|metrics)-token = "REPLACE.*"', r'\1-token = "q7Vd2kLx9RmT4bWz8NcY\1"', text)
+    text = re.sub(
+        r'(admin|metrics)-token = "(?:REPLACE.*|TOKEN)"', r'\1-token = "q7Vd2kLx9RmT4bWz8NcY\1"', text
+    )
 
     comment = re.match(r"\s*# (\S+\.toml)", text)
     name = Path(comment[1]).name if comment else "lb.toml"
