@@ -81,6 +81,8 @@ def test_a_hot_restart_and_the_return_fail_no_request(fleet: str, tmp_path: Path
     installation = SwitchedInstallation(tmp_path)
     with DockerBalancer(fleet, "--workers", workers, replicas=1, env=installation.env) as lb:
         ids = lb.container_ids()
+        if workers != "1":  # A proxy process that is still starting would import from both releases.
+            lb.wait_for(LogCode.WORKERS_READY)
 
         with StrictLoad(lb.port) as load:
             installation.upgrade(FAIL_BEFORE_SERVING)

@@ -82,6 +82,8 @@ class Server(LoadBalancer):
 def lb(tmp_path: Path, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))  # Commands find the generated token there.
     with Server(tmp_path, *getattr(request, "param", ())) as server:
+        if "--workers" in server.options:  # One that is still starting would import from both releases.
+            server.wait_for(LogCode.WORKERS_READY)
         server.deploy_as_earlier(1)
         yield server
 

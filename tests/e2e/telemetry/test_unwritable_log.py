@@ -16,7 +16,7 @@ def test_manages_replicas_without_log(stderr: str) -> None:
 
     def up() -> dict[str, str]:
         """Return the id of each replica that is up."""
-        replicas = lb.state() if lb.is_accepting() else {}
+        replicas = lb.state() if lb.is_accepting() and lb.members() else {}
         return {name: replica["id"] for name, replica in replicas.items() if replica["state"] == "up"}
 
     process = subprocess.Popen(["sh", "-c", f"exec {shlex.join(lb._argv)} {stderr}"], env=lb._env)
