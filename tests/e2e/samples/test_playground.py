@@ -49,7 +49,7 @@ def lb(shared_sample):
 
 
 def call(lb, method, path=PATH, **body):
-    response = lb.call(method, path, body or None, ADMIN)
+    response = lb.call(method, path, body or None, lb.admin_headers or ADMIN)
     assert response.status == 200, response.body
     return response.json["message"]
 
