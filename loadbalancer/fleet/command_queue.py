@@ -73,12 +73,12 @@ class CommandQueue:
     """Lets the commands of each process type begin in their order of arrival.
 
     Args:
-        count_room: Returns how many replicas the unfinished additions may add in total.
+        count_capacity: Returns how many replicas the unfinished additions may add in total.
     """
 
-    def __init__(self, replica_set: ReplicaSet, count_room: Callable[[], int]) -> None:
+    def __init__(self, replica_set: ReplicaSet, count_capacity: Callable[[], int]) -> None:
         self._replica_set = replica_set
-        self._count_room = count_room
+        self._count_capacity = count_capacity
         self._log = log.bind(service=replica_set.name) if replica_set.name else log
         self._lanes: dict[str, _Lane] = {}
 
@@ -121,4 +121,4 @@ class CommandQueue:
 
         # An addition that does not fit beside the running ones may still fit if one of them fails.
         reserved = sum(other.additions for other in running)
-        return reserved > 0 and command.additions + reserved > self._count_room()
+        return reserved > 0 and command.additions + reserved > self._count_capacity()

@@ -1,7 +1,7 @@
 """Refuses a server from before 2.0, and says how to upgrade it. No I/O.
 
 A command asks `PROBE_PATH` before its first request, which may already be a change. Only the commands that
-carry out an upgrade, or precede one, go on with such a server.
+carry out an upgrade, or precede one, continue with such a server.
 """
 
 import re
