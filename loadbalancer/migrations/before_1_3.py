@@ -266,7 +266,7 @@ def _add_request_settings(state: Json, surroundings: Surroundings) -> None:
             has_upstream = bool(spec.get("upstream") or active.get("upstream"))
             stored: Json = {"effective": _combine_settings(present, own, has_own_headers=has_upstream)}
         else:
-            stored = {"effective": {"options": own}, "is_partial": True}
+            stored = {"effective": {"options": own}, "is_inherited": True}
         state["settings"][str(number)] = stored
 
     if is_removed:

@@ -72,6 +72,10 @@ def _convert_2_to_3(state: Json, surroundings: Surroundings | None) -> None:
         if "options" in settings:
             settings["options"] = reveal_routes(settings["options"])
 
+    for stored in _list_version_settings(state):
+        if stored.pop("is_partial", False):
+            stored["is_inherited"] = True
+
     if surroundings is not None:
         add_missing_facts(state, surroundings)
 
@@ -101,12 +105,15 @@ def _may_have_run_unknown_code(state: Json) -> bool:
     )
 
 
+def _list_version_settings(state: Json) -> list[Json]:
+    # A string refers to the equal settings of another version.
+    return [stored for stored in state.get("settings", {}).values() if not isinstance(stored, str)]
+
+
 def _list_request_settings(state: Json) -> list[Json]:
     owners = (state, state.get("change", {}), *state.get("deployments", ()))
     configured = [(owner.get("config") or {}).get("settings") for owner in owners]
-
-    # A string refers to the equal settings of another version.
-    by_version = [stored for stored in state.get("settings", {}).values() if not isinstance(stored, str)]
+    by_version = _list_version_settings(state)
     versioned = [stored.get(key) for stored in by_version for key in ("effective", "original")]
     return [settings for settings in (*configured, *versioned) if settings]
 

@@ -10,7 +10,7 @@ _HEARTBEAT_FIELDS = (
     "heartbeat_grpc",
 )
 
-LATE_FIELDS = (*_HEARTBEAT_FIELDS, "upstream_protocol", "start_timeout")
+_LATE_FIELDS = (*_HEARTBEAT_FIELDS, "upstream_protocol", "start_timeout")
 """The settings that applied to all versions at once, before they became part of each."""
 
 _KEY_BY_FIELD = {
@@ -32,8 +32,13 @@ _UNCOMPARED_FIELDS = ("files", "pull", "release_command", "procfile_commands")
 """A difference in these is no edit that needs a deployment."""
 
 
+def select_late_options(options: Json) -> Json:
+    """Return the options of a service from which the migration of its state completes its versions."""
+    return {name: options[name] for name in _LATE_FIELDS if name in options}
+
+
 def select_missing_settings(spec: Json, source: Json) -> Json:
-    """Return those of `LATE_FIELDS` that `spec` lacks, with the values that `source` has."""
+    """Return those of `_LATE_FIELDS` that `spec` lacks, with the values that `source` has."""
     missing = [name for name in ("upstream_protocol", "start_timeout") if not spec.get(name)]
     if not spec.get("heartbeat_path"):
         missing += _HEARTBEAT_FIELDS

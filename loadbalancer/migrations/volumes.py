@@ -16,11 +16,14 @@ def migrate_marker_labels(labels: Mapping[str, str]) -> dict[str, str]:
     return {_LABEL_IMAGE_CONTENT: "", **labels}
 
 
-def list_unprefixed_volumes(state: str) -> set[str]:
+def list_unprefixed_volumes(state: str, release: str) -> set[str]:
     """Return the named volumes in a state that a release up to 1.0.0 has saved. In a Compose project, those
     releases did not add the project's name to them.
+
+    Args:
+        release: The release in the label of the state's volume. Those releases set no such label.
     """
-    return set(re.findall(r'"([^"/:]+):/', state))
+    return set() if release else set(re.findall(r'"([^"/:]+):/', state))
 
 
 def read_first_copies(labels: Mapping[str, str]) -> dict[str, dict[str, str]] | None:

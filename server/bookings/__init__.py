@@ -14,6 +14,7 @@ The modules, in reading order:
 - `sqlite_file`: detects a removed or replaced SQLite file.
 - `schema`: table definitions and dialect-specific SQL functions.
 - `migration`: creates the schema and checks its version at startup.
+- `earlier_keys`: reads the idempotency keys of earlier releases.
 - `queries`: read queries.
 - `transactions`: write transactions for offers and bookings.
 - `holds`: expiry of holds.

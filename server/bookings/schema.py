@@ -36,7 +36,7 @@ metadata = MetaData(
 IS_HELD = text("state = 'held'")
 
 versions = Table("alembic_version", metadata, Column("version_num", String(32), primary_key=True))
-"""The table whose single row holds the schema version. It keeps its name because older releases read it."""
+"""The table whose single row holds the schema version. Its name is a part of the stored format."""
 
 offers = Table(
     "offers",

@@ -3,12 +3,13 @@
 import json
 import secrets
 import time
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
 from sqlalchemy import RowMapping
 
-from server.bookings.request_models import TravelDetails
+from server.bookings.request_models import BookingRequest, TravelDetails
 from server.bookings.rules import State
 
 DETAIL_FIELDS = tuple(TravelDetails.model_fields)
@@ -59,6 +60,22 @@ def render_booking(row: RowMapping | dict[str, Any]) -> dict[str, Any]:
         **{name: details.get(name) for name in DETAIL_FIELDS},
         "version": row["version"],
     }
+
+
+def to_booking_columns(booking: BookingRequest) -> dict[str, Any]:
+    """Return the column values of a new booking that come from its request."""
+    return {
+        **booking.customer.model_dump(),
+        "offer_id": booking.offer,
+        "seats": booking.seats,
+        "payment_status": booking.payment_status,
+        "details": json.dumps({k: v for k, v in booking.details.items() if v is not None}),
+    }
+
+
+def render_new_booking(columns: dict[str, Any], generated: Mapping[Any, Any]) -> dict[str, Any]:
+    """Return a new booking as clients see it, from its request's values and its generated columns."""
+    return render_booking({**columns, **generated, "state": State.HELD.value, "version": 1})
 
 
 def render_outbox_message(row: RowMapping) -> dict[str, Any]:

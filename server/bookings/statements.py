@@ -31,11 +31,6 @@ TAKE_SEATS = (
 
 UPDATE_TAKEN_SEATS = update(offers).where(offers.c.id == _param("offer")).values(taken=_param("seats_taken"))
 
-SELECT_GENERATED_COLUMNS = select(
-    bookings.c.id, bookings.c.price, bookings.c.booked_at, bookings.c.expires_at
-).where(bookings.c.id == _param("booking"))
-"""Selects the columns of a booking that the service generates: its id, price and timestamps."""
-
 SELECT_STORED_RESPONSE = select(idempotency_keys).where(idempotency_keys.c.key == _param("the_key"))
 
 INSERT_BOOKING = (

@@ -8,7 +8,7 @@ response is returned.
 """
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -16,18 +16,24 @@ from sqlalchemy import Connection, insert, text, update
 from sqlalchemy.dialects import postgresql, sqlite
 
 from server.bookings.database import BookingDatabase
+from server.bookings.earlier_keys import rebuild_booking
 from server.bookings.errors import DatabaseUnavailableError
 from server.bookings.holds import lock_offer, release_expired, store_inventory
 from server.bookings.request_models import BookingRequest, OfferRequest, PaymentRequest, hash_request
 from server.bookings.retry_schedule import DeliveryState
 from server.bookings.rules import BookingTransition, Inventory, State, cancel, confirm, state_at
 from server.bookings.schema import DatabaseNow, TraceAnnotation, bookings, offers, outbox
-from server.bookings.serializers import generate_id, render_booking, render_offer
+from server.bookings.serializers import (
+    generate_id,
+    render_booking,
+    render_new_booking,
+    render_offer,
+    to_booking_columns,
+)
 from server.bookings.statements import (
     INSERT_BOOKING,
     LOCK_BOOKING,
     SELECT_BOOKING_OFFER,
-    SELECT_GENERATED_COLUMNS,
     SELECT_NOW,
     SELECT_OFFERS,
     SELECT_STORED_RESPONSE,
@@ -182,14 +188,14 @@ class BookingTransactions:
         self, connection: Connection, booking: BookingRequest, customer_id: str, price: int
     ) -> dict[str, Any]:
         values = {
-            **_booking_columns(booking),
+            **to_booking_columns(booking),
             "id": generate_id(),
             "customer_id": customer_id,
             "price": price * booking.seats,
             "hold": self._hold_ms,
         }
         times = connection.execute(INSERT_BOOKING, values).mappings().one()
-        return _render_new_booking(values, times)
+        return render_new_booking(values, times)
 
     async def confirm(self, booking_id: str) -> dict[str, Any]:
         """Confirm a held booking, and add a confirmation message to the outbox. Return the booking.
@@ -323,27 +329,9 @@ def _load_stored_response(
         raise RequestRejectedError(422, "this Idempotency-Key was used with another body")
     if row["answer"] is not None:
         return StoredResponse(row["status"], row["answer"], row["location"], is_replayed=True)
-    # Older releases stored no response on PostgreSQL, so rebuild it from the request and the booking.
-    booking_id = row["location"].rpartition("/")[2]
-    generated = connection.execute(SELECT_GENERATED_COLUMNS, {"booking": booking_id}).mappings().one()
-    view = _render_new_booking(_booking_columns(requested), generated)
-    return replace(_created_response(view, f"/bookings/{booking_id}"), is_replayed=True)
 
-
-def _booking_columns(booking: BookingRequest) -> dict[str, Any]:
-    """Return the column values of a new booking that come from its request."""
-    return {
-        **booking.customer.model_dump(),
-        "offer_id": booking.offer,
-        "seats": booking.seats,
-        "payment_status": booking.payment_status,
-        "details": json.dumps({k: v for k, v in booking.details.items() if v is not None}),
-    }
-
-
-def _render_new_booking(columns: dict[str, Any], generated: Mapping[Any, Any]) -> dict[str, Any]:
-    """Return a new booking as clients see it, from its request's values and its generated columns."""
-    return render_booking({**columns, **generated, "state": State.HELD.value, "version": 1})
+    view = rebuild_booking(connection, row["location"], requested)
+    return replace(_created_response(view, row["location"]), is_replayed=True)
 
 
 def _created_response(message: dict[str, Any], location: str = "") -> StoredResponse:

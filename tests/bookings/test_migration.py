@@ -101,6 +101,19 @@ async def test_opens_first_release_database(database_url: str) -> None:
         assert await client.seats_left() == 4
 
 
+async def test_key_without_a_response_is_replayed_like_one_with_it(sqlite: str) -> None:
+    async with run_nodes(sqlite) as (client,):
+        await client.put_offer(2)
+        first = await client.book(1, key="key", hotel="Ritz")
+        await client.call("POST", f"/bookings/{first.message['id']}/confirm")
+        await client.node.database.write(
+            lambda connection: connection.execute(text("UPDATE idempotency_keys SET answer = NULL"))
+        )
+
+        again = await client.book(1, key="key", hotel="Ritz")
+        assert (again.message, again.headers["location"]) == (first.message, first.headers["location"])
+
+
 async def test_rejects_newer_schema_version(sqlite: str) -> None:
     await restore(sqlite)
     with sqlite3.connect(str(make_url(sqlite).database)) as connection:

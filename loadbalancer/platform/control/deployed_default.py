@@ -1,7 +1,8 @@
 """Keeps an application that a user has deployed into a service `default` without a configured program.
 
-Beside `[service]` tables, a top-level `drain-timeout` starts no sample. But the saved state may have one,
-which `deploy` has replaced since. Such a configuration must not remove the application.
+Any top-level service key, such as `replicas`, starts the sample in `default`, and `deploy` can replace that.
+The exception is `drain-timeout` beside `[service]` tables, because it also limits a shutdown. If only that
+key is left, the file does not say whether `default` should go. A sample then goes, and an application stays.
 """
 
 from collections.abc import Iterable

@@ -17,7 +17,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_sp
 from loadbalancer.config.services import format_route
 from loadbalancer.config.values.data_paths import FormerName
 from loadbalancer.errors import BadRequestError, ConflictError
-from loadbalancer.migrations.specs import LATE_FIELDS
+from loadbalancer.migrations.specs import select_late_options
 from loadbalancer.platform.plan import renaming
 from loadbalancer.platform.plan.desired_state import (
     DesiredServices,
@@ -90,14 +90,8 @@ def update_project(
 
 def reserve(entry: ServiceEntry) -> ServiceEntry:
     """Return the entry with which a new service waits for its code. It has no route and starts nothing."""
-    options = {"code": entry.raw.code, "replicas": 0}
-
-    # A service that returns after `down` loads its stored versions under this entry. Their migration may
-    # take these settings from it for good.
-    for name in LATE_FIELDS:
-        if name in entry.options:
-            options[name] = entry.options[name]
-
+    # A service that returns after `down` loads its saved state under this entry, and so migrates it.
+    options = {"code": entry.raw.code, "replicas": 0, **select_late_options(entry.options)}
     return entry.model_copy(update={"options": options, "without": (*entry.without, *entry.routes)})
 
 

@@ -49,7 +49,7 @@ class DesiredConfiguration(DesiredReplicas):
         """Return the request settings of a version. One without its own has those of the current version."""
         for candidate in (number, self.current):
             stored = self.settings.get(candidate or 0)
-            if stored is not None and not stored.is_partial:
+            if stored is not None and not stored.is_inherited:
                 return stored.effective
         return (self.config or StoredConfig()).settings
 

@@ -335,7 +335,7 @@ def finish_without_deployment(desired: DesiredFleet) -> DesiredFleet:
 def _complete_current_settings(desired: DesiredFleet, request: ServiceChangeRequest) -> DesiredFleet:
     current = desired.current_version
     stored = desired.settings.get(desired.current or 0)
-    if current is None or stored is None or not stored.is_partial:
+    if current is None or stored is None or not stored.is_inherited:
         return desired
     settings = complete_settings(desired, current, request.config.settings)
     return desired.with_settings(current.number, VersionSettings(effective=settings))

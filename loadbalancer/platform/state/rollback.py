@@ -340,7 +340,7 @@ def _restore_settings(
     versions = filter(None, map(desired.find_version, (number, live)))
     has_upstream = any(version.spec.upstream for version in versions)
 
-    stored = desired.settings.get(number) or VersionSettings(is_partial=True)
+    stored = desired.settings.get(number) or VersionSettings(is_inherited=True)
     stored = stored.complete(present, has_own_headers=has_upstream)
     restored = stored.restore(present, request.taken_routes, restores_access=request.restores_access)
     if present.routes and restored.left_out_routes and not restored.effective.routes:

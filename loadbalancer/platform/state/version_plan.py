@@ -114,10 +114,10 @@ def complete_settings(
 ) -> RequestSettings:
     """Return the settings of the version on which a request builds.
 
-    If a removed service returns with a version whose settings are partial, that gets the `configured` ones.
+    If a removed service returns with a version that inherits its settings, that gets the `configured` ones.
     """
     stored = desired.settings.get(version.number)
-    if stored is None or not stored.is_partial:
+    if stored is None or not stored.is_inherited:
         return desired.get_settings(version.number)
     return stored.complete(configured, has_own_headers=bool(version.spec.upstream)).effective
 

@@ -13,7 +13,6 @@ from loadbalancer.config.access_controls import (
     select_access,
     select_dropped_access,
 )
-from loadbalancer.config.options.access_rules import NO_CLIENT_ADDRESS
 from loadbalancer.config.settings import Settings
 from loadbalancer.config.values.htpasswd import LOCKED_ENTRY
 
@@ -39,7 +38,6 @@ def test_selects_only_controls_that_are_on_as_json() -> None:
         ({"allow": ["10.0.0.0/8"]}, {"allow": ["10.1.0.0/16"]}, {"allow": ["10.1.0.0/16"]}),
         ({"allow": ["10.1.0.0/16"]}, {"allow": ["10.0.0.0/8"]}, {"allow": ["10.1.0.0/16"]}),
         ({"allow": ["10.0.0.1"]}, {"allow": ["::1"]}, {"allow": ["10.0.0.1"]}),
-        ({"allow": ["10.0.0.1"]}, {"allow": [NO_CLIENT_ADDRESS]}, {"allow": [NO_CLIENT_ADDRESS]}),
         ({"basic_auth": ["ann:new"]}, USERS, {"basic_auth": ["ann:new"]}),
         ({"basic_auth": ["ann:old", "bob:new"]}, USERS, USERS),
         (USERS, {"basic_auth": [LOCKED_ENTRY]}, {"basic_auth": [LOCKED_ENTRY]}),

@@ -32,7 +32,8 @@ def test_a_marker_without_a_content_digest_is_read():
 
 def test_only_named_volumes_lack_a_prefix():
     state = json.dumps({"volumes": ["data:/data:ro", "/srv/files:/files", "/cache", "my.db-1:/db"]})
-    assert list_unprefixed_volumes(state) == {"data", "my.db-1"}
+    assert list_unprefixed_volumes(state, release="") == {"data", "my.db-1"}
+    assert list_unprefixed_volumes(state, release="1.0.1") == set()
 
 
 def test_only_a_marker_without_containers_has_first_copies():

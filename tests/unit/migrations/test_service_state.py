@@ -112,6 +112,21 @@ def test_version_without_settings_gets_the_present_ones_and_its_own_controls() -
     assert (restored.hosts, restored.access) == (("store",), {"allow": ["10.0.0.0/8"], "private": ["/debug"]})
 
 
+def test_partial_settings_are_inherited() -> None:
+    partial_settings = {"effective": {"options": {"private": ["/debug"]}}, "is_partial": True}
+    present = SETTINGS.model_dump(mode="json", exclude_defaults=True)
+    desired = load_format_2(
+        current=2,
+        served={"1": None, "2": None},
+        config={"settings": present},
+        settings={"1": partial_settings, "2": {"effective": present}},
+    )
+
+    restored = start_rollback(desired, RollbackRequest(), 2, NOW, "shop").get_settings(1)
+
+    assert (restored.hosts, restored.access) == (("shop",), {"allow": ["10.0.0.0/8"], "private": ["/debug"]})
+
+
 def test_held_control_is_not_mistaken_for_a_configured_one() -> None:
     desired = load_with_controls({}, {2: SETTINGS.access})
 

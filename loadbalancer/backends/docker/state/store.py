@@ -100,11 +100,11 @@ class EngineStateStore:
             objects = await self._object_store.list_objects()
         return decode_fallback(objects)
 
-    async def read_legacy(self) -> str:
-        """Return the saved state if it is intact and names no release (see `migrations.volumes`), else ""."""
+    async def read_with_release(self) -> tuple[str, str]:
+        """Return the saved state and the release that has written it. Each is "" if it is unknown."""
         async with engine_call("read the saved state"):
             objects = await self._object_store.list_objects()
-        return "" if any(stored.release for stored in objects) else decode_newest(objects) or ""
+        return decode_newest(objects) or "", _sort_newest_first(objects)[0].release if objects else ""
 
     async def write(self, text: str) -> None:
         """Replace the saved state, or delete it if `text` is empty. May raise `BackendError`."""

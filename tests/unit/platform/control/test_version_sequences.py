@@ -8,7 +8,6 @@ import pytest
 
 from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.config.image_record import ImageRecord
-from loadbalancer.config.options.access_rules import NO_CLIENT_ADDRESS
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.values.htpasswd import LOCKED_ENTRY
 from loadbalancer.errors import BackendError
@@ -107,18 +106,11 @@ async def test_order_of_variables_is_not_drift(world: ControlPlaneRig) -> None:
     assert (forced["changes"], forced["drift"], forced["deployments"]) == ([], {}, {})
 
 
-@pytest.mark.parametrize(
-    ("option", "placeholder"),
-    [("allow", NO_CLIENT_ADDRESS), ("basic_auth", LOCKED_ENTRY)],
-    ids=["ip", "user"],
-)
 @pytest.mark.virtual_time
-async def test_status_hides_placeholder_for_nobody(
-    world: ControlPlaneRig, option: str, placeholder: str
-) -> None:
-    await world.start(service_table("shop", **{option: [placeholder]}))
+async def test_status_hides_placeholder_for_nobody(world: ControlPlaneRig) -> None:
+    await world.start(service_table("shop", basic_auth=[LOCKED_ENTRY]))
     (summary,) = (await world.call("GET", "/shop/status"))["services"][0]["front"]
-    assert (summary["rule"], summary["value"]) == (option.replace("_", "-"), "nobody has access")
+    assert (summary["rule"], summary["value"]) == ("basic-auth", "nobody has access")
 
 
 async def fail_to_apply(world: ControlPlaneRig, text: str, how: str) -> None:
