@@ -2,8 +2,8 @@
 
 import re
 
-OLDEST_HOT_RESTART = "1.14.0"
-"""The first release whose process speaks today's protocol while it drains."""
+OLDEST_UPGRADABLE = "1.14.0"
+"""The first release whose protocols a hot restart, `backup` and a Compose project's `up` still speak."""
 
 _FIRST_WITH_FORMAT = "2.0.0"
 """The first release that saves `formats.FORMAT`."""
@@ -14,9 +14,9 @@ def parse_release(version: str) -> list[int]:
     return [*map(int, re.findall(r"\d+", version.partition("+")[0]))]
 
 
-def allows_hot_restart(version: str) -> bool:
-    """Return whether this release can replace a process of `version` by a hot restart."""
-    return parse_release(version) >= parse_release(OLDEST_HOT_RESTART)
+def is_upgradable(version: str) -> bool:
+    """Return whether this release can work with a running server of `version` in order to replace it."""
+    return parse_release(version) >= parse_release(OLDEST_UPGRADABLE)
 
 
 def saves_earlier_format(version: str) -> bool:

@@ -17,7 +17,7 @@ from loadbalancer.config.admin_paths import METRICS_PATH
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.config.values.types import parse_listen
 from loadbalancer.errors import BackendError
-from loadbalancer.migrations.releases import OLDEST_HOT_RESTART, allows_hot_restart
+from loadbalancer.migrations.releases import OLDEST_UPGRADABLE, is_upgradable
 from loadbalancer.routing.upstream import authority
 from loadbalancer.util.urls import LOOPBACK_FOR_WILDCARD
 
@@ -37,9 +37,9 @@ async def check_release(release: str, settings: GlobalOptions) -> None:
             "hot restart continues although the release of the old process is unknown",
             code=LogCode.HOT_RESTART_RELEASE_UNKNOWN,
         )
-    elif not allows_hot_restart(release):
+    elif not is_upgradable(release):
         raise BackendError(
-            f"{__version__} can replace only {OLDEST_HOT_RESTART} or later by a hot restart, but {release} "
+            f"{__version__} can replace only {OLDEST_UPGRADABLE} or later by a hot restart, but {release} "
             "is running; restart the load balancer normally this once",
             code=ErrorCode.HOT_RESTART_FAILED,
         )

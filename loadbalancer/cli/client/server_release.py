@@ -4,8 +4,6 @@ A command asks `PROBE_PATH` before its first request, which may already be a cha
 carry out an upgrade, or precede one, continue with such a server.
 """
 
-import re
-
 from loadbalancer.api.advice import cite_page
 from loadbalancer.api.commands import Command
 from loadbalancer.api.error_codes import ErrorCode
@@ -16,9 +14,6 @@ from loadbalancer.cli.errors import CommandError
 
 PROBE_PATH = "/lb/session"
 """It needs neither a token nor a service, and a standby forwards it to the leader."""
-
-OLDEST_UPGRADABLE_RELEASE = (1, 14)
-"""The oldest release whose responses `backup` and a Compose project's `up` can read."""
 
 
 def check_probe(response: AdminResponse, url: str) -> None:
@@ -49,8 +44,3 @@ def _advise_on_upgrade(url: str) -> str:
         f"run `{Command('setup', ['USER@HOST'])}` if that has installed it; otherwise install this release "
         f"there, and run `{Command('hot-restart')}`; if this is a standby, upgrade the leader too"
     )
-
-
-def is_upgradable(release: str) -> bool:
-    """Return whether a version, such as `1.14.0.post15+g1a2b3c4`, is `OLDEST_UPGRADABLE_RELEASE` or later."""
-    return tuple(map(int, re.findall(r"\d+", release)[:2])) >= OLDEST_UPGRADABLE_RELEASE

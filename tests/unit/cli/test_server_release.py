@@ -9,8 +9,9 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.cli.address import SERVER_SOCKET
 from loadbalancer.cli.client.admin_client import AdminClient
 from loadbalancer.cli.client.response import AdminResponse
-from loadbalancer.cli.client.server_release import check_probe, is_upgradable
+from loadbalancer.cli.client.server_release import check_probe
 from loadbalancer.cli.errors import CommandError
+from loadbalancer.migrations.releases import is_upgradable
 from tests.support.assertions import expect_error
 from tests.support.harness import loadbalancer
 

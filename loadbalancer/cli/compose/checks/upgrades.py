@@ -5,7 +5,6 @@ A replacement interrupts requests. Two people with different releases must there
 
 import hashlib
 import json
-import re
 
 import loadbalancer
 from loadbalancer.api.error_codes import ErrorCode
@@ -15,6 +14,7 @@ from loadbalancer.cli.compose.reading.model import Model, ProjectRefusedError, S
 from loadbalancer.cli.compose.reading.project import Container
 from loadbalancer.cli.compose.reading.settings import read_settings
 from loadbalancer.migrations.compose import migrate_load_balancer_labels
+from loadbalancer.migrations.releases import parse_release
 
 RELEASE_LABEL = "loadbalancer.compose.release"
 """The label with the release of the `up` that has created a load balancer."""
@@ -59,8 +59,3 @@ def has_definition(own: Container, wanted: Service) -> bool:
 
 def get_release(own: Container) -> str:
     return migrate_load_balancer_labels(get_labels(own))[RELEASE_LABEL]
-
-
-def parse_release(version: str) -> list[int]:
-    """Return the numbers of a version such as `1.2.0` or `1.2.0.post15+g1a2b3c4`."""
-    return [*map(int, re.findall(r"\d+", version.partition("+")[0]))]

@@ -24,7 +24,6 @@ from loadbalancer.cli.address import SERVER_FOLDER, SERVER_SOCKET, SSH_SCHEME
 from loadbalancer.cli.client import waiting
 from loadbalancer.cli.client.admin_client import AdminClient, Fields
 from loadbalancer.cli.client.containers import DEFAULT_ENGINE_SOCKET, run_docker
-from loadbalancer.cli.client.server_release import is_upgradable
 from loadbalancer.cli.client.ssh import SshDestination
 from loadbalancer.cli.compose.checks.host_ports import list_published_ports
 from loadbalancer.cli.compose.reading.definitions import PRIVATE_NETWORKS
@@ -38,6 +37,7 @@ from loadbalancer.cli.follow.verdict import judge_result
 from loadbalancer.cli.server.plan import ServerFacts
 from loadbalancer.cli.server.shell import ServerShell
 from loadbalancer.config.raw_options import RawOptions
+from loadbalancer.migrations.releases import is_upgradable
 from loadbalancer.net.hostnames import is_loopback
 
 PORT_LABEL = "loadbalancer.compose.upstream-port"
