@@ -95,6 +95,8 @@ def migrate(document: Json, steps: Mapping[int, Step]) -> Json:
     number = _get_format(document, min(steps))
     if number > FORMAT:
         raise NewerFormatError(number)
+    if number == FORMAT:
+        return document
 
     migrated = copy.deepcopy(document)
     for start in range(number, FORMAT):

@@ -21,15 +21,16 @@ async def has_run_only_samples(services: Collection[Service]) -> bool:
         return False
 
     specs = [version.spec for service in services for version in service.desired.versions]
-    for env in {spec.env for spec in specs if spec.command and not spec.image}:
+    environments = {spec.env for spec in specs if spec.command and not spec.image}
+    for env in environments:
         try:
             if not await asyncio.to_thread(_finds_sample_module, env):
                 return False
         except subprocess.TimeoutExpired:
             return False  # It may be the user's package. The next call asks again.
 
-    # A deployment may have begun in the meantime.
-    return _has_only_sample_specs(services)
+    # A deployment may have begun while an interpreter was asked.
+    return not environments or _has_only_sample_specs(services)
 
 
 def _has_only_sample_specs(services: Collection[Service]) -> bool:
