@@ -75,16 +75,10 @@ def is_placeholder_token(token: SecretStr) -> bool:
 def describe_token(token: SecretStr) -> str:
     if not is_placeholder_token(token):
         return ""
-    return (
-        "is a placeholder or a path, so it counts as no token; write the secret itself, or put it into "
-        "LB_ADMIN_TOKEN"
-    )
+    return "is a placeholder or a path, so it counts as no token; give the secret itself as its value"
 
 
 def describe_metrics_token(token: SecretStr) -> str:
     if not is_placeholder_token(token):
         return ""
-    return (
-        "is a placeholder or a path, so it opens nothing; write the secret itself, or put it into "
-        "LB_METRICS_TOKEN"
-    )
+    return "is a placeholder or a path, so it opens nothing; give the secret itself as its value"
