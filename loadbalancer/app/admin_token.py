@@ -61,14 +61,21 @@ def adopt_token(context: BalancerProcessContext, token: str) -> None:
 
 @contextmanager
 def offer_to_commands(
-    context: BalancerProcessContext, listener: socket.socket
+    context: BalancerProcessContext, public: socket.socket, admin: socket.socket | None
 ) -> Iterator[Callable[[], None]]:
-    """Let the user's commands find a generated token for `listener`. Yield a function that ends this."""
+    """Let the user's commands find a generated token for each port that serves the admin API. Yield a
+    function that ends this.
+    """
+    listeners = [public] if context.settings.serves_admin_publicly else []
+    if admin is not None and admin.family is not socket.AF_UNIX:
+        listeners.append(admin)
+
     with ExitStack() as stack:
         # On a read-only disk, the command's error still says how to print the token.
         if context.admin_access.token_command:
             with suppress(OSError):
-                stack.enter_context(token_files.offer_token(_get_file(context), listener))
+                for listener in listeners:
+                    stack.enter_context(token_files.offer_token(_get_file(context), listener))
         yield stack.close
 
 

@@ -3,7 +3,7 @@
 The port accepts connections earlier than that, and the record with the code `serving` says so.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 
 import structlog
@@ -14,7 +14,6 @@ from loadbalancer.config.services import get_home_path
 from loadbalancer.fleet.core import Fleet
 from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.platform.service.core import Service
-from loadbalancer.platform.service.sample_check import has_run_only_samples
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.proxy.services.registry import ServiceRegistry
 
@@ -41,16 +40,16 @@ async def announce_ready(
     get_services: Callable[[], Mapping[str, Service] | None],
     registry: ServiceRegistry,
     urls: PublicUrls,
+    find_dashboard_remedy: Callable[[], Awaitable[str]],
     *,
     is_config_invalid: bool = False,
-    dashboard_remedy: str = "",
 ) -> None:
     """Wait until no service is starting and one serves, and log that.
 
     Args:
         get_services: Returns the services by name, or None on a standby, which announces nothing.
+        find_dashboard_remedy: Returns how to open the dashboard, or "" if its address is enough.
         is_config_invalid: Whether the configuration was refused at the start, so that the stored one serves.
-        dashboard_remedy: How to open the dashboard unless it admits guests, if its address is not enough.
     """
     while True:
         services = get_services()
@@ -67,13 +66,12 @@ async def announce_ready(
             break
         await registry.next_snapshot(POLL_SECONDS)
 
-    needs_token = dashboard_remedy and not await has_run_only_samples(services.values())
     log.info(
         "ready",
         code=LogCode.READY,
         url=_build_site_url(urls.site, fleets, registry),
         dashboard=f"{urls.admin}/lb/" if urls.admin else None,
-        dashboard_remedy=dashboard_remedy if needs_token else None,
+        dashboard_remedy=await find_dashboard_remedy() or None,
         services=len(fleets),
         invalid_config=is_config_invalid,
         not_serving=not_serving,

@@ -113,10 +113,12 @@ def test_a_placeholder_opens_neither_the_metrics_nor_the_public_port():
     with LoadBalancer("--backend", "process", "--metrics-token", placeholder, replicas=0) as lb:
         assert lb.call("GET", "/lb/metrics", headers={"Authorization": f"Bearer {placeholder}"}).status == 401
 
-    options = ("--admin-listen", f"127.0.0.1:{free_port()}", "--admin-public", "--admin-token", placeholder)
+    admin_port = free_port()
+    options = ("--admin-listen", f"127.0.0.1:{admin_port}", "--admin-public", "--admin-token", placeholder)
     with LoadBalancer(*options, replicas=0) as lb:
         assert get_status(lb, placeholder) == 401
         assert list_variables(lb.port).returncode == 0
+        assert list_variables(admin_port).returncode == 0
 
 
 def test_a_given_token_is_not_replaced_by_an_earlier_generated_one():

@@ -184,10 +184,15 @@ def test_a_removed_project_keeps_a_fleet_closed_until_it_is_forgotten(tmp_path, 
     (tmp_path / "public" / "index.html").write_text("shop")
     monkeypatch.chdir(tmp_path)
 
-    with LoadBalancer(*SAMPLE, replicas=1) as lb:
+    lb = LoadBalancer(*SAMPLE, replicas=1)
+    with lb:
+        assert lb.wait_for(LogCode.READY)["dashboard_remedy"] is None
         assert run(lb, "up").returncode == run(lb, "down", "--yes").returncode == 0
         assert lb.call("GET", "/home").status == 200
         assert is_refused(lb, "GET /lb/services")
+
+    with lb:
+        assert "loadbalancer dashboard" in lb.wait_for(LogCode.READY, count=2)["dashboard_remedy"]
 
         assert run(lb, "forget", "shop").returncode == 0
         assert not is_refused(lb, "GET /lb/services")
