@@ -34,7 +34,7 @@ from loadbalancer.platform.backup.unsaved_data import (
 )
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
-from loadbalancer.platform.plan.data_advice import list_paths
+from loadbalancer.platform.plan.checks.advice import list_paths
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.desired import DesiredFleet

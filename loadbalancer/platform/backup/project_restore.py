@@ -14,7 +14,7 @@ from loadbalancer.platform.backup.inventory import list_data, locate_links, look
 from loadbalancer.platform.backup.quiescing import Controllers, check_stoppable, quiesce, select_writers
 from loadbalancer.platform.backup.unsaved_data import list_diverged_paths, list_undeclared_data
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.platform.plan.data_advice import list_paths
+from loadbalancer.platform.plan.checks.advice import list_paths
 
 
 class ProjectRestore:

@@ -15,7 +15,9 @@ from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.platform.control.replica_notes import check_interrupted_work, check_switch_writers
 from loadbalancer.platform.deploy.detached_data import add_implied_volumes
 from loadbalancer.platform.deploy.version_folder import make_data_rules
-from loadbalancer.platform.plan import folder_notes, renaming, volume_notes
+from loadbalancer.platform.plan import renaming
+from loadbalancer.platform.plan.checks import folders as folder_notes
+from loadbalancer.platform.plan.checks import volumes as volume_notes
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.plan.service_data import ServiceData
 from loadbalancer.platform.service.core import Service

@@ -14,8 +14,8 @@ from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.platform.plan import renaming
 from loadbalancer.platform.plan.change_plan import list_edits
+from loadbalancer.platform.plan.checks.sites import list_effect_notes
 from loadbalancer.platform.plan.desired_state import DesiredServices, index_by_name
-from loadbalancer.platform.plan.effect_notes import list_effect_notes
 from loadbalancer.platform.plan.effects import ServiceState, compare_services
 from loadbalancer.platform.state.config_merge import merge_spec
 from loadbalancer.platform.state.desired import DesiredFleet

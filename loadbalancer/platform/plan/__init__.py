@@ -9,15 +9,7 @@ The modules, in reading order:
 - `service_data`: what a plan knows about the data of a service.
 - `key_edits`: says whether each key is added, changed or removed.
 - `effects`: compares the services before and after a change, to find what visitors will notice.
-- `effect_notes`: puts that comparison into words.
-- `access_notes`: warns of a change that takes requests out of an access control.
-- `route_notes`: warns of a route table whose requests go to another service.
-- `data_notes`: finds what changing or removing a service does to its data.
-- `volume_notes`: finds the steps that would detach, hide or share a volume.
-- `folder_notes`: says which files would be left behind in a version's folder.
-- `container_notes`: says which files would be left behind with their containers.
-- `data_advice`: the lists of paths and the remedies that these notes share.
-- `move_script`: the shell script that moves data files into a directory.
+- `checks`: finds the consequences of a plan that its user may not expect.
 - `transitions`: the updates that commands make to the desired state.
 - `routes`: decides which service has each route.
 - `change_groups`: makes a change to several services succeed or fail as one.

@@ -20,12 +20,14 @@ from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import WEB, ServiceSpec, get_spec
 from loadbalancer.config.values.types import parse_weights
 from loadbalancer.errors import ConflictError
-from loadbalancer.platform.plan import data_notes, projects, volume_notes
+from loadbalancer.platform.plan import projects
+from loadbalancer.platform.plan.checks import persistent_paths as data_notes
+from loadbalancer.platform.plan.checks import volumes as volume_notes
+from loadbalancer.platform.plan.checks.route_tables import check_route_tables
+from loadbalancer.platform.plan.checks.sites import list_effect_notes
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
-from loadbalancer.platform.plan.effect_notes import list_effect_notes
 from loadbalancer.platform.plan.effects import ServiceState, compare_services
 from loadbalancer.platform.plan.key_edits import KeyValues, list_key_edits
-from loadbalancer.platform.plan.route_notes import check_route_tables
 from loadbalancer.platform.plan.service_data import ServiceData
 from loadbalancer.platform.state.config_merge import collect_masks, diff_fields, mask_fields
 from loadbalancer.platform.state.desired import DesiredFleet

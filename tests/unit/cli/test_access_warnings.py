@@ -7,7 +7,7 @@ from click.testing import CliRunner
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.config.access_controls import keep_stricter_access
 from loadbalancer.config.notices import AccessNotice, to_plan_note
-from loadbalancer.platform.plan.access_notes import check_moved_paths, check_removed_access
+from loadbalancer.platform.plan.checks.access import check_moved_paths, check_removed_access
 from loadbalancer.platform.plan.desired_state import ServiceEntry
 
 

@@ -6,7 +6,7 @@ from click.testing import CliRunner
 
 from loadbalancer.cli.output import plan_notes
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.platform.plan.volume_notes import check_detached_volumes
+from loadbalancer.platform.plan.checks.volumes import check_detached_volumes
 
 RUNNING = ServiceSpec(volumes=("rows:/data",))
 

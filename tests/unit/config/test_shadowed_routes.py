@@ -5,9 +5,9 @@ import pytest
 from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.notices import AccessNotice
 from loadbalancer.config.shadowed_routes import find_shadowed_keys
-from loadbalancer.platform.plan.access_notes import check_moved_paths
+from loadbalancer.platform.plan.checks.access import check_moved_paths
+from loadbalancer.platform.plan.checks.route_tables import check_route_tables
 from loadbalancer.platform.plan.desired_state import ServiceEntry
-from loadbalancer.platform.plan.route_notes import check_route_tables
 from tests.support.middleware_rig import ANN_ENTRY
 
 PASSWORD = {"basic_auth": [ANN_ENTRY]}

@@ -6,7 +6,7 @@ import pytest
 
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.request_settings import RequestSettings
-from loadbalancer.platform.plan.effect_notes import list_effect_notes
+from loadbalancer.platform.plan.checks.sites import list_effect_notes
 from loadbalancer.platform.plan.effects import ServiceState, compare_services
 from loadbalancer.platform.plan.key_edits import KeyValues, list_key_edits
 from loadbalancer.platform.state.desired import DesiredFleet

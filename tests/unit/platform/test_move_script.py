@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from loadbalancer.platform.plan.move_script import format_move
+from loadbalancer.platform.plan.checks.move_script import format_move
 from tests.support.folders import write_files
 
 

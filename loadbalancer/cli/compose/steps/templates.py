@@ -16,7 +16,7 @@ from loadbalancer.config.container_template import CONTENT_DIGEST_KEY, Container
 from loadbalancer.config.image_record import compute_content_digest
 from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.migrations.compose import lacks_compose_services
-from loadbalancer.platform.plan.container_notes import find_autoscaling_limit
+from loadbalancer.platform.plan.checks.containers import find_autoscaling_limit
 
 Templates = dict[str, ContainerTemplate]
 """The templates of a web service and of its workers, by their names in Compose."""

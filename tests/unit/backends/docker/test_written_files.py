@@ -17,7 +17,7 @@ from loadbalancer.backends.docker.volumes.writable_layer import ChangeKind
 from loadbalancer.backends.docker.volumes.written_files import ContainerReader, WrittenContainerFiles
 from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.fleet.model.container_data import ContainerData, ContainerRules, NewVolume
-from loadbalancer.platform.plan.container_notes import DataSettings, check_containers
+from loadbalancer.platform.plan.checks.containers import DataSettings, check_containers
 
 IMAGE = (
     "/app/app.py",

@@ -9,7 +9,7 @@ from loadbalancer.api.status import ProjectOrigin
 from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import ConflictError
-from loadbalancer.platform.plan.data_notes import check_service_data
+from loadbalancer.platform.plan.checks.persistent_paths import check_service_data
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, check_routes
 from loadbalancer.platform.plan.service_data import ServiceData
 

@@ -11,7 +11,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.control.data_checks import check_switch
 from loadbalancer.platform.deploy.detached_data import DetachedData, find_detached_data
-from loadbalancer.platform.plan.volume_notes import (
+from loadbalancer.platform.plan.checks.volumes import (
     check_detached_volumes,
     check_hidden_volumes,
     reject_outdated_mounts,

@@ -10,8 +10,8 @@ from loadbalancer.api.plan import make_data_note
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.plan_notes import confirm_notes
 from loadbalancer.errors import ConflictError
+from loadbalancer.platform.plan.checks.volumes import check_shared_volumes
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry
-from loadbalancer.platform.plan.volume_notes import check_shared_volumes
 from tests.support.assertions import expect_error
 from tests.support.control.rig import ControlPlaneRig
 

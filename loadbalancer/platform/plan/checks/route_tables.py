@@ -8,7 +8,7 @@ from loadbalancer.config.notices import to_plan_note
 from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.shadowed_routes import ShadowedKey, find_shadowed_keys
 from loadbalancer.config.stored_routes import get_routes
-from loadbalancer.platform.plan.access_notes import check_moved_paths
+from loadbalancer.platform.plan.checks.access import check_moved_paths
 from loadbalancer.platform.plan.desired_state import ServiceEntry
 
 

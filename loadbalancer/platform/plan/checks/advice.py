@@ -13,7 +13,7 @@ from loadbalancer.config.values.data_paths import (
     is_covered,
     parse_paths,
 )
-from loadbalancer.platform.plan.move_script import format_move
+from loadbalancer.platform.plan.checks.move_script import format_move
 
 MAX_LISTED_PATHS = 10
 """A note names no more paths. If the user keeps those, the next plan names the others."""

@@ -16,7 +16,7 @@ from loadbalancer.config.notices import AccessNotice, to_plan_note
 from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.procfile import RELEASE, strip_procfile
 from loadbalancer.config.service_spec import WEB, ServiceSpec
-from loadbalancer.platform.plan.access_notes import check_moves
+from loadbalancer.platform.plan.checks.access import check_moves
 from loadbalancer.platform.plan.effects import Effects, Move, ServiceState, WebLoss, may_imply_procfile
 
 

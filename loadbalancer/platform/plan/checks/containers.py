@@ -16,13 +16,13 @@ from loadbalancer.artifacts.folders.file_kinds import DATABASE_DIRECTORY_MARKERS
 from loadbalancer.config.values.data_paths import is_covered
 from loadbalancer.config.values.mounts import list_data_mounts, parse_mount
 from loadbalancer.fleet.model.container_data import ContainerData, NewVolume, WrittenFile
-from loadbalancer.platform.plan.data_advice import (
+from loadbalancer.platform.plan.checks.advice import (
     MAX_LISTED_PATHS,
     advise_on_move,
     format_disposable,
     list_paths,
 )
-from loadbalancer.platform.plan.move_script import format_move
+from loadbalancer.platform.plan.checks.move_script import format_move
 from loadbalancer.platform.state.service_config import StoredConfig
 
 

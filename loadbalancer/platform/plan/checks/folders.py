@@ -12,7 +12,11 @@ from loadbalancer.artifacts.folders.persistent_paths import REPLACED_DIRECTORY
 from loadbalancer.config.values.data_paths import (
     PersistentPath,
 )
-from loadbalancer.platform.plan.data_advice import advise_on_replaced_link, advise_on_written_data, list_paths
+from loadbalancer.platform.plan.checks.advice import (
+    advise_on_replaced_link,
+    advise_on_written_data,
+    list_paths,
+)
 
 
 def check_same_folder(

@@ -19,11 +19,11 @@ from loadbalancer.config.values.data_paths import (
 )
 from loadbalancer.platform.deploy.version_folder import needs_rebuild
 from loadbalancer.platform.plan import renaming
-from loadbalancer.platform.plan.data_advice import list_paths
+from loadbalancer.platform.plan.checks.advice import list_paths
+from loadbalancer.platform.plan.checks.folders import check_new_folder, check_same_folder
+from loadbalancer.platform.plan.checks.volumes import check_seeded_volumes
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry
-from loadbalancer.platform.plan.folder_notes import check_new_folder, check_same_folder
 from loadbalancer.platform.plan.service_data import ServiceData
-from loadbalancer.platform.plan.volume_notes import check_seeded_volumes
 
 
 def check_service_data(
