@@ -70,6 +70,25 @@ def test_rollback_to_a_broken_worker_fails(machine: VersionHistoryMachine) -> No
     assert machine.histories[0].current["process.worker"] == "work"
 
 
+def test_change_does_not_build_on_a_rollback_that_is_about_to_fail(machine: VersionHistoryMachine) -> None:
+    machine.reload({"process.worker": BROKEN}, "stop")
+    machine.apply(Edit({"process.worker": "work"}))
+
+    machine.race(Rollback(), 0.02, Edit({"command": BROKEN}))
+    assert machine.histories[0].current["process.worker"] == "work"
+
+
+@pytest.mark.parametrize("is_saved", [False, True])
+def test_start_deploys_an_edit_that_failed_on_a_full_disk_only_if_it_was_never_saved(
+    machine: VersionHistoryMachine, is_saved: bool
+) -> None:
+    if is_saved:
+        machine.fill_disk(Edit({"env.A": "2"}), is_killed=False)
+
+    machine.fill_disk(Edit({"env.A": "2"}), is_killed=True)
+    assert machine.histories[0].current["env.A"] == ("1" if is_saved else "2")
+
+
 def test_unrelated_change_keeps_the_image_that_a_rollback_chose(machine: VersionHistoryMachine) -> None:
     first_build = machine.host.tags[LATEST]
     machine.push(LATEST, is_broken=False, deploys=True)
