@@ -41,6 +41,11 @@ from loadbalancer.workers.supervisor import WorkerSupervisor, supervise_workers
 FORCE_CLOSE_SECONDS = 1.0
 """How long connections to the admin application may take to close after the drain timeout has expired."""
 
+FAILED_START_DRAIN_SECONDS = 5.0
+"""How long a process that fails after it has accepted connections may take to finish them. In a hot restart,
+admin requests wait meanwhile, and the old process may kill this one after `restarter.EXIT_TIMEOUT_SECONDS`.
+"""
+
 log = structlog.get_logger(__name__)
 
 
@@ -67,6 +72,8 @@ class Frontend:
     certificate: CertificateSelector | None = None
     _closing: asyncio.Event = field(default_factory=asyncio.Event, init=False)
     """Set when the ports stop accepting connections."""
+    _has_failed: asyncio.Event = field(default_factory=asyncio.Event, init=False)
+    """Set if they do so because `on_serving` has failed."""
 
     async def serve(
         self,
@@ -114,8 +121,11 @@ class Frontend:
 
             await server.listen(listener)
             draining = server.spawn(drain(), "admin listener drain", server.log_internal_error)
-            yield
-            await asyncio.wait({draining})
+            try:
+                yield
+            finally:
+                if self._closing.is_set():
+                    await asyncio.wait({draining})
 
     async def _serve_in_process(
         self,
@@ -133,7 +143,7 @@ class Frontend:
             for listener in listeners:
                 await server.listen(listener, tls, connection)
             with self._serve_http3(server, udp):
-                await self._wait_until_closing(shutdown)
+                await self._wait_until_closing(server, shutdown)
                 await self._drain(server, shutdown)
 
     def _serve_http3(self, server: ProxyServer, udp: UdpPort | None) -> AbstractContextManager[None]:
@@ -166,7 +176,7 @@ class Frontend:
             announcing.start()
             try:
                 await shutdown.run_with_grace(supervisor.wait_until_ready(), 0)
-                await self._wait_until_closing(shutdown)
+                await self._wait_until_closing(supervisor, shutdown)
             finally:
                 await announcing.stop()
 
@@ -203,9 +213,19 @@ class Frontend:
         """Create the object that records metrics and log entries for requests that match no service."""
         return RequestAccounting(self.registry.metrics, self.recorder)
 
-    async def _wait_until_closing(self, shutdown: ShutdownController) -> None:
-        if not shutdown.requested.is_set():
-            await self.on_serving()
+    async def _wait_until_closing(
+        self, server: ProxyServer | WorkerSupervisor, shutdown: ShutdownController
+    ) -> None:
+        try:
+            if not shutdown.requested.is_set():
+                await self.on_serving()
+        except Exception:
+            # A hot restart that fails here has already taken some connections from the old process's sockets.
+            self._has_failed.set()
+            self._closing.set()
+            await self._drain(server, shutdown)
+            raise
+
         await shutdown.requested.wait()
         if not shutdown.is_replaced:
             log.info("stopping", code=LogCode.STOPPING)
@@ -213,7 +233,9 @@ class Frontend:
         self._closing.set()
 
     async def _drain(self, server: ProxyServer | WorkerSupervisor, shutdown: ShutdownController) -> None:
-        if shutdown.is_replaced:
+        if self._has_failed.is_set():
+            await shutdown.run_unless_forced(server.drain(FAILED_START_DRAIN_SECONDS, is_replaced=True))
+        elif shutdown.is_replaced:
             await shutdown.run_unless_forced(self._drain_beside_successor(server, shutdown))
         else:
             await shutdown.run_unless_forced(server.drain(self.settings.drain_timeout))

@@ -1,6 +1,7 @@
 """`setup` on a server with a real earlier release: its upgrade, a failure of it, and the manual's return."""
 
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -54,7 +55,13 @@ def test_setup_upgrades_and_returns_without_a_failed_request(server: SystemdServ
     earlier = set_up_with(server, BEFORE_2_0)
     broken = make_release(tmp_path / "broken", FAILS_TO_START)
 
-    with background_load(lambda: server.get()[0], clients=1) as statuses:
+    def check_site() -> int:
+        status, body = server.get()
+        if status != 200:
+            print(datetime.now(UTC), status, body)  # The journal that follows shows the step.
+        return status
+
+    with background_load(check_site, clients=1) as statuses:
         assert "out of luck" in server.client("setup", LOGIN, "--yes", sources=broken, status=1)
         assert not is_upgraded(server)
 
