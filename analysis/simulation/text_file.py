@@ -22,4 +22,8 @@ def decode_text(data: bytes) -> str:
 
     if "\0" in text:
         raise ValueError("it has NUL bytes, which PowerShell's >> may append; save the file as UTF-8")
+
+    # In a UTF-16 file, each pair of bytes of an 8-bit line makes one character, so its line ending is lost.
+    if data.endswith(b"\n") and not text.endswith("\n"):
+        raise ValueError("its last line is not UTF-16 like the rest; save the file as UTF-8")
     return text

@@ -27,6 +27,9 @@ _DECIMAL_COMMA = re.compile(r"[-+]?[0-9]*,[0-9]+(?:[eE][-+]?[0-9]+)?")
 _THOUSANDS_COMMA = re.compile(r"[-+]?[1-9][0-9]{0,2},[0-9]{3}")
 _UNDECODED_BYTE = re.compile("[\udc80-\udcff]")
 
+_MISREAD_CRLF = b"\r\n".decode("utf-16-le")
+"""The unassigned code point that ends an 8-bit line which was appended to a UTF-16 file."""
+
 
 class CsvTableError(ValueError):
     """A CSV file cannot be read. The message gives the file, the reason and, if known, the line."""
@@ -118,6 +121,8 @@ def read_lines(path: str | Path) -> Generator[str, None, None]:
             for text in webencodings.iter_decode(blocks, "utf-8", "surrogateescape")[0]:
                 if "\0" in text:
                     raise CsvTableError(f"{path} has NUL bytes, as UTF-16 does; save the file as UTF-8")
+                if _MISREAD_CRLF in text:
+                    raise CsvTableError(f"{path} mixes UTF-16 with another encoding; save the file as UTF-8")
 
                 # The last line may continue in the next block.
                 *lines, rest = io.StringIO(rest + text, newline="")

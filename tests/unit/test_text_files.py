@@ -31,11 +31,20 @@ def test_what_notepad_saves_is_decoded(mark, encoding):
         ("a\nb".encode("utf-16-le"), "line 1 .* UTF-8"),
         ("a\nb".encode("utf-32"), "line 1 .* UTF-8"),
         (b"a\r\n" + "b\r\n".encode("utf-16-le"), "line 2 .* UTF-8"),
+        ("a\r\n".encode("utf-16") + b"b=1\n", "line 2 is not UTF-16"),
+        ("\ufeffa\n".encode("utf-16-be") + b"b=12\r\n", "line 2 is not UTF-16"),
+        ("a\r\n".encode("utf-16") + b"b=12\r\n" + "c\r\n".encode("utf-16-le"), "line 2 is not UTF-16"),
+        ("a=1".encode("utf-16") + b"\nb=1\r\n", "line 1 is not UTF-16"),
     ],
 )
 def test_an_encoding_is_never_guessed(data, expected):
     with pytest.raises(NotTextError, match=expected):
         decode_text(data)
+
+
+@pytest.mark.parametrize(("mark", "encoding"), SAVED_FORMS)
+def test_a_character_with_the_byte_of_a_line_feed_is_text(mark, encoding):
+    assert decode_text(f"{mark}a=ਪੰਜਾਬੀ 上\nb".encode(encoding)) == "a=ਪੰਜਾਬੀ 上\nb"
 
 
 @pytest.mark.parametrize(("mark", "encoding"), SAVED_FORMS)
@@ -45,7 +54,12 @@ def test_the_simulator_reads_what_notepad_saves(tmp_path, mark, encoding):
 
 
 @pytest.mark.parametrize(
-    "data", [ALGORITHM.encode("cp1252"), ALGORITHM.encode() + "a = 1".encode("utf-16-le")]
+    "data",
+    [
+        ALGORITHM.encode("cp1252"),
+        ALGORITHM.encode() + "a = 1".encode("utf-16-le"),
+        ALGORITHM.encode("utf-16") + b"a = 1\n",
+    ],
 )
 def test_the_simulator_names_a_wrong_encoding(tmp_path, data):
     (tmp_path / "mine.py").write_bytes(data)

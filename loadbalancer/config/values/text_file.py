@@ -14,6 +14,9 @@ MAX_TEXT_BYTES = 64 * 1024 * 1024
 MAX_TOML_DEPTH = 50
 """No key needs a fifth of this, and the code that checks a table is recursive."""
 
+_MISREAD_CRLF = b"\r\n".decode("utf-16-le")
+"""This code point is unassigned, so no real text has it."""
+
 _TOML_TOKEN = re.compile(
     r"""
     "{3}(?:[^\\]|\\.)*?"{3} | '{3}.*?'{3} | "(?:[^"\\\n]|\\.)*" | '[^'\n]*' | \#[^\n]*
@@ -59,6 +62,14 @@ def decode_text(data: bytes, errors: str = "strict") -> str:
         raise NotTextError(
             f"line {line} has NUL bytes, like the UTF-16 that PowerShell's >> appends; type that line again, "
             "and save the file as UTF-8"
+        )
+
+    # In a UTF-16 file, each pair of bytes of an 8-bit line makes one character, so its line ending is lost.
+    if _MISREAD_CRLF in text or (data.endswith(b"\n") and not text.endswith("\n")):
+        line = text.partition(_MISREAD_CRLF)[0].count("\n") + 1
+        raise NotTextError(
+            f"line {line} is not UTF-16 like the rest of the file; type that line again, and save the file "
+            "as UTF-8"
         )
     return text
 

@@ -85,6 +85,7 @@ def test_trims_trace_keys(tmp_path: Path) -> None:
         (b"userId,movieId,rating\n1,,3\n", "line 2.*user"),
         (b"userId,movieId,rating\n1,\xe4,3\n", "line 2.*UTF-8"),
         (b"userId,movieId,rating\n" + "1,2,3\n".encode("utf-16-le"), "NUL.*UTF-8"),
+        ("userId,movieId,rating\r\n".encode("utf-16") + b"1,22,3\r\n", "mixes UTF-16"),
     ],
 )
 def test_error_names_invalid_line(tmp_path: Path, data: bytes, pattern: str) -> None:
