@@ -89,7 +89,7 @@ class StateUpgrade:
 
         if self.obstacle:
             raise ConflictError(
-                f"nothing was changed, because the upgrade is not committed: {self.obstacle}",
+                f"a change has to wait until the upgrade is committed: {self.obstacle}",
                 code=ErrorCode.UPGRADE_PENDING,
             )
 
@@ -210,5 +210,5 @@ class StateUpgrade:
 
 def _make_refusal(reason: str) -> ConflictError:
     return ConflictError(
-        Message("nothing was changed, because ", reason), code=ErrorCode.UPGRADE_NOT_REVERTIBLE
+        Message("cannot revert the upgrade: ", reason), code=ErrorCode.UPGRADE_NOT_REVERTIBLE
     )
