@@ -14,6 +14,7 @@ The modules, in reading order:
 - `key_kinds`: sorts the options by what a rollback does to them.
 - `access_controls`: extracts and compares the access controls of a service.
 - `shadowed_routes`: finds the keys of route tables whose requests go to another service.
+- `unsafe_settings`: finds the settings for which a new configuration is refused, but not a stored one.
 - `static_data`: finds the directories of `static` that hold data, such as uploads.
 - `stored_routes`: compares and merges route tables.
 - `dependencies`: checks and orders the dependencies between services.

@@ -5,7 +5,7 @@
 
 from collections.abc import Iterator, Sequence
 from pathlib import PurePosixPath
-from posixpath import normpath
+from posixpath import isabs, normpath
 
 from loadbalancer.api.advice import cite_page
 from loadbalancer.config.values.data_paths import is_covered, parse_paths
@@ -19,7 +19,7 @@ UPLOADS_ADVICE = "take it out of static, and let the application serve its files
 def check_static_data(
     directories: Sequence[str], persist: Sequence[str], volumes: Sequence[str]
 ) -> Iterator[str]:
-    """Yield a notice for each directory of `static` that lies in a persistent path or a volume."""
+    """Yield a problem for each directory of `static` that lies in a persistent path or a volume."""
     for directory in directories:
         if is_persistent(directory, persist):
             yield (
@@ -29,10 +29,13 @@ def check_static_data(
 
         for mount in list_data_mounts(volumes):
             if _may_be_inside(directory, mount.target):
-                yield (
+                problem = (
                     f"serves only a copy of '{directory}' from the image, and not the files in "
                     f"{mount.describe()}; {UPLOADS_ADVICE}"
                 )
+                if not isabs(directory):
+                    problem += f"; if it lies outside {mount.target}, write its absolute path in the image"
+                yield problem
 
 
 def is_persistent(directory: str, persist: Sequence[str]) -> bool:

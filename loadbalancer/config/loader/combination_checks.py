@@ -10,7 +10,6 @@ from loadbalancer.config.loader.option_origins import DescribeOrigin, SettingsEr
 from loadbalancer.config.options.global_options import IN_IMAGE_VARIABLE
 from loadbalancer.config.options.static import split_mount
 from loadbalancer.config.settings import BACKEND_OPTIONS, DEPENDENT_OPTIONS, Settings, to_option_name
-from loadbalancer.config.static_data import check_static_data
 from loadbalancer.config.values.traits import AppliesIf, collect_traits
 from loadbalancer.config.values.validators import check_mounts
 
@@ -34,10 +33,6 @@ def check_combinations(
     mounts = [*map(split_mount, settings.static)]
     problems = [describe_asset_path(path, mounts) for path in settings.asset_path]
     notices += [f"{origin('asset_path')}: {problem}" for problem in problems if problem]
-
-    volumes = settings.container_template.volumes if settings.container_template else settings.volume
-    for problem in check_static_data([directory for _, directory in mounts], settings.persist, volumes):
-        notices.append(f"{origin('static')}: {problem}")
 
     _check_conflicts(settings, origin)
     _check_backend(settings, origin, notices)

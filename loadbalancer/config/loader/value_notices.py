@@ -22,11 +22,9 @@ from loadbalancer.config.options.routes import ROUTE_FIELDS
 from loadbalancer.config.raw_options import RawOptions
 from loadbalancer.config.settings import TABLE_OPTIONS, Settings, resolve_field
 from loadbalancer.config.values.traits import (
-    Data,
     HoldsPairs,
     Lint,
     OpaqueText,
-    collect_traits,
     find_trait,
     list_traits,
 )
@@ -37,8 +35,6 @@ ACCESS_KEYS = frozenset({*_CONTROLS, "admin_token"})
 """The options without which a site or the admin API is open."""
 
 ALL_KEYS = frozenset({*Settings.model_fields, *ProcessOptions.model_fields, *ROUTE_FIELDS})
-
-_DATA_KEYS = collect_traits(Settings, Data)
 
 _ALLOW_HEADER = re.compile(r"allow:[A-Z, ]*")
 
@@ -135,5 +131,5 @@ def _check_entry_name(key: str, place: str) -> Iterator[str]:
     # An application may need the admin token, to call the admin API.
     if name in _CONTROLS or key == "admin-token":
         yield AccessNotice(notice)
-    elif name in _DATA_KEYS or ("-" in key and name in ALL_KEYS):
+    elif "-" in key and name in ALL_KEYS:
         yield notice

@@ -31,6 +31,7 @@ from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.platform.certificates.status import CertificateState, describe_missing_host
 from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.platform.control.unsafe_entries import check_running_service
 from loadbalancer.platform.deploy.page_checker import check_serving_pages
 from loadbalancer.platform.playground.clicked_faults import ClickedFaults
 from loadbalancer.platform.routes.context import current_service, find_current_controller
@@ -61,6 +62,7 @@ from loadbalancer.platform.status.problems import (
     describe_recovered_service,
     describe_reverted_rollback,
     describe_split_change,
+    describe_unsafe_setting,
     find_failed_change,
     find_outdated_failure,
     find_reverted_rollback,
@@ -166,6 +168,10 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
     warnings += _find_server_warnings(control)
     for controller, row in zip(controllers, rows, strict=True):
         warnings += _find_service_warnings(controller.service, row, excused)
+        warnings += (
+            describe_unsafe_setting(row.service, problem, is_project=bool(row.project))
+            for problem in check_running_service(controller, control.desired)
+        )
         if crashes := controller.sampler.monitor.crash_suspects.find_warning(row.service):
             warnings.append(crashes)
         warnings += (

@@ -79,7 +79,6 @@ command = "app ~/data"
 cron.a.command = "rm -f *.log" | cron.a.schedule = "@daily"
 process.a.stop-timeout = true | process.a.command = "app"
 env.URL = "db://hunter2:$PASSWORD@db"
-env.persist = "data/"
 env.max-replicas = 2
 label.team = "${TEAM}"
 drain-timeout = 30000

@@ -1,0 +1,120 @@
+"""Finds the settings that are valid, but put a site's data at risk. No I/O.
+
+Every new or edited configuration is refused for them, however it arrives. A stored one must still start, so
+these checks are no part of validation. They need only what is stored, which lets `status` run them too.
+
+To refuse another mistake, add a key to `_GUARDED_KEYS`, or a check to `list_unsafe_settings`.
+"""
+
+from collections.abc import Collection, Iterator
+from functools import cache
+from typing import TYPE_CHECKING
+
+from pydantic import BaseModel
+
+from loadbalancer.api.defaults import DEFAULT_SERVICE
+from loadbalancer.config.options.data import DataOptions
+from loadbalancer.config.options.middleware import to_key
+from loadbalancer.config.options.static import split_mount
+from loadbalancer.config.settings import DOCUMENTED_NAMES, TABLE_OPTIONS, Settings, resolve_field
+from loadbalancer.config.static_data import check_static_data
+from loadbalancer.config.values.traits import HoldsPairs, collect_traits
+
+if TYPE_CHECKING:
+    from loadbalancer.config.services import ServiceSettings
+
+_GUARDED_KEYS = ("volume", *DataOptions.model_fields)
+"""The options that must not lose their effect by standing in the wrong table."""
+
+_LITERAL_ADVICE = {
+    "env": "if you mean a variable, put it into the service's env-file",
+    "label": "if you mean a label, give its name a prefix, as in com.example.NAME",
+    **dict.fromkeys(("request-header", "response-header"), "if you mean a header, capitalize its name"),
+}
+"""For each option with pairs, how to write an entry that really has the name of a guarded key."""
+
+
+def list_unsafe_settings(
+    service: "ServiceSettings", *, env_sources: Collection[str] = (), is_stray_default: bool = False
+) -> list[str]:
+    """Return a message for each unsafe setting of a service. Each says what to write instead.
+
+    Args:
+        env_sources: The variables that `up` has read from an env file, as `NAME` or `PROCESS.NAME`.
+        is_stray_default: The result of `services.is_stray_default`.
+    """
+    settings = service.settings
+    owner = "the top level" if service.name == DEFAULT_SERVICE else f"[service.{service.name}]"
+
+    # An env file has no tables, so its variables are meant literally.
+    if env_file := service.files.get("env"):
+        settings = settings.model_copy(update={"env": env_file.inline})
+
+    problems = [*_check_entries(settings, env_sources), *_check_static(settings)]
+    if is_stray_default:
+        problems += _check_stray_keys(settings)
+    return [f"{key} in {owner}: {problem}" for key, problem in problems]
+
+
+def describe_swallowed_key(table: object) -> str:
+    """Return what to do if a table that is no service's has a guarded key, or else an empty string.
+
+    This explains a table that is refused anyway, such as `env` with the list of `persist` as a value.
+    """
+    keys = filter(_is_guarded, table if isinstance(table, dict) else ())
+    return next(map(_advise_on_key, keys), "")
+
+
+def _is_guarded(key: object) -> bool:
+    return isinstance(key, str) and resolve_field(key) in _GUARDED_KEYS
+
+
+def _advise_on_key(key: str) -> str:
+    return (
+        f"{key} has no effect in this table, which gets every line below its header; move that line up, "
+        "to the service's own keys"
+    )
+
+
+def _check_entries(
+    options: BaseModel, env_sources: Collection[str], path: str = "", label: str = ""
+) -> Iterator[tuple[str, str]]:
+    """Yield a problem for each guarded key among the variables, labels and headers of a table.
+
+    Args:
+        path: The keys that lead to the table, as in `process.worker.`.
+        label: Its name as a prefix in `env_sources`, as in `worker.`.
+    """
+    for name, separator in _list_pair_options(type(options)):
+        option = to_key(DOCUMENTED_NAMES.get(name, name))
+        for entry in getattr(options, name) or ():
+            key = entry.partition(separator)[0]
+            if _is_guarded(key) and not (name == "env" and label + key in env_sources):
+                yield path + option, f"{_advise_on_key(key)}; {_LITERAL_ADVICE[option]}"
+
+    for kind in sorted(TABLE_OPTIONS):
+        for name, table in getattr(options, kind, {}).items():
+            quoted = f'"{name}"' if "/" in name else name
+            yield from _check_entries(table, env_sources, f"{kind}.{quoted}.", f"{name}.")
+
+
+@cache
+def _list_pair_options(model: type[BaseModel]) -> list[tuple[str, str]]:
+    return [(name, trait.separator) for name, trait in collect_traits(model, HoldsPairs).items()]
+
+
+def _check_static(settings: Settings) -> Iterator[tuple[str, str]]:
+    directories = [directory for _, directory in map(split_mount, settings.static)]
+    volumes = settings.container_template.volumes if settings.container_template else settings.volume
+    for problem in check_static_data(directories, settings.persist, volumes):
+        yield "static", problem
+
+
+def _check_stray_keys(settings: Settings) -> Iterator[tuple[str, str]]:
+    for name in _GUARDED_KEYS:
+        if getattr(settings, name):
+            yield (
+                to_key(name),
+                "applies only to the service 'default', which runs no program of yours; move it into "
+                "[service.NAME]; if you mean 'default', name its image or command at the top level",
+            )
