@@ -645,7 +645,8 @@ def test_file_that_init_asks_for_ends_the_hint(
     ],
 )
 def test_key_that_init_asks_for_can_be_appended(names: list[str], key: str, value: str) -> None:
-    assert_mentions(init(dict.fromkeys(names, "")).stdout.partition("Before you deploy")[2], key)
+    files = {name: "web: serve $PORT" if name == "Procfile" else "" for name in names}
+    assert_mentions(init(files).stdout.partition("Before you deploy")[2], key)
 
     write_files(Path.cwd(), {"lb.toml": f"{Path('lb.toml').read_text()}{key} = {value}", ".env": "A=1"})
     assert key in read_valid_table()

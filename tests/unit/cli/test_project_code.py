@@ -41,6 +41,33 @@ def test_error_names_the_key_but_not_its_value(tmp_path: Path, options: str, men
     assert "31337" not in message
 
 
+@pytest.mark.parametrize("key", ["", 'procfile = "Procfile"'], ids=["implied", "named"])
+@pytest.mark.parametrize(("data", "cause"), [(b"web: echo \xe4", "UTF-8"), (b"web: a\nweb: b", "line 2")])
+def test_an_invalid_procfile_is_refused_before_the_plan(tmp_path, key, data, cause):
+    file = write_project(tmp_path, f'folder = "."\n{key}')
+    (tmp_path / "Procfile").write_bytes(data)
+
+    with pytest.raises(CommandError) as raised:
+        read_services(read_project(file), ())
+    assert raised.value.code is ErrorCode.INVALID_PROCFILE
+    assert_mentions(raised.value.message, "Procfile", cause)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        'folder = "."\ncommand = "run"',
+        'build = "."\nprocfile = "Procfile"',
+        'folder = "."\nprocfile = "Built"\nbuild-command = "make"',
+    ],
+    ids=["unused", "in an image", "built"],
+)
+def test_only_the_procfile_that_will_run_is_checked(tmp_path, options):
+    file = write_project(tmp_path, options)
+    (tmp_path / "Procfile").write_text("invalid")
+    assert read_services(read_project(file), ())[1] == ["shop"]
+
+
 def test_quotes_alone_cause_no_warning(tmp_path: Path) -> None:
     file = write_project(tmp_path, 'folder = "."\nenv-file = ".env"')
     (tmp_path / ".env").write_text('A="two words"\nB=\'pa$$word\'\nC="pa$$word"')
