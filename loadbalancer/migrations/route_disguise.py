@@ -63,7 +63,7 @@ def _list_entries(path: str) -> list[str]:
     stem, _, extension = name.lower().rpartition(".")
 
     entries = [path, f"{path}.*"]
-    if directory and stem == "index" and extension in ("html", "htm", "php"):
+    if stem == "index" and extension in ("html", "htm", "php"):
         entries.append(directory)
     if stem.strip(".") and extension in ("html", "htm"):
         entries.append(path.rpartition(".")[0])

@@ -47,7 +47,7 @@ def _convert_1_to_2(state: Json) -> None:
 
     # `good` is in the order of first service, so a user has rolled back those that follow the current one.
     rejected = good[good.index(current) + 1 :] if current in good else []
-    if last and last["stage"] == "done" and {last["old"], current} <= {*good}:
+    if last and {last["old"], current} <= {*good}:
         # The deployment started from `old`, so a user had rolled back the versions between the two.
         rejected = good[good.index(last["old"]) + 1 : good.index(current)] + rejected
 

@@ -49,10 +49,10 @@ def add_template_digests(version: Json) -> None:
     """Copy the content digest of a version to its templates, which release 1.2.0 wrote without one.
     Otherwise the next build from the cache would count as a change.
     """
-    spec = version.get("spec", {})
-    if not (spec.get("container_template") and version.get("image_content_digest")):
+    if not version.get("image_content_digest"):
         return
 
+    spec = version.get("spec", {})
     for owner in (spec, *spec.get("processes", ())):
         template = owner.get("container_template")
         if template and template.get("image_id") == version.get("image_id"):

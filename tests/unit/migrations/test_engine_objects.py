@@ -7,7 +7,9 @@ import pytest
 from loadbalancer.backends.docker.containers.names import rank_container
 from loadbalancer.backends.docker.volumes import anonymous
 from loadbalancer.cli.compose.reading.choices import ComposeOptions, parse_choices
-from loadbalancer.migrations.compose import lacks_compose_services
+from loadbalancer.migrations.compose import find_former_hostname, lacks_compose_services
+from loadbalancer.migrations.containers import infer_spec, is_discarded, name_former_network
+from loadbalancer.migrations.node_labels import list_volume_labels
 from loadbalancer.migrations.volumes import list_unprefixed_volumes, read_first_copies
 
 
@@ -66,3 +68,35 @@ def test_choices_without_selected_files_apply_whatever_compose_file_says(monkeyp
 def test_damaged_choices_are_an_error(text):
     with pytest.raises(ValueError, match=r"."):
         parse_choices(text)
+
+
+@pytest.mark.parametrize(("environment", "port"), [({"PORT": "81"}, {"port": 81}), ({}, {})])
+def test_a_container_without_a_spec_shows_its_port(environment, port):
+    assert infer_spec("shop:1", environment) == {"image": "shop:1", **port}
+
+
+def test_only_the_name_that_a_container_has_can_hide_the_marker():
+    assert not is_discarded("a-gone-1", ["a-gone-1", "a-longer-name-than-that"])
+
+
+def test_only_a_named_service_had_its_own_network():
+    assert name_former_network("main.shop", "shop") == "loadbalancer-main.shop"
+    assert name_former_network("main", "") == ""
+
+
+@pytest.mark.parametrize(
+    ("own", "replica", "former"), [("shop", "web-1", "web-1"), ("shop", "shop", ""), ("lb", "web-1", "")]
+)
+def test_a_replica_has_a_former_hostname_if_the_load_balancer_took_its_own(own, replica, former):
+    load_balancer, container = ({"Config": {"Hostname": name}} for name in (own, replica))
+    assert find_former_hostname("shop", load_balancer, container) == former
+
+
+def test_node_labels_list_the_first_web_replica_first():
+    values = {"jobs": "true", "web-10": "by hand", "web-2": '{"data": "/data"}'}
+    attributes = {f"node.labels.loadbalancer.volumes.shop.{user}": value for user, value in values.items()}
+
+    labels = list_volume_labels({"node": attributes | {"node.role": "manager"}})
+
+    assert [label.user for label in labels] == ["shop.web-2", "shop.web-10", "shop.jobs"]
+    assert [label.mounts for label in labels] == [{"data": "/data"}, {}, {}]

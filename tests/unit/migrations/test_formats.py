@@ -7,7 +7,14 @@ import pytest
 
 from loadbalancer.backends.process.state_storage import FileStorage
 from loadbalancer.fleet.model.storage import StateCorruptedError
-from loadbalancer.migrations.formats import FORMAT, NewerFormatError, is_outdated, migrate
+from loadbalancer.migrations.formats import (
+    FORMAT,
+    NewerFormatError,
+    decode_document,
+    encode_document,
+    is_outdated,
+    migrate,
+)
 from loadbalancer.platform.plan.desired_state import DesiredServices
 from loadbalancer.platform.state.desired import DesiredFleet
 
@@ -63,3 +70,12 @@ def test_malformed_text_is_damage(kind, text):
 def test_error_of_a_step_quotes_no_value():
     with pytest.raises(ValueError, match=r"^unexpected structure in format 2: KeyError$"):
         migrate({}, {2: lambda document: document["hunter2"]})
+
+
+def test_a_stored_text_has_the_number_only_outside_the_state():
+    assert json.loads(encode_document({"format": FORMAT, "current": 1}))["state"] == {"current": 1}
+
+
+def test_no_format_has_the_number_0():
+    with pytest.raises(ValueError, match="number of a format"):
+        decode_document('{"format": 0}')

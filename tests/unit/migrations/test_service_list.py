@@ -83,3 +83,17 @@ def test_a_volume_belongs_to_the_project_that_first_writes_to_it():
     }
     wanted = [{"name": name, "project": name, "options": {"volume": each}} for name, each in volumes.items()]
     assert DesiredServices.from_document({"wanted": wanted}).volume_owners == {"shared": "shop"}
+
+
+@pytest.mark.parametrize(
+    ("stored", "expected"),
+    [
+        ({}, {}),
+        ({"options": {"persist": ["a", "a/b"]}}, {"options": {"persist": ["a", "a/b"]}}),
+        ({"gates": {"allow": ["::1"]}}, {"options": {"allow": ["::1"]}}),
+        ({"held_paths": ["a"]}, {"options": {"persist": ["a"]}}),
+        ({"options": {"replicas": 0}, "gates": {"allow": []}}, {"options": {"replicas": 0}}),
+    ],
+)
+def test_an_override_changes_only_its_own_option(stored, expected):
+    assert migrate_entry(stored) == expected
