@@ -89,7 +89,8 @@ def _convert_2_to_3(state: Json, surroundings: Surroundings | None) -> None:
 
     for key in _OBSOLETE_KEYS:
         state.pop(key, None)
-    state.get("change", {}).pop("controls", None)
+    for key in ("controls", "persist"):
+        state.get("change", {}).pop(key, None)
 
 
 def _may_have_run_unknown_code(state: Json) -> bool:

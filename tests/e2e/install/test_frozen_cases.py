@@ -1,6 +1,7 @@
 """The states that only one release could store. `tests.support.frozen.cases` says how each was made."""
 
 from contextlib import chdir, contextmanager
+from pathlib import Path
 
 import pytest
 
@@ -9,6 +10,7 @@ from tests.support.frozen.backups import thaw_backup
 from tests.support.frozen.cases import write_shop
 from tests.support.frozen.documents import FROZEN, read_document
 from tests.support.frozen.process import list_values, thaw_files
+from tests.support.frozen.scenario import APP, Scenario
 from tests.support.frozen.thawed_server import ThawedServer
 from tests.support.frozen.view import call_admin, run_upstream, visit
 from tests.support.harness import eventually
@@ -71,6 +73,27 @@ def test_an_external_server_gets_only_its_own_key(tmp_path):
             # The release has not stored the key of the first server.
             lb.run("rollback")
             assert visit(lb, "other.test/")["body"] == {"key": None}
+
+
+def test_a_move_a_removed_project_the_logs_and_a_ring_file_stay(tmp_path):
+    with thaw("moved-server", tmp_path) as lb:
+        # Only the release's saved copy can supply the ring.
+        (tmp_path / "server/ring.py").unlink()
+
+        with lb:
+            wait_for_body(lb, "other.test/", {"code": 0})
+            assert call_admin(lb, "GET", "/lb/services/default/ring")["slots"] == 37
+
+            assert list_statuses(lb, "shop.test/") == [503]
+            assert "first start" in lb.run("logs", "--service", "shop")
+            lb.run("resume", "--service", "shop")
+            wait_for_body(lb, "shop.test/", {"code": 1, "orders": "one teapot"})
+
+            with chdir(Scenario("1.14.0", tmp_path, upstream_port=0).write_blog(is_broken=False)):
+                Path("app.py").write_text(APP.replace("CODE", "2"))
+                lb.run("up", "--yes")
+            lb.run("rollback", "1", "--service", "blog")
+            wait_for_body(lb, "blog.test/", {"code": 1})
 
 
 @pytest.mark.parametrize("is_restored", [False, True], ids=["restart", "restore"])

@@ -7,9 +7,11 @@
 import hashlib
 import json
 import os
+import sqlite3
 import stat
 import sys
 from collections.abc import Mapping
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -45,6 +47,8 @@ def freeze_files(root: Path, *folders: str) -> dict[str, Any]:
             files[name] = {"link": os.readlink(path)}
         elif path.is_dir():
             files[name] = {"mode": mode}
+        elif path.suffix == ".sqlite3":
+            files[name] = {"mode": mode, "sql": _dump_database(path)}
         elif path.is_file():
             content = path.read_bytes()
             first = first_paths.setdefault(content, name) if len(content) > 100 else name
@@ -52,6 +56,13 @@ def freeze_files(root: Path, *folders: str) -> dict[str, Any]:
                 _describe_content(content) if first == name else {"same_as": first}
             )
     return files
+
+
+def _dump_database(path: Path) -> list[str]:
+    with closing(sqlite3.connect(path)) as database:
+        names = ("auto_vacuum", "user_version")
+        pragmas = [f"PRAGMA {name} = {database.execute(f'PRAGMA {name}').fetchone()[0]};" for name in names]
+        return [*pragmas, *database.iterdump()]
 
 
 def _describe_content(content: bytes) -> dict[str, Any]:
@@ -78,6 +89,9 @@ def thaw_files(files: Mapping[str, Any], root: Path) -> None:
             path.write_text(json.dumps(source["json"]), "utf-8")
         elif "text" in source:
             path.write_text(source["text"], "utf-8")
+        elif "sql" in source:
+            with closing(sqlite3.connect(path)) as database:
+                database.executescript("".join(source["sql"]))
         elif "random_bytes" in source:
             path.write_bytes(os.urandom(source["random_bytes"]))
         else:

@@ -18,5 +18,7 @@ class ThawedServer(LoadBalancer):
     def __init__(self, root: Path, *options: str) -> None:
         super().__init__(*options, replicas=None, env=build_environment(root))
 
-    def run(self, *arguments: str) -> None:
-        assert_succeeds(loadbalancer(*arguments, "--url", url_of(self), "--token", TOKEN))
+    def run(self, *arguments: str) -> str:
+        result = loadbalancer(*arguments, "--url", url_of(self), "--token", TOKEN)
+        assert_succeeds(result)
+        return result.stdout

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from loadbalancer.backends.docker.containers.names import rank_container
+from loadbalancer.backends.docker.images import pulled
 from loadbalancer.backends.docker.volumes import anonymous
 from loadbalancer.cli.compose.reading.choices import ComposeOptions, parse_choices
 from loadbalancer.migrations.compose import find_former_hostname, lacks_compose_services
@@ -100,3 +101,9 @@ def test_node_labels_list_the_first_web_replica_first():
 
     assert [label.user for label in labels] == ["shop.web-2", "shop.web-10", "shop.jobs"]
     assert [label.mounts for label in labels] == [{"data": "/data"}, {}, {}]
+
+
+def test_the_record_of_a_pull_has_the_tag_that_release_1_14_has_given_it():
+    digest = pulled._hash("sha256:" + "ab" * 32, "nginx:1.27")
+    tag = pulled.PulledImages(None, "default.shop")._format_record(digest)
+    assert tag == "loadbalancer-pulled:default.shop-adb796dda81b"

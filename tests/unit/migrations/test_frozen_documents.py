@@ -5,6 +5,7 @@ import json
 import pytest
 
 from loadbalancer.artifacts.backup.file import BackupReader
+from loadbalancer.cli.commands.failed_commands import read_record
 from loadbalancer.cli.compose.checks.upgrades import get_release
 from loadbalancer.cli.compose.reading.choices import ComposeOptions, parse_choices
 from loadbalancer.migrations.compose import lacks_compose_services
@@ -14,7 +15,7 @@ from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.desired import DesiredFleet
 from tests.support.frozen.backups import thaw_backup
 from tests.support.frozen.documents import EXAMPLE_VALUES, FROZEN, list_releases, read_document
-from tests.support.frozen.process import read_stored_documents
+from tests.support.frozen.process import read_stored_documents, thaw_files
 
 RELEASES = list_releases("process")
 
@@ -27,6 +28,45 @@ def test_each_change_is_still_recognized_by_its_fingerprint(release):
     for name, stage in (("shop", ChangeStage.DONE), ("blog", ChangeStage.FAILED)):
         change = DesiredFleet.from_document(documents[f"default.{name}"]).change
         assert (change.stage, change.fingerprint) == (stage, wanted[name].compute_fingerprint())
+
+
+def find_documents(value):
+    """Yield each list of services and each state of a service in a frozen file, with its model."""
+    if isinstance(value, dict) and {"given", "wanted"} <= value.keys():
+        yield DesiredServices, value
+    elif isinstance(value, dict) and {"members", "versions"} <= value.keys():
+        yield DesiredFleet, value
+    elif isinstance(value, dict | list):
+        for item in value.values() if isinstance(value, dict) else value:
+            yield from find_documents(item)
+
+
+@pytest.mark.parametrize("kind", ["process", "docker", "swarm", "compose", "cases"])
+def test_no_stored_field_is_ignored(kind):
+    """The models ignore an unknown field, so one that was renamed without a migration would be lost."""
+    values = EXAMPLE_VALUES | {
+        "FIRST_PORT": "5001",
+        "SECOND_PORT": "5002",
+        "PROJECT": "shop",
+        "FLEET": "shop",
+    }
+    files = (FROZEN / kind).glob("*/state.json")
+    documents = [found for file in files for found in find_documents(read_document(file, values))]
+    assert documents
+
+    for model, document in documents:
+        fields = {name: value for name, value in model.migrate(document).items() if name != "format"}
+        model.model_validate(fields, extra="forbid")
+
+
+@pytest.mark.parametrize("release", RELEASES[RELEASES.index("1.5.0") :])
+def test_the_record_of_a_failed_command_is_read(tmp_path, release):
+    thaw_files(read_document(FROZEN / "process" / release / "state.json"), tmp_path)
+    [file] = (tmp_path / "state/loadbalancer/failed-commands").iterdir()
+
+    record = read_record(file)
+    assert record.is_change
+    assert 0 < record.started_at < record.ended_at
 
 
 def describe(state):
