@@ -1,5 +1,6 @@
 """Gives the proxy each service's routes and the settings that its fleet has in effect."""
 
+import asyncio
 from collections.abc import Mapping, Sequence
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE
@@ -24,6 +25,7 @@ class RoutePublisher:
         self._controllers = controllers
         self._published: list[ServiceSettings] = []
         self._publication_count = 0
+        self._gradual_lock = asyncio.Lock()
 
     def publish(self) -> None:
         """Publish without yielding to the event loop, so that no request comes between a switch and this."""
@@ -54,9 +56,18 @@ class RoutePublisher:
         Args:
             force: Publish even if no service has changed, because one has come or gone.
         """
-        if not force and all(is_published(controller) for controller in self._controllers.values()):
-            return
+        # Each service that starts asks for a publication, and each publication looks at all services. Any
+        # that happens while a caller waits has that caller's change too, so many callers share one.
+        publication_count = self._publication_count
+        async with self._gradual_lock:
+            if force or (publication_count == self._publication_count and self._has_unpublished_service()):
+                await self._prepare(force=force)
+                self.publish()
 
+    def _has_unpublished_service(self) -> bool:
+        return not all(map(is_published, self._controllers.values()))
+
+    async def _prepare(self, *, force: bool) -> None:
         claims = {}
         controllers = dict(self._controllers)
         publication_count = self._publication_count
@@ -76,8 +87,6 @@ class RoutePublisher:
                     self._published = []
                 self._context.registry.prepare(service)
             await yield_if_needed()
-
-        self.publish()
 
 
 def is_published(controller: ServiceController) -> bool:

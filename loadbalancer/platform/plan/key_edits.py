@@ -12,7 +12,7 @@ from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.stored_routes import format_route_key, get_routes
 from loadbalancer.platform.plan.desired_state import ServiceEntry
-from loadbalancer.platform.state.config_merge import get_field
+from loadbalancer.platform.state.config_merge import collect_fields
 
 _NUMERIC_DEFAULTS = {
     to_key(name): field.default
@@ -39,6 +39,7 @@ class KeyValues(NamedTuple):
 def list_key_edits(keys: Iterable[str], before: KeyValues, after: KeyValues) -> list[KeyEdit]:
     """Return what happens to each of the changed `keys`, which `api.plan.list_details` has listed."""
     old_spec, new_spec = _strip_derived(before.spec), _strip_derived(after.spec)
+    old_fields, new_fields = collect_fields(old_spec), collect_fields(new_spec)
     old_version, new_version = _flatten(before.settings), _flatten(after.settings)
     old_file, new_file = _flatten(before.entry), _flatten(after.entry)
 
@@ -59,7 +60,7 @@ def list_key_edits(keys: Iterable[str], before: KeyValues, after: KeyValues) -> 
         # What runs is the better witness, but only the configuration has the keys outside a version.
         sources = (
             (old_version.get(key), new_version.get(key)),
-            (get_field(old_spec, key), get_field(new_spec, key)),
+            (old_fields.get(key), new_fields.get(key)),
             (old_file.get(key), new_file.get(key)),
         )
         old, new = next((pair for pair in sources if pair[0] != pair[1]), (True, True))

@@ -81,9 +81,8 @@ def update_project(
 
     named = index_by_name(services)
     others = {name: entry for name, entry in wanted.items() if name not in named}
-    foreign = {
-        name for name, entry in others.items() if any(entry.project != own.project for own in services)
-    }
+    projects = {entry.project for entry in services}
+    foreign = {name for name, entry in others.items() if projects - {entry.project}}
     check_routes(services, [*others.values(), *state.list_route_holders(foreign)])
     return [*(wanted | named).values()]
 

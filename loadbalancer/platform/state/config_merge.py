@@ -53,18 +53,17 @@ def diff_fields(old: ServiceSpec, new: ServiceSpec) -> list[str]:
     return [option.removeprefix("--") + suffix for option, suffix in _diff_specs(old, new)]
 
 
-def get_field(spec: ServiceSpec, field: str) -> Any:
-    """Return the value of a field that `diff_fields` may name, or None if it is empty or has its default."""
-    key, _, entry = field.partition(".")
-    if (name := _FIELD_BY_KEY.get(key)) is None:
-        return None
-    if entry:
-        return _get_entries(spec, name).get(entry)
+def collect_fields(spec: ServiceSpec) -> dict[str, Any]:
+    """Return the value of each field that `diff_fields` may name, unless it is empty or has its default."""
+    values: dict[str, Any] = {}
+    for key, name in _FIELD_BY_KEY.items():
+        if name in _COLLECTION_FIELDS:
+            values |= {f"{key}.{entry}": value for entry, value in _get_entries(spec, name).items()}
 
-    value = getattr(spec, name)
-    if name == "has_web":
-        return value or None
-    return None if value == getattr(_build_default_spec(), name) else value
+        unset = False if name == "has_web" else getattr(_build_default_spec(), name)
+        if getattr(spec, name) != unset:
+            values[key] = getattr(spec, name)
+    return values
 
 
 @cache

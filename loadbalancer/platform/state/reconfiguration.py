@@ -274,7 +274,7 @@ def _list_undecided_fields(desired: DesiredFleet, request: ServiceChangeRequest)
     """
     expected = get_spec(desired.expected_version)
     deploying = config_merge.diff_fields(get_spec(desired.current_version), expected)
-    differing = config_merge.diff_fields(expected, request.spec)
+    differing = set(config_merge.diff_fields(expected, request.spec))
     return [name for name in deploying if name not in differing]
 
 

@@ -16,11 +16,12 @@ def list_variables(
         files: The env file of each configured variable that comes from one, by `NAME` or `TYPE.NAME`.
     """
     variables = []
+    values, earlier = dict(configured.env), set(version.configured_env)
     for name, value in sorted(version.spec.env):
-        if (name, value) in configured.env:
+        if values.get(name) == value:
             source = files.get(name, "the configuration")
         else:
-            source = "an earlier configuration" if name in version.configured_env else "deploy"
+            source = "an earlier configuration" if name in earlier else "deploy"
         variables.append(Variable(name=name, source=source, process=None))
     variables += _list_template_variables(version.spec, None)
 
@@ -28,9 +29,10 @@ def list_variables(
         if process.container_template is not None:
             variables += _list_template_variables(version.spec.for_process(process.name), process.name)
         table = configured.get_process(process.name)
+        own_values = dict(table.env if table else ())
         for name, value in sorted(process.env):
             source = "an earlier configuration"
-            if table is not None and (name, value) in table.env:
+            if own_values.get(name) == value:
                 source = files.get(f"{process.name}.{name}", "the configuration")
             variables.append(Variable(name=name, source=source, process=process.name))
 

@@ -172,5 +172,5 @@ def _list_configured_variables(
     spec: ServiceSpec, base: ServiceVersion | None, request: VersionRequest
 ) -> tuple[str, ...]:
     inherited = {*base.configured_env} - {*request.deployed_variables} if base else set()
-    configured = request.spec.env if request.cause == "config" else ()
+    configured = set(request.spec.env if request.cause == "config" else ())
     return tuple(name for name, value in spec.env if name in inherited or (name, value) in configured)

@@ -62,13 +62,14 @@ def _check_variables(plan: Plan, web: WebPlan, table: ServiceTable, saved: Desir
         declared = queries.unescape(plan.model["services"][process.service].get("environment") or {})
         running = get_spec(saved.current_version).for_process(kind)
         was_declared = running.container_template.env if running.container_template else {}
+        running_env = dict(running.env)
 
         names = [
             name
             for name, value in spec.for_process(kind).env
             if (name in sources or f"{kind}.{name}" in sources)
             and declared.get(name) not in (None, value)
-            and ((name, value) not in running.env or was_declared.get(name) != declared[name])
+            and (running_env.get(name) != value or was_declared.get(name) != declared[name])
         ]
         if names:
             yield (
