@@ -35,5 +35,6 @@ def test_the_earlier_release_starts_again_only_after_a_revert(anchor: OverlayNet
         assert lb.stop() == 0
 
         installation.downgrade()
+        lb.add_options("--on-exit", "remove")
         lb.start()
         assert (lb.call("GET", "/home").status, list_ids()) == (200, ids)
