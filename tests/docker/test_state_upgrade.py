@@ -10,6 +10,7 @@ import pytest
 
 from analysis.chaos.strict_load import StrictLoad
 from analysis.harness.docker_cli import docker
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.docker.state.store import (
     LABEL_DOCUMENT,
@@ -140,6 +141,34 @@ def test_the_earlier_release_leads_until_its_last_standby_is_gone(fleet: str, tm
         assert (list_formats(fleet), new.container_ids()) == ({3}, ids)
         assert new.call("DELETE", "/lb/deploy").status == 202
         new.wait_for(LogCode.DEPLOYMENT_ROLLED_BACK)
+
+
+def test_a_revert_outlasts_a_takeover_so_that_the_members_return_one_at_a_time(
+    fleet: str, tmp_path: Path
+) -> None:
+    earlier = Installation(BEFORE_2_0, tmp_path)
+    with ExitStack() as stack:
+        original = stack.enter_context(make_member(fleet, earlier, replicas=1))
+        ids = original.container_ids()
+        first = stack.enter_context(make_member(fleet))
+        original.wait_for(LogCode.STANDBY_CONNECTED)
+        assert original.stop() == 0
+        first.wait_for(LogCode.STATE_UPGRADED)
+
+        second = stack.enter_context(make_member(fleet))
+        first.wait_for(LogCode.STANDBY_CONNECTED)
+        assert first.call("POST", "/lb/revert-upgrade").status == 200
+        assert first.stop() == 0
+        second.wait_for(LogCode.LEADERSHIP_ACQUIRED)
+
+        # A change waits for a pending commit.
+        assert second.call("POST", "/add", {"n": 1}).error_code is ErrorCode.UPGRADE_PENDING
+        assert 3 not in list_formats(fleet)
+
+        returned = stack.enter_context(make_member(fleet, earlier))
+        returned.wait_for(LogCode.LEADERSHIP_ACQUIRED)
+        assert second.stop() == 0
+        assert (returned.request_status(), returned.container_ids()) == (200, ids)
 
 
 def test_the_earlier_release_resumes_after_a_standby_that_cannot_lead(fleet: str, tmp_path: Path) -> None:

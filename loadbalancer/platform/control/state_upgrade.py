@@ -19,6 +19,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.errors import BackendError, ConflictError
 from loadbalancer.platform.control.earlier_state import EarlierState, Texts
+from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
 from loadbalancer.platform.plan.desired_state import STATE_SERVICE_NAME, DesiredServices, index_by_name
 from loadbalancer.platform.state.desired import DesiredFleet
@@ -33,7 +34,10 @@ CHANGE_WAIT_SECONDS = 10.0
 FindObstacle = Callable[[], Awaitable[str]]
 """Returns why the earlier release may still take over and what ends that, or "". May raise `BackendError`."""
 
-_REVERTED = "it has been reverted; install the earlier release, or restart this one to upgrade again"
+_REVERTED = (
+    "it has been reverted; install the earlier release, or to upgrade again, stop any standbys and restart "
+    "this one"
+)
 
 log = structlog.get_logger(__name__)
 
@@ -41,7 +45,14 @@ log = structlog.get_logger(__name__)
 class StateUpgrade:
     """The upgrade of the saved state during one leadership term. Call `close` before the services close."""
 
-    def __init__(self, manager: ServiceManager, earlier: EarlierState, find_obstacle: FindObstacle) -> None:
+    def __init__(
+        self,
+        context: BalancerProcessContext,
+        manager: ServiceManager,
+        earlier: EarlierState,
+        find_obstacle: FindObstacle,
+    ) -> None:
+        self._context = context
         self._manager = manager
         self._earlier = earlier
         self._find_obstacle = find_obstacle
@@ -66,14 +77,20 @@ class StateUpgrade:
         Raises:
             BackendError: The state cannot be read.
         """
-        self._texts = await self._earlier.find(configured)
-        if self._texts:
+        texts = await self._earlier.find(configured)
+        self._is_list_held = bool(texts)
+
+        if not texts:
+            self._context.is_upgrade_reverted = False
+        elif self._context.is_upgrade_reverted:
+            self.obstacle = _REVERTED
+        else:
+            self._texts = texts
             self.obstacle = "the load balancer is starting"
-            self._is_list_held = True
 
     def start(self) -> None:
         """Commit a pending upgrade as soon as possible. Call this once the services have been resumed."""
-        if self.obstacle:
+        if self.obstacle not in ("", _REVERTED):
             self._task.start()
 
     async def close(self) -> None:
@@ -164,6 +181,7 @@ class StateUpgrade:
 
         await self._earlier.restore(self._texts)
         self._texts = {}
+        self._context.is_upgrade_reverted = True
         log.warning("upgrade reverted", code=LogCode.STATE_UPGRADE_REVERTED)
 
     def _check_revertible(self, texts: Texts) -> None:

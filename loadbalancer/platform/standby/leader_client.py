@@ -62,6 +62,7 @@ class LeaderClient(RotationClient):
         election: Is told when a message from the leader arrives, and when none does.
         get_config_json: Returns this load balancer's configuration as JSON, for `StandbyStatus`.
         on_follow: Is given each leader before this load balancer connects to it.
+        on_revert: Is called for each message from a leader whose upgrade has been reverted.
     """
 
     def __init__(
@@ -72,11 +73,13 @@ class LeaderClient(RotationClient):
         get_config_json: Callable[[], str],
         static_cache: StaticCache | None = None,
         on_follow: Callable[[LockHolder], None] = lambda _: None,
+        on_revert: Callable[[], None] = lambda: None,
     ) -> None:
         super().__init__(registry, settings, static_cache)
         self._election = election
         self._get_config_json = get_config_json
         self._on_follow = on_follow
+        self._on_revert = on_revert
 
     async def follow(self, holder: LockHolder) -> str:
         """Connect to the leader and apply its updates until the connection closes or fails. Return a
@@ -124,6 +127,8 @@ class LeaderClient(RotationClient):
                 continue
             if update is not None:
                 self._election.record_heartbeat()
+                if update.is_upgrade_reverted:
+                    self._on_revert()
                 if update.leaving:
                     self._election.record_resignation(holder)
             return update

@@ -38,6 +38,7 @@ class LeaderServer:
         on_config_json: Called with a standby's configuration as JSON (see `StandbyStatus`).
         peer_label: What the log calls a standby. The old process of a hot restart also connects as one.
         earlier_standbys: Serves the standbys of an earlier release. Without it, they follow like any other.
+        is_upgrade_reverted: Returns `BalancerProcessContext.is_upgrade_reverted`.
     """
 
     def __init__(
@@ -48,7 +49,9 @@ class LeaderServer:
         *,
         peer_label: str = "standby",
         earlier_standbys: EarlierStandbys | None = None,
+        is_upgrade_reverted: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._is_upgrade_reverted = is_upgrade_reverted
         self._earlier_standbys = earlier_standbys
         self._peer_label = peer_label
         self._is_leader = is_leader
@@ -179,6 +182,7 @@ class LeaderServer:
 
             for update in updates:
                 sent_at, leaving = clock(), self.is_resigning
+                update.is_upgrade_reverted = self._is_upgrade_reverted()
                 await send({"type": "websocket.send", "bytes": None, "text": update.model_dump_json()})
             await self._registry.next_snapshot(SYNC_INTERVAL_SECONDS)
 

@@ -60,12 +60,14 @@ class LeaderUpdate(ControlMessage):
         leaving: Whether the leader is shutting down and wants a standby to take over.
         services: The services that replace the standby's configured ones, or None if they are unchanged.
         rotations: The replicas that belong to `services`, so that no request meets one without the other.
+        is_upgrade_reverted: See `BalancerProcessContext.is_upgrade_reverted`.
     """
 
     services: list[ServiceMessage] | None = None
     rotation: RotationUpdate | None = None
     leaving: bool = False
     rotations: list[RotationUpdate] = Field(default_factory=list)
+    is_upgrade_reverted: bool = False
 
 
 class StandbyStatus(ControlMessage):

@@ -191,6 +191,22 @@ async def test_a_revert_is_refused_during_a_deployment_and_outlasts_the_stop(wor
     assert read_states(world) == earlier
 
 
+async def test_a_standby_that_knows_of_a_revert_does_not_upgrade_again(world: ControlPlaneRig) -> None:
+    earlier = await leave_earlier_state(world, SHOP)
+    await world.start()
+    assert (await world.admin_request("POST", "/lb/revert-upgrade"))[0] == 200
+
+    standby = await world.start_standby()
+    standby.basis.is_upgrade_reverted = world.lb.basis.is_upgrade_reverted
+    await world.take_over(standby)
+    await advance_time(60)
+
+    status, message = await world.admin_request("POST", "/lb/services/shop/add", {"n": 1})
+    assert (status, "reverted" in message) == (409, True)
+    assert await world.request("shop.test") == "shop"
+    assert read_states(world) == earlier
+
+
 async def test_a_fresh_start_deletes_the_copy(world: ControlPlaneRig) -> None:
     await leave_earlier_state(world, SHOP)
     await world.start()
