@@ -12,6 +12,7 @@ The modules, in reading order:
 - `status`: the state of the whole load balancer.
 - `deployments`: deployments, versions and their variables.
 - `plan`: the plan of a configuration change, and the responses that contain it.
+- `findings`: what a check has found, which becomes a note of the plan.
 - `jobs`: jobs and cron jobs.
 - `uploads`: uploads of images and folders.
 - `backup`: the result of a restore.

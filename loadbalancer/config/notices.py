@@ -4,6 +4,7 @@ A notice is a guess. It refuses nothing, and changes no exit status, health chec
 be one.
 """
 
+from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.plan import PlanNote
 
 
@@ -13,9 +14,12 @@ class AccessNotice(str):
     __slots__ = ()
 
 
-def to_plan_note(notice: str, service: str | None = None) -> PlanNote:
+def to_finding(notice: str) -> Finding:
+    return Finding(
+        Kind.LOOSENS_ACCESS if isinstance(notice, AccessNotice) else Kind.WARNING, None, str(notice)
+    )
+
+
+def to_plan_note(notice: str) -> PlanNote:
     """Return a notice in the form in which the server sends it, and a command prints it."""
-    note = PlanNote(service=service, code="notice", message=str(notice), is_warning=True)
-    if isinstance(notice, AccessNotice):
-        note["concerns_access"] = True
-    return note
+    return to_finding(notice).to_note()

@@ -7,6 +7,7 @@ from collections.abc import Generator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple, TypeVar
 
+from loadbalancer.api.findings import to_notes
 from loadbalancer.api.plan import PlanNote
 from loadbalancer.cli.follow.change_progress import describe_edit
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
@@ -17,10 +18,12 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.services import ServiceSettings, list_declining_web
 from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.state.replicas import MemberEntry
-from loadbalancer.platform.plan.change_plan import ObservedService, ProjectChangeRequest, plan_change
+from loadbalancer.platform.plan.change import ChangeRequest, ObservedService, Trigger
+from loadbalancer.platform.plan.change_plan import plan_change
+from loadbalancer.platform.plan.checks.checklist import check_plan
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.plan.effects import ServiceState
-from loadbalancer.platform.plan.service_data import ServiceData
+from loadbalancer.platform.plan.facts import Facts, ServiceData
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.reconfiguration import plan_deployment
 from loadbalancer.platform.state.version_settings import VersionSettings
@@ -56,21 +59,21 @@ class PlannedServer:
 
         built = [name for name, sent in request.services.items() if sent.source == "build"]
         dropped = [entry.name for entry in self.entries if entry.name not in services]
-        change = ProjectChangeRequest(project="shop", removed=dropped, force=True, built=built)
+        change = ChangeRequest(Trigger.UP, project="shop", removed=dropped, force=True, built=built)
         return self._change(loaded.services, change, [*map(to_plan_note, (*loaded.notices, *notices))])
 
     def apply(self, table: Mapping[str, Any]) -> Outcome:
         configuration = load_configuration({"backend": self.backend}, None, {}, table=table)
         configuration.reject_warnings()
         services = [service for service in configuration.services if service.has_replicas]
-        return self._change(services, ProjectChangeRequest(), configuration.list_notes())
+        return self._change(services, ChangeRequest(Trigger.APPLY), configuration.list_notes())
 
     def scale_to_zero(self, name: str) -> "PlannedServer":
         stopped = self.fleets[name].model_copy(update={"members": ()})
         return replace(self, fleets={**self.fleets, name: stopped})
 
     def _change(
-        self, services: Sequence[ServiceSettings], request: ProjectChangeRequest, notes: list[PlanNote]
+        self, services: Sequence[ServiceSettings], request: ChangeRequest, notes: list[PlanNote]
     ) -> Outcome:
         specs = {service.name: service.settings.service_spec() for service in services}
         entries = [
@@ -84,11 +87,14 @@ class PlannedServer:
         observed = {name: ObservedService(fleet, is_settled=True) for name, fleet in self.fleets.items()}
         data = {name: ServiceData(active=active.get(name)) for name in specs}
         serving = {name: ServiceState.from_fleet(active[name], fleet) for name, fleet in self.fleets.items()}
-        plan = _finish(plan_change(state, observed, request, data, serving))
+        plan = _finish(plan_change(state, request, observed, serving))
+        plan = _finish(check_plan(plan, Facts(data)))
 
         fleets = {entry.name: self._deploy(entry, specs[entry.name], request.force) for entry in entries}
         edits = [describe_edit(edit) for change in plan.changes for edit in change.get("edits", ())]
-        return Outcome(PlannedServer(self.backend, entries, fleets), [*plan.notes, *notes], edits)
+        return Outcome(
+            PlannedServer(self.backend, entries, fleets), [*to_notes(plan.findings), *notes], edits
+        )
 
     def _deploy(self, entry: ServiceEntry, spec: ServiceSpec, force: bool) -> DesiredFleet:
         config = entry.to_config()

@@ -5,17 +5,16 @@ The modules, in reading order:
 - `control`: the commands that the admin routes call.
 - `config_commands`: carries out `apply`, `up` and `down`.
 - `rollback_commands`: carries out `rollback`.
+- `planner`: collects what a plan and its checks need to know, for every way to change a service.
+- `data_facts`: looks at a service's folders and volumes.
+- `container_facts`: looks into the containers that a command would remove.
 - `service_manager`: the loop that runs a controller for each service.
 - `service_controller`: owns one `Service`, and passes changed options to it.
 - `route_publisher`: assigns the routes, and gives the proxy the settings in effect.
 - `service_settings`: turns a stored entry into the settings of the proxy and the fleet.
 - `group_members`: observes how far each service of a change to several services has got.
 - `dependencies`: what a service waits for, and which services it must outlive.
-- `data_checks`: looks at a service's folders for the facts that `data_notes` needs.
 - `deployed_default`: keeps an application that has replaced the sample in the service `default`.
-- `container_checks`: looks into the containers that a command would remove.
-- `replica_notes`: warns about two writers and about interrupted work, before a command replaces replicas.
-- `start_warnings`: logs the warnings of a change that a start or SIGHUP makes.
 - `ended_work`: remembers the workers that were killed, and the jobs that were cancelled.
 - `memory_waits`: finds the work for which a memory restart waits.
 - `memory_restarts`: restarts the replicas that exceed `max-memory-restart`.

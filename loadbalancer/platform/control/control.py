@@ -10,6 +10,7 @@ from loadbalancer.errors import LoadBalancerError, ShuttingDownError
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.platform.control.config_commands import ConfigCommands
 from loadbalancer.platform.control.ended_work import EndedWorkLog
+from loadbalancer.platform.control.planner import Planner
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.rollback_commands import RollbackCommands
 from loadbalancer.platform.control.service_manager import ServiceManager
@@ -45,8 +46,9 @@ class Control:
         self.manager = manager
         self.upgrade = upgrade
         self.controllers = manager.controllers
-        self.config = ConfigCommands(context, manager, find_platform, make_backend)
-        self.rollbacks = RollbackCommands(manager, self.config, context.shutdown)
+        self.planner = Planner(context, manager, make_backend)
+        self.config = ConfigCommands(context, manager, find_platform, self.planner)
+        self.rollbacks = RollbackCommands(manager, self.config, self.planner, context.shutdown)
         self.ended_work = EndedWorkLog(self.controllers)
         self.tasks = BackgroundTasks(LoadBalancerError)
         """The commands in progress. They are cancelled when the term ends."""

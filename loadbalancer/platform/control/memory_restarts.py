@@ -28,7 +28,7 @@ from loadbalancer.fleet.model.replica_set import FleetPhase
 from loadbalancer.fleet.rules.memory_limit import MemoryHistory, ReplicaMemory, choose_restart
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.control import memory_waits
-from loadbalancer.platform.control.container_checks import find_data_loss
+from loadbalancer.platform.control.container_facts import find_data_loss
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.service_config import StoredConfig
 from loadbalancer.util.backoff import backoff_delays

@@ -1,14 +1,15 @@
-"""Decides what `up`, `apply`, `down` and `rollback` do. No I/O.
+"""Decides what a change to the services does, and checks that. No I/O.
 
 The modules, in reading order:
 
 - `desired_state`: the immutable desired state of all services, and its updates.
+- `change`: a request to change services, and its plan.
 - `change_plan`: turns the stored state and a change request into a plan.
 - `projects`: decides which services are wanted when a project changes its own.
-- `renaming`: decides about `renamed-from`, and recognizes a renamed service.
-- `service_data`: what a plan knows about the data of a service.
+- `renaming`: reads `renamed-from`.
 - `key_edits`: says whether each key is added, changed or removed.
 - `effects`: compares the services before and after a change, to find what visitors will notice.
+- `facts`: what the checks know about folders, volumes and replicas.
 - `checks`: finds the consequences of a plan that its user may not expect.
 - `transitions`: the updates that commands make to the desired state.
 - `routes`: decides which service has each route.

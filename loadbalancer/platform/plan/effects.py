@@ -1,7 +1,7 @@
 """Compares the services before and after a change, to find what visitors will notice. No I/O.
 
 The keys of a file do not show that. A cron table can end a web process, and a `host` for one service can take
-requests from another. `effect_notes` and `access_notes` put the result into words.
+requests from another. `checks.sites` and `checks.access` put the result into words.
 """
 
 from collections import defaultdict

@@ -1,19 +1,13 @@
-"""Decides about `renamed-from`, and recognizes a service that seems to have been renamed. No I/O.
+"""Reads `renamed-from`, and lists the services from which a new one may have been renamed. No I/O.
 
 Data belongs to a service's name, and a name and its volumes belong to a project. A new name therefore starts
 without data, unless `renamed-from` says where the data is.
 """
 
-import json
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection
 
-from loadbalancer.api.commands import Command, Message
-from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.plan import PlanNote, make_data_note
-from loadbalancer.artifacts.folders.data_comparison import FolderData
-from loadbalancer.config.values.data_paths import FormerName, is_covered, parse_paths
-from loadbalancer.errors import ConflictError
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, describe_owner
+from loadbalancer.config.values.data_paths import FormerName
+from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry
 
 
 def get_former_name(entry: ServiceEntry) -> FormerName | None:
@@ -41,140 +35,3 @@ def list_candidates(state: DesiredServices, entry: ServiceEntry, names: Collecti
         for name, project in state.projects.items()
         if name not in (entry.name, *names) and (name in state.retired or project == entry.project)
     ]
-
-
-def check_renamed_service(
-    state: DesiredServices, entry: ServiceEntry, others: Mapping[str, FolderData], *, has_version: bool
-) -> Iterator[PlanNote]:
-    """Yield the notes about the data that a service takes over, or that stays with its former name.
-
-    Args:
-        others: The data of the service that `renamed-from` names, if that has yet to take effect. Unless
-            the server knows that service, also the data of each candidate.
-
-    Raises:
-        ConflictError: The service that `renamed-from` names is still running, or has another owner.
-    """
-    former = get_former_name(entry)
-    if former is not None and former.service in others:
-        if is_known(state, former.service):
-            yield from _check_takeover(state, entry, former, others[former.service], has_version=has_version)
-            return
-
-        # That is harmless on a new server. If the name is mistyped, a candidate below causes a question.
-        message = f"renamed-from: the server has no service {former.service}, so nothing is taken over"
-        yield PlanNote(service=entry.name, code="notice", message=message)
-
-    for name, data in others.items():
-        if is_known(state, name):
-            yield from _check_candidate(state, entry, name, data)
-
-
-def _check_takeover(
-    state: DesiredServices, entry: ServiceEntry, former: FormerName, data: FolderData, *, has_version: bool
-) -> Iterator[PlanNote]:
-    name = former.service
-
-    # A destination or another project may have a service of that name, whose data is not meant.
-    owner = state.projects.get(name, "")
-    if owner != former.project:
-        raise ConflictError(
-            f"renamed-from of the service {entry.name}: {name} belongs to {describe_owner(owner)}; to take "
-            f"over its data, write {format_key(entry, FormerName(owner, name))}",
-            code=ErrorCode.SERVICE_IN_USE,
-        )
-    if name not in state.retired:
-        problem = f"renamed-from of the service {entry.name}: {name} may still write to its data; "
-        raise ConflictError(
-            Message(problem, _advise_on_removal(entry, former)), code=ErrorCode.SERVICE_IN_USE
-        )
-
-    if entry.persistent_paths:
-        message = f"gets a copy of the persistent data of the service {name}"
-        if has_version:
-            message += "; a file that both services have stays as it is here"
-        yield PlanNote(service=entry.name, code="notice", message=message)
-
-    for text in data.diverged:
-        message = (
-            f"the last version of the service {name} had other contents in `{text}` than its persistent "
-            f"data; they stay in {data.running_folder}"
-        )
-        yield make_data_note(entry.name, "detaches_data", message, is_edited=False)
-
-    if left := [*data.unlinked, *data.written]:
-        persist = json.dumps([*entry.persistent_paths, *left], ensure_ascii=False)
-        message = (
-            f"starts without {', '.join(left)} of the service {name}; to take that over too, set "
-            f"persist = {persist}"
-        )
-        yield make_data_note(entry.name, "detaches_data", message, is_edited=False)
-
-
-def _check_candidate(
-    state: DesiredServices, entry: ServiceEntry, name: str, data: FolderData
-) -> Iterator[PlanNote]:
-    found = [*data.linked, *data.written]
-    wanted = parse_paths(entry.persistent_paths)
-    common = [
-        text
-        for text, path in zip(found, parse_paths(found), strict=True)
-        if is_covered(path, wanted) or any(other.is_relative_to(path) for other in wanted)
-    ]
-
-    # Each of the two signs can be a coincidence: every Django site has a `db.sqlite3`, and a project may
-    # replace one service with another. One of them causes a warning, and both a question.
-    is_related = _is_related(state, entry, name)
-    if not (common or (found and is_related)):
-        return
-    if not is_related and _is_other_site(state, entry, name):
-        return
-
-    former = FormerName(state.projects[name], name)
-    remedy = f"set {format_key(entry, former)}"
-    if not common:
-        remedy += f" and persist = {json.dumps([*entry.persistent_paths, *found], ensure_ascii=False)}"
-    if name not in state.retired:
-        remedy = Message(f"{remedy}, and ", _advise_on_removal(entry, former))
-
-    message = Message(
-        f"starts without the data in {', '.join(common or found)}, which stays with the service {name}; "
-        "if you have renamed that service or its project, ",
-        remedy,
-    )
-    yield make_data_note(entry.name, "detaches_data", message, is_edited=not (common and is_related))
-
-
-def _is_related(state: DesiredServices, entry: ServiceEntry, name: str) -> bool:
-    """Return whether the service `name` came from the same project or file as `entry`, or had its hosts."""
-    if state.projects[name] == entry.project:
-        return True
-
-    ours = entry.origin
-    theirs = state.owners[name]["origin"] if name in state.owners else None
-    if ours is None or theirs is None:
-        return False
-    return ours["checkout"] == theirs["checkout"] or not set(ours["hosts"]).isdisjoint(theirs["hosts"])
-
-
-def _is_other_site(state: DesiredServices, entry: ServiceEntry, name: str) -> bool:
-    """Return whether the origins show that the unrelated service `name` ran another application.
-
-    A project can change its name, its directory and its host at once, but then still has its Git history.
-    """
-    ours = entry.origin
-    theirs = state.owners[name]["origin"] if name in state.owners else None
-    if ours is None or theirs is None:
-        return False
-
-    if ours["repository"] and theirs["repository"]:
-        return {*ours["repository"], *ours["commits"]}.isdisjoint([*theirs["repository"], *theirs["commits"]])
-    return bool(ours["hosts"] and theirs["hosts"]) and set(ours["hosts"]).isdisjoint(theirs["hosts"])
-
-
-def _advise_on_removal(entry: ServiceEntry, former: FormerName) -> str:
-    if not former.project:
-        return f"first apply a configuration without the service {former.service}"
-
-    project = "" if former.project == entry.project else former.project
-    return Message("first run: ", Command("down", [former.service], project=project))

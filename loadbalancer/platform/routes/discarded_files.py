@@ -7,8 +7,9 @@ from quart_schema import document_querystring, document_response
 from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
 from loadbalancer.admin.common.response_schemas import make_response_type
 from loadbalancer.admin.common.responses import success_response
+from loadbalancer.api.findings import to_notes
 from loadbalancer.api.plan import DiscardedFiles
-from loadbalancer.platform.control.container_checks import check_replicas
+from loadbalancer.platform.control.container_facts import check_replicas
 from loadbalancer.platform.routes.context import current_service
 
 DiscardedFilesResponse = make_response_type(
@@ -52,7 +53,7 @@ def add_discarded_files_route(app: Quart) -> None:
 
         # Which replicas a lower count removes depends on their health at that moment, so all are checked.
         if query.count is None:
-            notes = await check_replicas(service, replicas, service.fleet.running_spec)
+            findings = await check_replicas(service, replicas, service.fleet.running_spec)
         else:
-            notes = await check_replicas(service, replicas if query.count < len(replicas) else [])
-        return success_response(DiscardedFiles(notes=notes))
+            findings = await check_replicas(service, replicas if query.count < len(replicas) else [])
+        return success_response(DiscardedFiles(notes=to_notes(findings)))

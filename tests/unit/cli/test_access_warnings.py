@@ -4,11 +4,14 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from loadbalancer.api.findings import to_notes
 from loadbalancer.cli.output.plan_notes import print_notes
 from loadbalancer.config.access_controls import keep_stricter_access
 from loadbalancer.config.notices import AccessNotice, to_plan_note
-from loadbalancer.platform.plan.checks.access import check_moved_paths, check_removed_access
+from loadbalancer.config.route_owners import RouteOwners
+from loadbalancer.platform.plan.checks.access import check_moves, check_removed_access
 from loadbalancer.platform.plan.desired_state import ServiceEntry
+from loadbalancer.platform.plan.effects import list_moves
 
 
 @pytest.mark.parametrize(
@@ -54,7 +57,7 @@ def make_entry(name, address, strip_path=False, **options):
 
 
 def list_warnings(before, after):
-    notes = list(check_moved_paths(before, after))
+    notes = to_notes(check_moves(list_moves(RouteOwners(before), RouteOwners(after))))
     assert all(note["concerns_access"] and "secret" not in note["message"] for note in notes)
     return [note["message"] for note in notes]
 
@@ -166,7 +169,7 @@ def test_a_route_table_can_replace_a_protected_service():
 )
 def test_each_control_that_a_route_table_loses_is_named(wanted, removed):
     running = {"route": {"/admin": {"allow": ["192.0.2.1"], **PASSWORD}}}
-    messages = [note["message"] for note in check_removed_access("shop", running, wanted)]
+    messages = [finding.message for finding in check_removed_access("shop", running, wanted)]
 
     assert len(messages) == len(removed)
     assert all(

@@ -4,6 +4,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from loadbalancer.api.findings import to_notes
 from loadbalancer.cli.output import plan_notes
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.platform.plan.checks.volumes import check_detached_volumes
@@ -15,7 +16,7 @@ RUNNING = ServiceSpec(volumes=("rows:/data",))
 @click.option("--yes", is_flag=True)
 @click.option("--fail", is_flag=True)
 def up(yes: bool, fail: bool) -> None:
-    notes = list(check_detached_volumes("shop", RUNNING, ServiceSpec(), RUNNING))
+    notes = to_notes(check_detached_volumes("shop", RUNNING, ServiceSpec(), RUNNING))
     plan_notes.print_notes(notes)
     plan_notes.confirm_notes(notes, yes=yes)
     if fail:

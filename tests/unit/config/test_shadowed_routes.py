@@ -2,12 +2,15 @@
 
 import pytest
 
+from loadbalancer.api.findings import to_notes
 from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.notices import AccessNotice
+from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.shadowed_routes import find_shadowed_keys
-from loadbalancer.platform.plan.checks.access import check_moved_paths
+from loadbalancer.platform.plan.checks.access import check_moves
 from loadbalancer.platform.plan.checks.route_tables import check_route_tables
 from loadbalancer.platform.plan.desired_state import ServiceEntry
+from loadbalancer.platform.plan.effects import list_moves
 from tests.support.middleware_rig import ANN_ENTRY
 
 PASSWORD = {"basic_auth": [ANN_ENTRY]}
@@ -89,7 +92,12 @@ def test_the_notice_advises_a_copy(path, table, is_access, advice):
 )
 def test_a_plan_warns_once_whichever_service_it_changes(before, subjects, count):
     after = [shop(), chat()]
-    notes = [*check_route_tables(before, after, subjects), *check_moved_paths(before, after)]
+    notes = to_notes(
+        [
+            *check_route_tables(before, after, subjects),
+            *check_moves(list_moves(RouteOwners(before), RouteOwners(after))),
+        ]
+    )
     assert [note.get("concerns_access") for note in notes] == [True] * count
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.request_settings import RequestSettings
-from loadbalancer.platform.plan.checks.sites import list_effect_notes
+from loadbalancer.platform.plan.checks.sites import check_effects
 from loadbalancer.platform.plan.effects import ServiceState, compare_services
 from loadbalancer.platform.plan.key_edits import KeyValues, list_key_edits
 from loadbalancer.platform.state.desired import DesiredFleet
@@ -224,8 +224,8 @@ def test_a_service_without_a_version_has_no_web_process_to_lose():
         state = ServiceState.from_fleet(entry, desired)
         assert (state.spec, state.serves_sample) == (None, False)
 
-        assert not [*list_effect_notes(compare_services({"shop": state}, serving))]
-        assert not [*list_effect_notes(compare_services(serving, {"shop": state}))]
+        assert not [*check_effects(compare_services({"shop": state}, serving))]
+        assert not [*check_effects(compare_services(serving, {"shop": state}))]
 
 
 # Addresses

@@ -1,12 +1,21 @@
 """Finds the consequences of a plan that its user may not expect. No I/O.
 
-- `access`: warns of a change that takes requests out of an access control.
-- `route_tables`: warns of a route table whose requests go to another service.
-- `containers`: says which files would be left behind with their containers.
-- `advice`: the lists of paths and the remedies that these notes share.
+A check is a function that yields `Finding`s. To add one, write it in the module of its topic, and enter it in
+`checklist.CHECKS`. What it needs to know about folders, volumes or containers comes from `plan.facts`.
+
+- `checklist`: the list of all checks, and the function that runs them.
+- `sites`: the processes that go, and the requests that go elsewhere.
+- `access`: the requests that leave an access control.
+- `route_tables`: a route table whose requests go to another service.
+- `volumes`: the volumes that are detached, hidden or shared.
+- `persistent_paths`: what changing or removing a service does to `persist`.
+- `folders`: the files that stay behind in a version's folder.
+- `containers`: the files that stay behind with their containers.
+- `renaming`: the data that stays with a service's former name.
+- `writers`: two instances that write to the same data.
+- `replicas`: what is lost with the replicas that a change replaces.
+- `versions`: what is unusual about the new or the restored version.
+- `options`: the settings that will not have the effect that they seem to have.
+- `advice`: the lists of paths and the remedies that the checks of data share.
 - `move_script`: the shell script that moves data files into a directory.
-- `persistent_paths`: finds what changing or removing a service does to its data.
-- `folders`: says which files would be left behind in a version's folder.
-- `sites`: puts that comparison into words.
-- `volumes`: finds the steps that would detach, hide or share a volume.
 """

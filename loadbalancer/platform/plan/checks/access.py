@@ -7,7 +7,7 @@ deleted one. Or a path moves to another service, which inherits nothing from the
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
-from loadbalancer.api.plan import PlanNote
+from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.config.access_controls import (
     ACCESS_CONTROLS,
     Controls,
@@ -16,22 +16,28 @@ from loadbalancer.config.access_controls import (
     select_dropped_access,
 )
 from loadbalancer.config.lints.paths import guess_intended_paths, is_outside_routes
-from loadbalancer.config.notices import AccessNotice, to_plan_note
 from loadbalancer.config.options.access_rules import DenyList, Options
 from loadbalancer.config.raw_options import RawOptions
-from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.services import format_route
 from loadbalancer.config.stored_routes import get_routes, with_routes
 from loadbalancer.config.values.path_patterns import is_pattern
 from loadbalancer.config.values.route_paths import may_cover
+from loadbalancer.platform.plan.change import ChangePlan, Edit
 from loadbalancer.platform.plan.desired_state import ServiceEntry
-from loadbalancer.platform.plan.effects import Move, list_moves
+from loadbalancer.platform.plan.effects import Move
 from loadbalancer.proxy.message.private_paths import PrivatePaths
+
+
+def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
+    if edit.change is not None and edit.name in plan.before:
+        old = plan.before[edit.name].entry
+        prefixes = () if old.strip_path else old.paths
+        yield from check_removed_access(edit.name, old.options, edit.entry.options, prefixes)
 
 
 def check_removed_access(
     service: str, running: Options, wanted: Options, prefixes: Sequence[str] = ()
-) -> Iterator[PlanNote]:
+) -> Iterator[Finding]:
     """Yield a note for each access control that is in effect, and that the `wanted` options lack.
 
     Args:
@@ -42,36 +48,30 @@ def check_removed_access(
     raw.private = _list_unblocked(raw.private, RawOptions(wanted).private, prefixes)
 
     for control in _describe_controls(dropped):
-        notice = AccessNotice(
+        text = (
             f"this change removes the access control {control}; unless that is intended, put it back into "
             "the file"
         )
-        yield to_plan_note(notice, service)
+        yield Finding(Kind.LOOSENS_ACCESS, service, text)
 
 
-def check_moved_paths(before: Iterable[ServiceEntry], after: Iterable[ServiceEntry]) -> Iterator[PlanNote]:
-    """Yield a note for the paths that move to a service which lacks an access control of their present one.
-
-    Args:
-        before: All services, as they serve now.
-        after: All services, as they will serve.
-    """
-    return check_moves(list_moves(RouteOwners(before), RouteOwners(after)))
+def check_moved_paths(plan: ChangePlan) -> Iterator[Finding]:
+    return check_moves(plan.effects.moves)
 
 
-def check_moves(moves: Iterable[Move]) -> Iterator[PlanNote]:
-    """Like `check_moved_paths`, for a comparison that has already been made."""
+def check_moves(moves: Iterable[Move]) -> Iterator[Finding]:
+    """Yield a note for the paths whose new service lacks an access control of their present one."""
     routes_by_loss: dict[tuple[str, str, str], list[str]] = defaultdict(list)
     for route, old, new in moves:
         if old and new and (controls := _describe_controls(_select_lost_access(route[1], old, new))):
             routes_by_loss[old.name, new.name, ", ".join(controls)].append(format_route(route))
 
     for (old_name, new_name, lost), routes in routes_by_loss.items():
-        notice = AccessNotice(
+        text = (
             f"this change takes {', '.join(routes)} from {old_name}, so these access controls no longer "
             f"protect it: {lost}; unless that is intended, give them to {new_name} too"
         )
-        yield to_plan_note(notice, new_name)
+        yield Finding(Kind.LOOSENS_ACCESS, new_name, text)
 
 
 def _select_lost_access(path: str, old: ServiceEntry, new: ServiceEntry) -> Controls:

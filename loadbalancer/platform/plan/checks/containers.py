@@ -7,11 +7,12 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, count
 from pathlib import PurePath
+from typing import NamedTuple
 
 from loadbalancer.api.commands import Command
 from loadbalancer.api.defaults import DEFAULT_SERVICE
-from loadbalancer.api.plan import PlanNote, make_data_note
-from loadbalancer.api.problems import Problem, Remedy
+from loadbalancer.api.findings import Finding, Kind
+from loadbalancer.api.problems import Remedy
 from loadbalancer.artifacts.folders.file_kinds import DATABASE_DIRECTORY_MARKERS, FileKind
 from loadbalancer.config.values.data_paths import is_covered
 from loadbalancer.config.values.mounts import list_data_mounts, parse_mount
@@ -49,6 +50,14 @@ class DataSettings:
     autoscaled_to: int | None = None
 
 
+class InspectedContainers(NamedTuple):
+    """The arguments of `check_containers`."""
+
+    service: str
+    containers: Sequence[ContainerData] = ()
+    settings: DataSettings = DataSettings()
+
+
 def find_autoscaling_limit(old: StoredConfig | None, new: StoredConfig) -> int | None:
     """Return `max-replicas` if `new` turns autoscaling on or lowers its minimum, and otherwise None."""
     before, after = old.autoscaling_limits if old else None, new.autoscaling_limits
@@ -59,7 +68,7 @@ def find_autoscaling_limit(old: StoredConfig | None, new: StoredConfig) -> int |
 
 def check_containers(
     service: str, containers: Sequence[ContainerData], settings: DataSettings | None = None
-) -> Iterator[PlanNote]:
+) -> Iterator[Finding]:
     """Yield the notes about containers that are about to be removed.
 
     Args:
@@ -69,7 +78,7 @@ def check_containers(
 
     for problem in dict.fromkeys(container.problem for container in containers if container.problem):
         message = f"cannot check all files that would be left behind: {problem}"
-        yield PlanNote(service=service, code="leaves_files", message=message)
+        yield Finding(Kind.LEAVES_FILES, service, message)
 
     for volume in settings.to_seed or ():
         yield from _describe_seeding(service, volume, containers)
@@ -88,30 +97,28 @@ def check_containers(
         if settings.autoscaled_to is not None:
             summary = _describe_autoscaled_data(data, settings.autoscaled_to)
 
-        message = Problem(
-            summary,
-            _advise_on_keeping(service, files, settings),
-            _advise_on_discarding(files, settings),
-        )
+        remedies = [_advise_on_keeping(service, files, settings), _advise_on_discarding(files, settings)]
 
         # Autoscaling keeps the container, so visitors miss its data only if they can reach another replica.
-        yield make_data_note(service, "leaves_files", message, is_edited=settings.autoscaled_to == 1)
+        yield Finding(
+            Kind.LEAVES_FILES, service, summary, remedies, needs_confirmation=settings.autoscaled_to != 1
+        )
     elif unknown:
         message = (
             f"{_describe_loss('files', unknown)}; put them into a volume if they are data, or else add them "
             "to disposable"
         )
-        yield PlanNote(service=service, code="leaves_files", message=message)
+        yield Finding(Kind.LEAVES_FILES, service, message)
 
 
 def _describe_seeding(
     service: str, volume: NewVolume, containers: Sequence[ContainerData]
-) -> Iterator[PlanNote]:
+) -> Iterator[Finding]:
     name, target, _ = volume.mount
     message = f"the running version restarts once to mount the volume {name}"
     if volume.replicas:
         message += f", which starts with the files in {target} of {list_paths(volume.replicas)}"
-    yield PlanNote(service=service, code="notice", message=message)
+    yield Finding(Kind.NOTICE, service, message)
 
     for container in containers:
         if code := [path for path in container.code_directories if path in volume.directories]:
@@ -122,22 +129,24 @@ def _describe_seeding(
 
             # A volume over the whole program would make this deployment succeed with the old code.
             hides_program = is_covered(PurePath(container.working_directory), code)
-            yield make_data_note(service, "seeds_data", message, is_edited=not hides_program)
+            yield Finding(Kind.SEEDS_DATA, service, message, needs_confirmation=hides_program)
             return
 
 
-def _check_copy(service: str, volume: NewVolume, settings: DataSettings) -> Iterator[PlanNote]:
+def _check_copy(service: str, volume: NewVolume, settings: DataSettings) -> Iterator[Finding]:
     """Yield a question for whatever a new volume would lack, or would get although it is kept elsewhere."""
     name, target, _ = volume.mount
-    messages = []
+
+    def ask(text: str, *remedies: str) -> Finding:
+        return Finding(Kind.SEEDS_DATA, service, text, remedies, needs_confirmation=True)
 
     if volume.conflicts is None:
-        messages.append(
+        yield ask(
             f"cannot compare the replicas' files in {target}; if one has other contents at the same path, "
             f"the site will lack all its files, which go to the volume {name}-HOSTNAME instead"
         )
     for replica, path in (volume.conflicts or {}).items():
-        messages.append(
+        yield ask(
             f"{replica} has other contents in {path} than another replica, so the site would lack all its "
             f"files in {target}, which go to the volume {name}-{replica} instead; to merge them, first "
             f"delete or rename that file in {replica}"
@@ -147,7 +156,7 @@ def _check_copy(service: str, volume: NewVolume, settings: DataSettings) -> Iter
     for mount in map(parse_mount, settings.volumes):
         is_inside = PurePath(target) in PurePath(mount.target).parents
         if is_inside and mount.source and mount.target in volume.mounted:
-            messages.append(
+            yield ask(
                 f"the volume {name}, and so each backup, would also get a copy of {mount.source}, which is "
                 f"mounted at {mount.target}; no write is lost, but if that is a secret or large, first mount "
                 f"it outside {target}"
@@ -158,20 +167,15 @@ def _check_copy(service: str, volume: NewVolume, settings: DataSettings) -> Iter
     for mount in list_data_mounts(settings.previous):
         is_inside = PurePath(target) in PurePath(mount.target).parents
         if is_inside and mount.source and mount.is_writable and mount.target not in planned:
-            messages.append(
-                Problem(
-                    f"the volume {name} would lack what is written to {mount.source} during the deployment",
-                    Remedy(
-                        "to keep visitors from writing meanwhile, run",
-                        Command("pause", ["--maintenance"], service),
-                        Command("up", ["--yes"]),
-                        Command("resume", service=service),
-                    ),
-                )
+            yield ask(
+                f"the volume {name} would lack what is written to {mount.source} during the deployment",
+                Remedy(
+                    "to keep visitors from writing meanwhile, run",
+                    Command("pause", ["--maintenance"], service),
+                    Command("up", ["--yes"]),
+                    Command("resume", service=service),
+                ),
             )
-
-    for message in messages:
-        yield make_data_note(service, "seeds_data", message, is_edited=False)
 
 
 def _describe_autoscaled_data(files: dict[str, list[WrittenFile]], max_replicas: int) -> str:

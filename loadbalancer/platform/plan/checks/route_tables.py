@@ -2,24 +2,24 @@
 
 from collections.abc import Collection, Iterator
 
-from loadbalancer.api.plan import PlanNote
+from loadbalancer.api.findings import Finding
 from loadbalancer.config.access_controls import select_access
-from loadbalancer.config.notices import to_plan_note
+from loadbalancer.config.notices import to_finding
 from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.shadowed_routes import ShadowedKey, find_shadowed_keys
 from loadbalancer.config.stored_routes import get_routes
-from loadbalancer.platform.plan.checks.access import check_moved_paths
+from loadbalancer.platform.plan.change import ChangePlan
 from loadbalancer.platform.plan.desired_state import ServiceEntry
 
 
-def check_routing_change(before: Collection[ServiceEntry], after: Collection[ServiceEntry]) -> list[PlanNote]:
-    """Return the warnings about the controls and tables from which `down` or `rollback` takes requests."""
-    return [*check_moved_paths(before, after), *check_route_tables(before, after, subjects=())]
+def check_plan(plan: ChangePlan) -> Iterator[Finding]:
+    before, after = ([state.entry for state in side.values()] for side in (plan.before, plan.after))
+    return check_route_tables(before, after, plan.request.specs.keys())
 
 
 def check_route_tables(
     before: Collection[ServiceEntry], after: Collection[ServiceEntry], subjects: Collection[str]
-) -> Iterator[PlanNote]:
+) -> Iterator[Finding]:
     """Yield a note for each key of a route table that another service shadows.
 
     Args:
@@ -35,9 +35,9 @@ def check_route_tables(
     for key in _find_keys(after):
         is_relevant = key not in known or key.service in subjects or key.other in subjects
 
-        # `access_notes` warns if the change takes requests away from a control, and once is enough.
+        # `access` warns if the change takes requests away from a control, and once is enough.
         if is_relevant and not _is_protecting(key, owners):
-            yield to_plan_note(key.describe())
+            yield to_finding(key.describe())
 
 
 def _find_keys(entries: Collection[ServiceEntry]) -> list[ShadowedKey]:

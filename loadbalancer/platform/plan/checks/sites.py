@@ -9,18 +9,21 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from loadbalancer.api.advice import cite_page
 from loadbalancer.api.defaults import DEFAULT_SERVICE
-from loadbalancer.api.plan import NoteCode, PlanNote, make_note
-from loadbalancer.api.problems import Problem, Remedy
+from loadbalancer.api.findings import Finding, Kind
+from loadbalancer.api.problems import Remedy
 from loadbalancer.config.access_controls import ACCESS_CONTROLS
-from loadbalancer.config.notices import AccessNotice, to_plan_note
 from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.procfile import RELEASE, strip_procfile
 from loadbalancer.config.service_spec import WEB, ServiceSpec
-from loadbalancer.platform.plan.checks.access import check_moves
+from loadbalancer.platform.plan.change import ChangePlan
 from loadbalancer.platform.plan.effects import Effects, Move, ServiceState, WebLoss, may_imply_procfile
 
 
-def list_effect_notes(effects: Effects) -> Iterator[PlanNote]:
+def check_plan(plan: ChangePlan) -> Iterator[Finding]:
+    return check_effects(plan.effects)
+
+
+def check_effects(effects: Effects) -> Iterator[Finding]:
     """Yield the notes about the processes that a change removes, and the requests that it sends elsewhere."""
     for name, new in effects.after.items():
         old = effects.before.get(name)
@@ -37,13 +40,12 @@ def list_effect_notes(effects: Effects) -> Iterator[PlanNote]:
         yield from _check_lost_procfile(effects, name, old.spec, new.spec)
 
     yield from _check_addresses(effects)
-    yield from check_moves(effects.moves)
 
 
 # Processes
 
 
-def _describe_web_loss(effects: Effects, name: str, old: ServiceSpec, new: ServiceSpec) -> PlanNote:
+def _describe_web_loss(effects: Effects, name: str, old: ServiceSpec, new: ServiceSpec) -> Finding:
     before, loss = effects.before[name], effects.web_losses[name]
 
     if loss is WebLoss.SAMPLE:
@@ -60,11 +62,13 @@ def _describe_web_loss(effects: Effects, name: str, old: ServiceSpec, new: Servi
             summary += f"; {_describe_404(effects, routes, ['its static files'] if new.static else [])}"
 
     if loss is WebLoss.ORDERED:
-        return make_note(name, "notice", summary)
+        return Finding(Kind.NOTICE, name, summary)
 
     # A site that is stopped has no visitors to lose, so `up` does not ask about it.
-    code: NoteCode = "notice" if before.is_stopped else "loses_web_process"
-    return _make_warning(name, Problem(summary, _advise_on_web_process(name, old, new)), code)
+    remedies = [_advise_on_web_process(name, old, new)]
+    if before.is_stopped:
+        return Finding(Kind.WARNING, name, summary, remedies)
+    return Finding(Kind.LOSES_WEB_PROCESS, name, summary, remedies, needs_confirmation=True)
 
 
 def _describe_other_work(spec: ServiceSpec) -> str:
@@ -103,27 +107,25 @@ def _format_procfile_key(spec: ServiceSpec) -> str:
     return f"procfile = {json.dumps(spec.procfile, ensure_ascii=False)}"
 
 
-def _check_unused_folder(old: ServiceState | None, new: ServiceState) -> Iterator[PlanNote]:
+def _check_unused_folder(old: ServiceState | None, new: ServiceState) -> Iterator[Finding]:
     """Yield a warning if an uploaded folder gets the sample as its first web process."""
     if new.serves_sample and new.spec and new.spec.code and not (old and old.serves_sample):
-        problem = Problem(
-            "the sample will get its requests, because `web = true` names no program in a folder",
-            'to run your own, set `command`, or procfile = "Procfile"',
-        )
-        yield _make_warning(new.entry.name, problem)
+        summary = "the sample will get its requests, because `web = true` names no program in a folder"
+        remedy = 'to run your own, set `command`, or procfile = "Procfile"'
+        yield Finding(Kind.WARNING, new.entry.name, summary, [remedy])
 
 
-def _check_static_site(effects: Effects, name: str, old: ServiceSpec, new: ServiceSpec) -> Iterator[PlanNote]:
+def _check_static_site(effects: Effects, name: str, old: ServiceSpec, new: ServiceSpec) -> Iterator[Finding]:
     """Yield a note if a service without a web process no longer has files for a URL prefix."""
     if new.has_web or not new.static:
         return
 
     kept = tuple(f"{prefix}/" for prefix, _ in new.static)
     if not all(f"{prefix}/".startswith(kept) for prefix, _ in old.static):
-        yield make_note(name, "notice", _describe_404(effects, effects.after[name].entry.routes, kept))
+        yield Finding(Kind.NOTICE, name, _describe_404(effects, effects.after[name].entry.routes, kept))
 
 
-def _check_new_procfile(state: ServiceState, old: ServiceSpec, new: ServiceSpec) -> Iterator[PlanNote]:
+def _check_new_procfile(state: ServiceState, old: ServiceSpec, new: ServiceSpec) -> Iterator[Finding]:
     """Yield a note if a site gets its web process from a Procfile, because a plan does not read that."""
     if not old.has_web or state.is_stopped or state.serves_sample or WEB in dict(old.procfile_commands):
         return
@@ -132,15 +134,15 @@ def _check_new_procfile(state: ServiceState, old: ServiceSpec, new: ServiceSpec)
 
     summary = "the Procfile's web line now runs the site, and without that line it will have no web process"
     if old.command or old.upstream:
-        yield make_note(state.entry.name, "notice", summary)
+        yield Finding(Kind.NOTICE, state.entry.name, summary)
     else:
         remedy = "if the Procfile has only workers, set `command` to the image's own command"
-        yield _make_warning(state.entry.name, Problem(summary, remedy))
+        yield Finding(Kind.WARNING, state.entry.name, summary, [remedy])
 
 
 def _check_lost_procfile(
     effects: Effects, name: str, old: ServiceSpec, new: ServiceSpec
-) -> Iterator[PlanNote]:
+) -> Iterator[Finding]:
     """Yield a note for the process types that go with the Procfile, because no key of the plan names them."""
     if new.procfile:
         return
@@ -154,15 +156,15 @@ def _check_lost_procfile(
     # The note about a lost web process already has the remedy, if one is due.
     summary = f"the Procfile is no longer read, so these commands from it will not run: {', '.join(removed)}"
     if name in effects.web_losses or not may_imply_procfile(old):
-        yield make_note(name, "notice", summary)
+        yield Finding(Kind.NOTICE, name, summary)
     else:
-        yield _make_warning(name, Problem(summary, _advise_on_line(name, "them", _format_procfile_key(old))))
+        yield Finding(Kind.WARNING, name, summary, [_advise_on_line(name, "them", _format_procfile_key(old))])
 
 
 # Addresses
 
 
-def _check_addresses(effects: Effects) -> Iterator[PlanNote]:
+def _check_addresses(effects: Effects) -> Iterator[Finding]:
     """Yield a note for the addresses that will get 404, go to another service, or become public."""
     grouped: dict[tuple[str, str, bool], list[RouteKey]] = defaultdict(list)
     published: dict[str, list[RouteKey]] = defaultdict(list)
@@ -202,29 +204,24 @@ def _is_shadowed(effects: Effects, move: Move) -> bool:
 
 def _describe_move(
     effects: Effects, old: str, new: str, routes: Sequence[RouteKey], *, is_shadowed: bool
-) -> PlanNote:
+) -> Finding:
     if not new:
-        return make_note(old, "notice", _describe_404(effects, routes))
+        return Finding(Kind.NOTICE, old, _describe_404(effects, routes))
 
     requests = _describe_requests(routes, effects.after.values())
     summary = f"{requests} will go to {new} instead of {old}"
     if effects.after[new].serves_sample and not effects.before[old].serves_sample:
-        problem = Problem(
-            f"{summary}, and {new} runs the sample, because it names no program of its own",
-            f"to serve your site there, move the keys that name its program into the table of {new}",
-        )
-        return _make_warning(new, problem, "loses_web_process")
+        summary += f", and {new} runs the sample, because it names no program of its own"
+        remedy = f"to serve your site there, move the keys that name its program into the table of {new}"
+        return Finding(Kind.LOSES_WEB_PROCESS, new, summary, [remedy], needs_confirmation=True)
 
     if is_shadowed:
         hosts = [*dict.fromkeys((*effects.after[old].entry.hosts, *(host for host, _ in routes)))]
         line = f"host = {json.dumps(hosts if len(hosts) > 1 else hosts[0])}"
-        problem = Problem(
-            f"{summary}, because the host is matched before the path",
-            Remedy(f"to keep them, set this in the table of {old}", line),
-        )
-        return _make_warning(old, problem)
+        remedy = Remedy(f"to keep them, set this in the table of {old}", line)
+        return Finding(Kind.WARNING, old, f"{summary}, because the host is matched before the path", [remedy])
 
-    return make_note(old, "notice", summary)
+    return Finding(Kind.NOTICE, old, summary)
 
 
 def _describe_404(effects: Effects, routes: Sequence[RouteKey], kept: Sequence[str] = ()) -> str:
@@ -234,7 +231,7 @@ def _describe_404(effects: Effects, routes: Sequence[RouteKey], kept: Sequence[s
     return f"{_describe_requests(routes, effects.after.values())}{exceptions} will get 404"
 
 
-def _describe_publication(service: ServiceState, routes: Sequence[RouteKey]) -> PlanNote:
+def _describe_publication(service: ServiceState, routes: Sequence[RouteKey]) -> Finding:
     entry, spec = service.entry, service.spec
     paths = [path for _, path in routes]
     scope = f" below {', '.join(paths)}" if all(paths) else ""
@@ -244,16 +241,16 @@ def _describe_publication(service: ServiceState, routes: Sequence[RouteKey]) -> 
         rule.protects_content and not rule.hides_paths and entry.options.get(name)
         for name, rule in ACCESS_CONTROLS.items()
     ):
-        return make_note(entry.name, "notice", f"it has no `host`, so it gets the requests{scope} {reach}")
+        return Finding(Kind.NOTICE, entry.name, f"it has no `host`, so it gets the requests{scope} {reach}")
 
     # A plan does not read the Procfile, which may have only workers.
     is_uncertain = spec is not None and spec.procfile and not (spec.command or spec.static)
     subject = "any web process in its Procfile" if is_uncertain else "it"
-    notice = AccessNotice(
+    summary = (
         f"it has no `host`, so {subject} is public{scope} {reach}; unless that is intended, give the service "
         f"a `host`, or make it private as {cite_page('docs/guides/multiple-services.md')} shows"
     )
-    return to_plan_note(notice, entry.name)
+    return Finding(Kind.LOOSENS_ACCESS, entry.name, summary)
 
 
 def _has_hosts(services: Iterable[ServiceState]) -> bool:
@@ -273,11 +270,3 @@ def _describe_requests(routes: Sequence[RouteKey], services: Iterable[ServiceSta
         host + path if host else f"{path} on {wildcard}" if path else wildcard for host, path in routes
     ]
     return f"requests for {', '.join(addresses)}"
-
-
-def _make_warning(service: str, problem: Problem, code: NoteCode = "notice") -> PlanNote:
-    note = make_note(service, code, problem)
-    note["is_warning"] = True
-    if code == "loses_web_process":
-        note["needs_confirmation"] = True
-    return note

@@ -6,7 +6,7 @@ from posixpath import normpath
 
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.plan import PlanNote, make_data_note, make_detachment_note
+from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Problem
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.values.data_paths import (
@@ -22,13 +22,41 @@ from loadbalancer.config.values.mounts import (
 )
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan import renaming
+from loadbalancer.platform.plan.change import ChangePlan, Edit
 from loadbalancer.platform.plan.desired_state import ServiceEntry, describe_owner
-from loadbalancer.platform.plan.service_data import ServiceData
+from loadbalancer.platform.plan.facts import ServiceData, Switch
+
+
+def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
+    desired, planned = edit.observed.desired, edit.new_spec
+    if desired is None or planned is None or (running := desired.expected_version) is None:
+        return
+
+    has_same_owner = (edit.previous or edit.entry).project == edit.entry.project
+    configured = desired.expected_spec if has_same_owner else None
+
+    # `apply` changes only what was edited, or what --force asks for. A Compose project gets this plan after
+    # its other services have changed, which is too late for a question.
+    if not plan.request.project or edit.spec.container_template is not None:
+        configured = running.spec
+    yield from check_detached_volumes(edit.name, running.spec, planned, configured)
+
+
+def check_switch(switch: Switch) -> Iterator[Finding]:
+    # Detaching a volume that is not configured stops a script. As in `up`, that should hold only for a seeded
+    # volume, so an image's anonymous volumes count as configured.
+    spec = switch.running.spec
+    anonymous = [volume for volume in switch.mounts.volumes if not parse_mount(volume).source]
+    configured = spec.model_copy(update={"volumes": (*spec.volumes, *anonymous)})
+
+    yield from check_detached_volumes(switch.name, switch.mounts, switch.next_mounts, configured)
+    if switch.is_rollback:
+        yield from check_hidden_volumes(switch.name, switch.mounts, switch.next_mounts)
 
 
 def check_detached_volumes(
     name: str, running: ServiceSpec, planned: ServiceSpec, configured: ServiceSpec | None
-) -> Iterator[PlanNote]:
+) -> Iterator[Finding]:
     """Yield a note for each writable volume of the running version or of the file that `planned` lacks.
 
     Args:
@@ -55,23 +83,26 @@ def check_detached_volumes(
 
         is_edited = mount not in detached or mount.data_key in known
         if mount in mounted:
-            problem = Problem(summary, _advise_on_mount(mount, _find_wider_mount(mount, running, planned)))
-            yield make_detachment_note(name, problem, is_edited=is_edited)
+            remedy = _advise_on_mount(mount, _find_wider_mount(mount, running, planned))
+            yield Finding(Kind.DETACHES_DATA, name, summary, [remedy], needs_confirmation=not is_edited)
         else:
-            yield make_data_note(name, "detaches_data", summary, is_edited=is_edited)
+            yield Finding(Kind.LACKS_DATA, name, summary, needs_confirmation=not is_edited)
 
 
-def check_seeded_volumes(name: str, data: ServiceData, planned: ServiceSpec) -> Iterator[PlanNote]:
+def check_seeding(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     """Yield a question for each seeded volume that a new version lacks, and so would not mount."""
+    if (planned := edit.new_spec) is None:
+        return
+
+    data = plan.facts.data[edit.name]
     kept = {mount.source for mount in list_data_mounts(planned.volumes)}
-    for volume in data.seeded:
-        mount = parse_mount(volume)
+    for mount in map(parse_mount, data.seeded):
         if mount.source not in kept:
             summary = (
                 f"the new version does not mount {mount.describe()}, which has the files in {mount.target}"
             )
-            problem = Problem(summary, _advise_on_mount(mount))
-            yield make_detachment_note(name, problem, is_edited=mount.source in data.seeded_empty)
+            remedy, has_files = _advise_on_mount(mount), mount.source not in data.seeded_empty
+            yield Finding(Kind.DETACHES_DATA, edit.name, summary, [remedy], needs_confirmation=has_files)
 
 
 def _find_wider_mount(mount: Mount, running: ServiceSpec, planned: ServiceSpec) -> Mount | None:
@@ -114,7 +145,7 @@ def reject_outdated_mounts(
             raise ConflictError(problem, code=ErrorCode.VOLUME_OUTDATED)
 
 
-def check_hidden_volumes(running: ServiceSpec, earlier: ServiceSpec) -> Iterator[PlanNote]:
+def check_hidden_volumes(name: str, running: ServiceSpec, earlier: ServiceSpec) -> Iterator[Finding]:
     """Yield a note for each mount that a rollback puts inside a volume of the running version."""
     mounted = list_data_mounts(running.all_volumes)
     for inner, outer in list_hiding_mounts(mounted, list_data_mounts(earlier.all_volumes)):
@@ -122,7 +153,14 @@ def check_hidden_volumes(running: ServiceSpec, earlier: ServiceSpec) -> Iterator
             f"the earlier version mounts {inner.describe()} at {inner.target}, which hides what "
             f"{outer.describe()} has there"
         )
-        yield make_detachment_note("", Problem(message, "to get the data back, deploy without that mount"))
+        yield Finding(Kind.DETACHES_DATA, name, message, ["to get the data back, deploy without that mount"])
+
+
+def check_sharing(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
+    _reject_shared_seeding(edit.name, plan.facts.data[edit.name], plan.wanted)
+    return check_shared_volumes(
+        edit.entry, edit.previous, plan.volume_writers, plan.volume_owners, plan.dropped
+    )
 
 
 def check_shared_volumes(
@@ -131,7 +169,7 @@ def check_shared_volumes(
     writers: Mapping[str, Sequence[ServiceEntry]],
     owners: Mapping[str, str],
     dropped: Collection[str],
-) -> Iterator[PlanNote]:
+) -> Iterator[Finding]:
     """Yield a note for each volume that a service shares without declaring it.
 
     Args:
@@ -165,16 +203,16 @@ def check_shared_volumes(
                 raise ConflictError(
                     f"volume of the service {entry.name}: {message}", code=ErrorCode.VOLUME_IN_USE
                 )
-            yield make_data_note(entry.name, "shares_data", message, is_edited=True)
+            yield Finding(Kind.SHARES_DATA, entry.name, message)
         elif is_new and is_writable and others:
             other = next((other.name for other in others if other.name in dropped), others[0].name)
             if other in dropped:
                 remedy = Message("if you have renamed that service, first run: ", Command("down", [other]))
             message = Message(f"the service {other} also writes to the volume {source}; ", remedy)
-            yield make_data_note(entry.name, "shares_data", message, is_edited=other not in dropped)
+            yield Finding(Kind.SHARES_DATA, entry.name, message, needs_confirmation=other in dropped)
 
 
-def reject_shared_seeding(name: str, data: ServiceData, services: Sequence[ServiceEntry]) -> None:
+def _reject_shared_seeding(name: str, data: ServiceData, services: Sequence[ServiceEntry]) -> None:
     """Raise `ConflictError` if another service mounts a volume that is to start with this one's files.
 
     The services deploy at the same time. If the other one created the volume first, it would hide the files.
@@ -187,13 +225,3 @@ def reject_shared_seeding(name: str, data: ServiceData, services: Sequence[Servi
                     f"mounts it too; deploy it for {name} alone first, and then add it to {other.name}",
                     code=ErrorCode.VOLUME_IN_USE,
                 )
-
-
-def index_writers(services: Sequence[ServiceEntry]) -> dict[str, list[ServiceEntry]]:
-    """Return the services that write to each volume."""
-    writers: dict[str, list[ServiceEntry]] = {}
-    for entry in services:
-        for source, is_writable in entry.volumes.items():
-            if is_writable:
-                writers.setdefault(source, []).append(entry)
-    return writers

@@ -10,6 +10,7 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.api.findings import to_notes
 from loadbalancer.api.plan import PlanNote
 from loadbalancer.artifacts.folders.file_kinds import SQLITE_HEADER
 from loadbalancer.backends.docker.volumes import written_files
@@ -64,7 +65,7 @@ async def inspect(*paths: str, contents: bytes = b"", rules: ContainerRules | No
 
 
 def get_note(data: ContainerData, *volumes: str) -> PlanNote:
-    (note,) = check_containers("shop", [data], DataSettings(volumes, ["old/"], []))
+    (note,) = to_notes(check_containers("shop", [data], DataSettings(volumes, ["old/"], [])))
     return note
 
 
@@ -74,7 +75,7 @@ async def test_stateless_container_has_no_data() -> None:
         *("/etc/nginx/nginx.conf", "/run/nginx.pid", "/var/cache/nginx/proxy_temp/", "/var/log/access"),
         *("/root/.npm/_logs/a.json", "/root/.config/go/telemetry/mode", "/usr/sbin/docker-init"),
     )
-    assert list(check_containers("shop", [data])) == []
+    assert to_notes(check_containers("shop", [data])) == []
 
 
 async def test_container_is_not_read_if_everything_is_disposable() -> None:
@@ -161,7 +162,7 @@ async def test_new_volume_asks_only_if_it_hides_the_program(
         f"{target}/rows.db", rules=ContainerRules(mounts=[target], seeded=volume.directories)
     )
 
-    notes = check_containers("shop", [data], DataSettings(to_seed=[volume]))
+    notes = to_notes(check_containers("shop", [data], DataSettings(to_seed=[volume])))
     assert [(note["code"], note.get("needs_confirmation", False)) for note in notes] == expected
 
 
@@ -179,7 +180,7 @@ def test_new_volume_asks_if_it_would_lack_a_replica_or_copy_a_mount(
     volume = NewVolume(parse_mount("new:/data"), ["shop-1", "shop-2"], [], conflicts, mounted)
     settings = DataSettings(["new:/data", "/key:/data/key:ro"], to_seed=[volume])
 
-    _, question = check_containers("shop", [], settings)
+    _, question = to_notes(check_containers("shop", [], settings))
     assert question["needs_confirmation"]
     assert named in question["message"]
 
@@ -194,7 +195,7 @@ async def test_check_that_runs_out_of_time_uses_what_it_has_seen(monkeypatch: py
     monkeypatch.setattr(written_files, "EngineReader", lambda *_: SlowContainer({"/app/uploads/1.png": b""}))
 
     data = await written_files.inspect_container(docker, "1", "shop-1", ContainerRules())
-    warning, question = check_containers("shop", [data], DataSettings(to_seed=[]))
+    warning, question = to_notes(check_containers("shop", [data], DataSettings(to_seed=[])))
     assert data.problem in warning["message"]
     assert question["needs_confirmation"]
     assert '"shop-uploads:/app/uploads"' in question["message"]
@@ -231,4 +232,7 @@ def test_widened_volume_needs_a_confirmation_without_its_inner_one(previous: str
     volume = NewVolume(parse_mount("new:/data"), ["shop-1"], [], {})
     settings = DataSettings(["new:/data"], to_seed=[volume], previous=[previous])
 
-    assert any(note.get("needs_confirmation") for note in check_containers("shop", [], settings)) is asks
+    assert (
+        any(note.get("needs_confirmation") for note in to_notes(check_containers("shop", [], settings)))
+        is asks
+    )

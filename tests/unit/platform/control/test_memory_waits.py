@@ -21,9 +21,9 @@ from loadbalancer.fleet.model.inspector import InstanceInspector, empty_output
 from loadbalancer.fleet.model.update_order import list_declared_data
 from loadbalancer.platform.backup.quiescing import keep_stopped
 from loadbalancer.platform.control.memory_waits import WORKER_STOP_SECONDS
-from loadbalancer.platform.control.replica_notes import check_planned_writers
 from loadbalancer.platform.control.service_settings import build_fleet_options
 from loadbalancer.platform.jobs.runner import JobRunner
+from loadbalancer.platform.plan.checks.writers import check_settings
 from tests.support.container_templates import make_inspect_data
 from tests.support.control.memory import Memory, get_id, list_problems, list_restarts, shop
 from tests.support.control.process_types import process_table, running, start, watch_overlap
@@ -569,7 +569,7 @@ async def test_persistent_paths_count_as_a_volume_does(persist, warns):
     settings = Settings(backend="process", command="serve", folder=".", replicas=1, persist=persist)
     options = build_fleet_options(settings, random.Random(1))
     assert list_declared_data(options.spec, options.persistent_paths, []) == persist
-    assert any(check_planned_writers("shop", settings, None)) == warns
+    assert any(check_settings("shop", settings, None)) == warns
 
 
 @pytest.mark.virtual_time

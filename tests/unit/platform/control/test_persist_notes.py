@@ -5,13 +5,15 @@ from typing import Any
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.findings import to_notes
 from loadbalancer.api.status import ProjectOrigin
 from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import ConflictError
-from loadbalancer.platform.plan.checks.persistent_paths import check_service_data
+from loadbalancer.platform.plan.checks.persistent_paths import check_persistent_paths
+from loadbalancer.platform.plan.checks.renaming import check_renamed_service
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, check_routes
-from loadbalancer.platform.plan.service_data import ServiceData
+from loadbalancer.platform.plan.facts import ServiceData
 
 RUNNING = ServiceSpec(code="a", files="folder")
 EDITED = ServiceSpec(code="b")
@@ -31,7 +33,8 @@ def make_entry(
 def list_marks(
     state: DesiredServices, entry: ServiceEntry, planned: ServiceSpec | None, data: ServiceData
 ) -> list[str]:
-    notes = check_service_data(state, entry, planned, data)
+    renamed = check_renamed_service(state, entry, data.others, has_version=bool(data.running.files))
+    notes = to_notes([*check_persistent_paths(entry, planned, data), *renamed])
     return ["asks" if note.get("needs_confirmation") else note["code"] for note in notes]
 
 
@@ -73,7 +76,7 @@ def test_plan_that_keeps_the_folder_warns_about_a_former_path(planned: ServiceSp
 
 def test_new_path_whose_kind_is_a_guess_gets_a_note_once() -> None:
     entry = make_entry(persist=["COUNT", ".secret_key", "media/", "app.db", "file:Other"])
-    (note,) = check_service_data(DesiredServices(), entry, EDITED, ServiceData())
+    (note,) = to_notes(check_persistent_paths(entry, EDITED, ServiceData()))
     assert "file:COUNT" in note["message"]
     assert not list_marks(DesiredServices(), entry, EDITED, ServiceData(active=entry))
 

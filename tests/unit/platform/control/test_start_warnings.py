@@ -3,8 +3,9 @@
 import pytest
 from structlog.testing import capture_logs
 
+from loadbalancer.api.findings import to_notes
 from loadbalancer.config.settings import Settings
-from loadbalancer.platform.control.start_warnings import check_start, log_warnings
+from loadbalancer.platform.control.planner import log_warnings, plan_start
 from loadbalancer.platform.plan.desired_state import DesiredServices
 from tests.support.planned_server import PlannedServer
 
@@ -28,7 +29,12 @@ async def start(before, after, fleets=None):
         return (before.fleets if fleets is None else fleets).get(name)
 
     settings = Settings.model_validate({"backend": "process"})
-    return await check_start(stored, merged, settings, (), load_fleet), loaded
+    plan = await plan_start(stored, merged, settings, (), load_fleet)
+    if plan is None:
+        return [], loaded
+
+    log_warnings(plan)
+    return to_notes(plan.findings), loaded
 
 
 async def test_a_first_start_gets_no_note():
@@ -77,8 +83,8 @@ async def test_a_command_from_deploy_is_not_taken_for_the_sample():
 async def test_a_new_name_that_leaves_data_behind_is_logged(services, is_warned, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     before = configure({"service": {"blog": services["blog"], "old": DATA}})
-    notes, _ = await start(before, configure({"service": services}))
+    after = configure({"service": services})
 
     with capture_logs() as lines:
-        log_warnings(notes)
+        await start(before, after)
     assert ["stays with the service old" in line["reason"] for line in lines] == [True] * is_warned

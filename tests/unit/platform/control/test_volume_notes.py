@@ -6,14 +6,16 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.api.findings import to_notes
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.errors import ConflictError
-from loadbalancer.platform.control.data_checks import check_switch
+from loadbalancer.platform.control.data_facts import inspect_switch
 from loadbalancer.platform.deploy.detached_data import DetachedData, find_detached_data
 from loadbalancer.platform.plan.checks.volumes import (
     check_detached_volumes,
     check_hidden_volumes,
+    check_switch,
     reject_outdated_mounts,
 )
 
@@ -26,7 +28,9 @@ def make_spec(*volumes: str) -> ServiceSpec:
 def test_plan_warns_if_the_file_drops_a_volume_that_a_rollback_has_unmounted(
     planned: str, warnings: int
 ) -> None:
-    notes = list(check_detached_volumes("web", make_spec(), make_spec(planned), make_spec("first:/uploads")))
+    notes = to_notes(
+        check_detached_volumes("web", make_spec(), make_spec(planned), make_spec("first:/uploads"))
+    )
 
     assert len(notes) == warnings
     assert all("first" in note["message"] and not note.get("needs_confirmation") for note in notes)
@@ -44,7 +48,7 @@ def test_plan_warns_if_the_file_drops_a_volume_that_a_rollback_has_unmounted(
 def test_rollback_warns_about_a_mount_that_hides_a_part_of_a_volume(
     running: list[str], warnings: int
 ) -> None:
-    notes = check_hidden_volumes(make_spec(*running), make_spec("uploads:/data/uploads"))
+    notes = check_hidden_volumes("web", make_spec(*running), make_spec("uploads:/data/uploads"))
 
     assert len(list(notes)) == warnings
 
@@ -69,7 +73,7 @@ def test_only_an_outdated_copy_stops_a_rollback(running, named, seeded, is_refus
 def test_widening_does_not_advise_to_mount_the_inner_volume_again(planned, is_advised):
     running = make_spec("up:/data/up")
 
-    (note,) = check_detached_volumes("web", running, make_spec(planned), running)
+    (note,) = to_notes(check_detached_volumes("web", running, make_spec(planned), running))
 
     assert ("up:/data/up" in note["message"]) == is_advised
 
@@ -99,10 +103,8 @@ async def test_rollback_names_the_volumes_that_the_running_spec_lacks(
     target = ServiceVersion(number=2, spec=make_spec(volume))
     service = mock.Mock(backend=make_backend(seeded, [declared, []]))
     service.desired.served = {1: None, 2: None}
-    service.fleet.replica_set.options.start_first = ()
-    service.fleet.replica_set.list_instances.return_value = []
 
-    notes = await check_switch(service, running, target)
+    notes = to_notes(check_switch(await inspect_switch("web", service, running, target)))
 
     assert [bool(note.get("needs_confirmation")) for note in notes] == questions
 

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.findings import to_notes
 from loadbalancer.api.plan import make_data_note
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.output.plan_notes import confirm_notes
@@ -102,7 +103,7 @@ async def test_removing_a_renamed_service_ends_the_sharing(world: ControlPlaneRi
 def test_sharing_in_the_state_of_an_earlier_release_only_warns() -> None:
     shop, blog = (ServiceEntry(name=name, project=name, options={"volume": ["data:/db"]}) for name in "ab")
     owners = DesiredServices(wanted=(shop, blog)).find_volume_owners()
-    [note] = check_shared_volumes(blog, blog, {}, owners, ())
+    [note] = to_notes(check_shared_volumes(blog, blog, {}, owners, ()))
     assert (note["code"], note["needs_confirmation"]) == ("shares_data", False)
 
 
@@ -111,11 +112,11 @@ def test_making_a_read_only_volume_writable_counts_as_new_sharing() -> None:
     writer = ServiceEntry(name="blog", project="blog", options={"volume": ["data:/db"]})
     owners = {"data": "shop"}
 
-    [note] = check_shared_volumes(reader, reader, {}, owners, ())
+    [note] = to_notes(check_shared_volumes(reader, reader, {}, owners, ()))
     assert note["code"] == "shares_data"
 
     with expect_error(ConflictError, ErrorCode.VOLUME_IN_USE, "data", "shop"):
-        list(check_shared_volumes(writer, reader, {}, owners, ()))
+        to_notes(check_shared_volumes(writer, reader, {}, owners, ()))
 
 
 @pytest.mark.virtual_time

@@ -1,25 +1,21 @@
-"""Looks at folders and volumes to find what a change does to their data. `platform.plan` says it."""
+"""Looks at folders and volumes to find what a change does to their data. `plan.checks` says it."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from loadbalancer.api.plan import PlanNote
 from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.artifacts.folders.manager import FolderManager
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import ServiceSettings
-from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import FullBackend
-from loadbalancer.platform.control.replica_notes import check_interrupted_work, check_switch_writers
 from loadbalancer.platform.deploy.detached_data import add_implied_volumes
 from loadbalancer.platform.deploy.version_folder import make_data_rules
 from loadbalancer.platform.plan import renaming
-from loadbalancer.platform.plan.checks import folders as folder_notes
-from loadbalancer.platform.plan.checks import volumes as volume_notes
+from loadbalancer.platform.plan.checks.volumes import check_detached_volumes, reject_outdated_mounts
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
-from loadbalancer.platform.plan.service_data import ServiceData
+from loadbalancer.platform.plan.facts import RunningService, ServiceData, Switch
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.util.time_slicing import yield_if_needed
@@ -152,78 +148,48 @@ async def check_rollback_mounts(service: Service, planned: DesiredFleet) -> None
         return
 
     mounted = [*running.spec.volumes, *await seeder.list_seeded_volumes(running)]
-    volume_notes.reject_outdated_mounts(
-        service.name, mounted, earlier, await seeder.list_seeded_volumes(earlier)
-    )
+    reject_outdated_mounts(service.name, mounted, earlier, await seeder.list_seeded_volumes(earlier))
 
 
-async def check_switch(service: Service, current: ServiceVersion, target: ServiceVersion) -> list[PlanNote]:
-    """Return the notes for a `deploy` or a `rollback` about the data and the work of the replicas."""
+def observe_running(service: Service) -> RunningService:
+    fleet = service.fleet
+    return RunningService(fleet.replica_set, service.desired, fleet.running_spec, service.effective_config)
+
+
+async def inspect_switch(
+    name: str, service: Service, running: ServiceVersion, target: ServiceVersion
+) -> Switch:
+    """Return what becomes of the data if `deploy` or `rollback` takes a service to the version `target`."""
     is_rollback = target.number in service.desired.served
-    planned = await _find_planned_mounts(service, current, target, is_rollback=is_rollback)
-
-    if is_rollback:
-        notes = await _check_rollback_volumes(service, current, planned)
-    else:
-        # A new version gets the seeded volumes of the running one, so only listed volumes can be detached.
-        notes = list(volume_notes.check_detached_volumes("", current.spec, planned, current.spec))
-
-    if current.spec.files:
-        notes += await _check_folders(service, current.spec, target.spec, is_rollback=is_rollback)
-
-    if not current.shares_replicas_with(target):
-        notes += check_switch_writers(service, current.spec, planned)
-        notes += check_interrupted_work("", service)
-    return notes
-
-
-async def _find_planned_mounts(
-    service: Service, current: ServiceVersion, target: ServiceVersion, *, is_rollback: bool
-) -> ServiceSpec:
-    """Return the spec of `target`, with the volumes that it mounts without listing them if those matter."""
-    detaches_volume = any(volume_notes.check_detached_volumes("", current.spec, target.spec, current.spec))
+    mounts, next_mounts = running.spec, target.spec
 
     # The lookup waits for any copy into a new volume, so a `deploy` that keeps all mounts goes without it.
-    if is_rollback or detaches_volume:
-        return await add_implied_volumes(service.backend, target)
-    return target.spec
+    if is_rollback or any(check_detached_volumes(name, mounts, next_mounts, mounts)):
+        next_mounts = await add_implied_volumes(service.backend, target)
 
-
-async def _check_rollback_volumes(
-    service: Service, current: ServiceVersion, planned: ServiceSpec
-) -> list[PlanNote]:
-    """Return a note for each volume that a rollback detaches or hides."""
-    mounted = await add_implied_volumes(service.backend, current)
-
-    # Detaching a volume that is not configured stops a script. As in `up`, that should hold only for a seeded
-    # volume, so an image's anonymous volumes count as configured.
-    anonymous = [volume for volume in mounted.volumes if not parse_mount(volume).source]
-    configured = current.spec.model_copy(update={"volumes": (*current.spec.volumes, *anonymous)})
-
-    return [
-        *volume_notes.check_detached_volumes("", mounted, planned, configured),
-        *volume_notes.check_hidden_volumes(mounted, planned),
-    ]
-
-
-async def _check_folders(
-    service: Service, running: ServiceSpec, new: ServiceSpec, *, is_rollback: bool
-) -> list[PlanNote]:
-    options = service.effective_config.options
-    rules = make_data_rules(options.persist, options.disposable, running)
-    try:
-        data = await service.backend.folders().compare_data(running.files, new.files, rules)
-    except LoadBalancerError as error:
-        message = f"cannot check whether files are left behind: {error}"
-        return [PlanNote(service="", code="leaves_files", message=message)]
-
-    if running.files != new.files and is_rollback:
-        return list(folder_notes.check_earlier_folder(rules.persist, rules.disposable, data))
-    if running.files != new.files:
-        return list(folder_notes.check_new_folder("", rules.persist, rules.disposable, data))
-
-    # The folder does not record which of its versions has used which path, so every rollback warns.
-    notes = list(folder_notes.check_same_folder("", rules.persist, rules.disposable, data))
+    # A new version gets the seeded volumes of the running one, so only listed volumes can be detached.
     if is_rollback:
-        notes += folder_notes.check_earlier_code("", data)
-    return notes
+        mounts = await add_implied_volumes(service.backend, running)
+
+    folder, folder_error = FolderData(), ""
+    if running.spec.files:
+        options = service.effective_config.options
+        rules = make_data_rules(options.persist, options.disposable, running.spec)
+        try:
+            folder = await service.backend.folders().compare_data(
+                running.spec.files, target.spec.files, rules
+            )
+        except LoadBalancerError as error:
+            folder_error = str(error)
+
+    return Switch(
+        name=name,
+        service=observe_running(service),
+        running=running,
+        target=target,
+        is_rollback=is_rollback,
+        mounts=mounts,
+        next_mounts=next_mounts,
+        folder=folder,
+        folder_error=folder_error,
+    )

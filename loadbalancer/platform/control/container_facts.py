@@ -1,16 +1,16 @@
-"""Looks into the containers that a command would remove. `container_notes` says what it finds.
+"""Looks into the containers that a command would remove. `plan.checks.containers` says what it finds.
 
-`up`, `apply`, `deploy`, `rollback`, `restart`, `scale` and `down` all get their notes from `check_replicas`.
-A restart that nobody has ordered asks `find_data_loss`, and the autoscaler asks `find_scale_down_loss`.
+A plan gets its facts from `list_inspections`. `restart`, `scale`, a backup and the dashboard change no
+configuration, and call `check_replicas`. A restart that nobody has ordered asks `find_data_loss`, and the
+autoscaler asks `find_scale_down_loss`.
 """
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import PurePath
 
-from loadbalancer.api.deployments import RollbackResult
-from loadbalancer.api.plan import PlanNote
+from loadbalancer.api.findings import Finding
 from loadbalancer.api.problems import Problem
 from loadbalancer.artifacts.folders.file_kinds import FileKind
 from loadbalancer.config.service_spec import ServiceSpec
@@ -20,40 +20,80 @@ from loadbalancer.fleet.model.container_data import ContainerData, ContainerRule
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.update_order import UpdateOrders, demands_stop_first
+from loadbalancer.platform.plan.change import ChangePlan, Edit
 from loadbalancer.platform.plan.checks.containers import (
     DataSettings,
+    InspectedContainers,
     check_containers,
     find_autoscaling_limit,
 )
-from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.service.core import Service
 
 
-async def check_replicas(
+def list_inspections(
+    plan: ChangePlan, services: Mapping[str, Service]
+) -> Iterator[Awaitable[InspectedContainers]]:
+    """Yield an inspection for each service from which a plan may remove containers."""
+    # A Compose project gets this plan after its other services have changed, so its client has checked.
+    for edit in plan.edits:
+        if edit.change is not None and edit.name in services and not edit.entry.raw.container_template:
+            yield _inspect_edit(services[edit.name], edit)
+
+    # The client of `down` has asked `/lb/discarded-files`.
+    for name in () if plan.request.trigger.edits_configuration else plan.request.removed:
+        if (service := services.get(name)) is not None:
+            yield _inspect_replicas(service, service.fleet.replica_set.all_replicas)
+
+    for name, (_, version) in plan.request.targets.items():
+        if (service := services.get(name)) is not None:
+            replaced = [
+                replica
+                for replica in service.fleet.replica_set.all_replicas
+                if version is None
+                or not all(instance.version.shares_replicas_with(version) for instance in replica.instances)
+            ]
+            yield _inspect_replicas(service, replaced, version.spec if version else None)
+
+
+async def _inspect_edit(service: Service, edit: Edit) -> InspectedContainers:
+    replica_set = service.fleet.replica_set
+    disposable = edit.entry.raw.disposable
+    if edit.replaces_replicas:
+        return await _inspect_replicas(
+            service, replica_set.all_replicas, edit.new_spec, disposable, may_seed=True
+        )
+
+    config = edit.entry.to_config()
+    if limit := find_autoscaling_limit(service.stored_config, config):
+        return await _inspect_replicas(service, replica_set.replicas, None, disposable, autoscaled_to=limit)
+
+    # When autoscaling ends, a count below `min-replicas` applies although it has not been edited.
+    count = config.fixed_replicas
+    is_lowered = count is not None and count < replica_set.size and count != replica_set.options.size
+    return await _inspect_replicas(service, replica_set.replicas if is_lowered else [], None, disposable)
+
+
+async def _inspect_replicas(
     service: Service,
     replicas: Sequence[Replica],
     new: ServiceSpec | None = None,
     disposable: Collection[str] | None = None,
     *,
     may_seed: bool = False,
-    ignore_unreadable: bool = False,
-    ignore_unknown: bool = False,
     autoscaled_to: int | None = None,
-) -> list[PlanNote]:
-    """Return the notes for the removal of the replicas' containers. A failed check becomes a warning.
+) -> InspectedContainers:
+    """Return what the replicas' containers have written, or why that is unknown.
 
     Args:
         new: The spec of the containers that replace them, or None if none do. Their anonymous volumes then
             wait for the replicas to return.
         disposable: The entries of `disposable`, if they are not those in effect.
         may_seed: Whether `new` is deployed as a new version, whose new volumes start with the files.
-        ignore_unreadable: Whether to leave out the warning about a container that cannot be inspected.
-        ignore_unknown: Whether to leave out the warning about files that may or may not be data.
         autoscaled_to: See `DataSettings`.
     """
     replicas = sorted(replicas, key=_rank_replica)
     if not any(instance.version.spec.image for replica in replicas for instance in replica.instances):
-        return []
+        return InspectedContainers(service.name)
     if disposable is None:
         disposable = service.effective_config.options.disposable
 
@@ -63,7 +103,7 @@ async def check_replicas(
         try:
             to_seed = await seeder.list_volumes_to_seed(new, compare=True)
         except BackendError as error:
-            return list(check_containers(service.name, [ContainerData("", problem=str(error))]))
+            return InspectedContainers(service.name, [ContainerData("", problem=str(error))])
 
     seeded = [directory for volume in to_seed or () for directory in volume.directories]
     mounts = list_writable_targets(list_data_mounts(new.volumes if new else ()))
@@ -78,13 +118,6 @@ async def check_replicas(
                 rules = ContainerRules(disposable, anonymous, mounts, seeded)
                 inspections.append(service.backend.inspect_files(instance, rules))
     containers = await asyncio.gather(*inspections)
-    if ignore_unreadable:
-        containers = [replace(container, problem="") for container in containers]
-    if ignore_unknown:
-        containers = [
-            replace(container, files=[file for file in container.files if file.kind is not FileKind.UNKNOWN])
-            for container in containers
-        ]
 
     spec = new or service.fleet.running_spec
     settings = DataSettings(
@@ -95,7 +128,33 @@ async def check_replicas(
         previous=service.fleet.running_spec.volumes,
         autoscaled_to=autoscaled_to,
     )
-    return list(check_containers(service.name, containers, settings))
+    return InspectedContainers(service.name, containers, settings)
+
+
+async def check_replicas(
+    service: Service,
+    replicas: Sequence[Replica],
+    new: ServiceSpec | None = None,
+    *,
+    ignore_unreadable: bool = False,
+    ignore_unknown: bool = False,
+) -> list[Finding]:
+    """Return the findings for the removal of the replicas' containers.
+
+    Args:
+        new: See `_inspect_replicas`.
+        ignore_unreadable: Whether to leave out the warning about a container that cannot be inspected.
+        ignore_unknown: Whether to leave out the warning about files that may or may not be data.
+    """
+    name, containers, settings = await _inspect_replicas(service, replicas, new)
+    if ignore_unreadable:
+        containers = [replace(container, problem="") for container in containers]
+    if ignore_unknown:
+        containers = [
+            replace(container, files=[file for file in container.files if file.kind is not FileKind.UNKNOWN])
+            for container in containers
+        ]
+    return list(check_containers(name, containers, settings))
 
 
 async def find_data_loss(
@@ -114,8 +173,8 @@ async def find_data_loss(
 
     replicas = [replica for replica in replica_set.all_members() if instance in replica.instances]
     spec = service.fleet.running_spec
-    notes = await check_replicas(service, replicas, spec, ignore_unreadable=ignore_unreadable)
-    return Problem(notes[-1]["message"]) if notes else None
+    findings = await check_replicas(service, replicas, spec, ignore_unreadable=ignore_unreadable)
+    return Problem(findings[-1].message) if findings else None
 
 
 async def find_scale_down_loss(service: Service, replica: Replica) -> Problem | None:
@@ -127,8 +186,8 @@ async def find_scale_down_loss(service: Service, replica: Replica) -> Problem | 
     is_on_node = any(instance.node for instance in replica.instances)
     is_excused = is_on_node and replica.hostname not in service.fleet.autoscaler.scale_down_check.list_kept()
 
-    notes = await check_replicas(service, [replica], ignore_unreadable=is_excused, ignore_unknown=True)
-    return Problem(notes[-1]["message"]) if notes else None
+    findings = await check_replicas(service, [replica], ignore_unreadable=is_excused, ignore_unknown=True)
+    return Problem(findings[-1].message) if findings else None
 
 
 def _rank_replica(replica: Replica) -> tuple[bool, str, int]:
@@ -153,49 +212,3 @@ def _list_abandoned_volumes(
     return [
         target for target in instance.anonymous_volumes if any(path.is_relative_to(target) for path in named)
     ]
-
-
-async def check_change(service: Service, entry: ServiceEntry, new: ServiceSpec | None) -> list[PlanNote]:
-    """Return the notes for giving a service the options of `entry`.
-
-    Args:
-        new: The spec of the new version, if that needs new replicas.
-    """
-    # A Compose project gets this plan after its other services have changed, so its client has checked.
-    if entry.raw.container_template:
-        return []
-
-    replica_set = service.fleet.replica_set
-    disposable = entry.raw.disposable
-    if new is not None:
-        return await check_replicas(service, replica_set.all_replicas, new, disposable, may_seed=True)
-
-    config = entry.to_config()
-    if limit := find_autoscaling_limit(service.stored_config, config):
-        return await check_replicas(service, replica_set.replicas, None, disposable, autoscaled_to=limit)
-
-    # When autoscaling ends, a count below `min-replicas` applies although it has not been edited.
-    count = config.fixed_replicas
-    is_lowered = count is not None and count < replica_set.size and count != replica_set.options.size
-    return await check_replicas(service, replica_set.replicas if is_lowered else [], None, disposable)
-
-
-async def check_rollback(services: Mapping[str, Service], plan: RollbackResult) -> list[PlanNote]:
-    """Return the notes for a rollback that has not started yet."""
-    removed = [services[name] for name in plan["removed"] if name in services]
-    checks = [check_replicas(service, service.fleet.replica_set.all_replicas) for service in removed]
-
-    for planned in plan["services"]:
-        if (service := services.get(planned["service"])) is None:
-            continue
-
-        target = service.desired.find_version(planned["to_version"] or None)
-        replaced = [
-            replica
-            for replica in service.fleet.replica_set.all_replicas
-            if target is None
-            or not all(instance.version.shares_replicas_with(target) for instance in replica.instances)
-        ]
-        checks.append(check_replicas(service, replaced, target.spec if target else None))
-
-    return [note for found in await asyncio.gather(*checks) for note in found]

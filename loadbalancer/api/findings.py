@@ -1,0 +1,86 @@
+"""What a check has found out about a change, before it becomes a note of the admin API. No I/O."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from loadbalancer.api.plan import DATA_NOTE_CODES, NoteCode, PlanNote, make_note
+from loadbalancer.api.problems import Problem
+
+
+class Kind(Enum):
+    """What a change does that its user may not expect."""
+
+    NOTICE = auto()
+    WARNING = auto()
+    """A setting does not do what it seems to, or an edit has a side effect."""
+    LOOSENS_ACCESS = auto()
+    LOSES_WEB_PROCESS = auto()
+
+    DETACHES_DATA = auto()
+    """A volume or a persistent path leaves the site."""
+    LACKS_DATA = auto()
+    """The next version does not get the newest data, or may be unable to read it."""
+    LEAVES_FILES = auto()
+    """Files outside the declared data stay behind with their folder or container."""
+    SHARES_DATA = auto()
+    SEEDS_DATA = auto()
+
+    NO_VERSION = auto()
+    REDEPLOYS_ROLLBACK = auto()
+    CHANGES_OWNER = auto()
+    KEEPS_VARIABLES = auto()
+    SWITCHES_REPLICAS = auto()
+
+
+_CODES: dict[Kind, NoteCode] = {
+    Kind.LOSES_WEB_PROCESS: "loses_web_process",
+    Kind.DETACHES_DATA: "detaches_data",
+    Kind.LACKS_DATA: "detaches_data",
+    Kind.LEAVES_FILES: "leaves_files",
+    Kind.SHARES_DATA: "shares_data",
+    Kind.SEEDS_DATA: "seeds_data",
+    Kind.NO_VERSION: "no_version",
+    Kind.REDEPLOYS_ROLLBACK: "redeploys_rollback",
+    Kind.CHANGES_OWNER: "changes_owner",
+    Kind.KEEPS_VARIABLES: "keeps_variables",
+    Kind.SWITCHES_REPLICAS: "switches_replicas",
+}
+"""The code of each kind's note, unless that is `notice`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """A consequence of a change.
+
+    Args:
+        service: The service that it concerns, or None if `text` says that.
+        remedies: The ways to avoid it, as `Problem` takes them.
+        needs_confirmation: Whether it takes data or the web process from a site as a side effect.
+    """
+
+    kind: Kind
+    service: str | None
+    text: str
+    remedies: Sequence[str] = ()
+    needs_confirmation: bool = False
+
+    @property
+    def message(self) -> str:
+        return Problem(self.text, *self.remedies) if self.remedies else self.text
+
+    def to_note(self) -> PlanNote:
+        note = make_note(self.service, _CODES.get(self.kind, "notice"), self.message)
+        if note["code"] in (*DATA_NOTE_CODES, "loses_web_process"):
+            note["needs_confirmation"] = self.needs_confirmation
+        if self.kind in (Kind.WARNING, Kind.LOOSENS_ACCESS, Kind.LOSES_WEB_PROCESS):
+            note["is_warning"] = True
+        if self.kind is Kind.LOOSENS_ACCESS:
+            note["concerns_access"] = True
+        if self.kind is Kind.DETACHES_DATA:
+            note["is_detachment"] = True
+        return note
+
+
+def to_notes(findings: Iterable[Finding]) -> list[PlanNote]:
+    return [finding.to_note() for finding in findings]

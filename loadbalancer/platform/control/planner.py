@@ -1,0 +1,220 @@
+"""Collects what a plan and its checks need to know, and calls those two pure functions.
+
+The services are observed before the plan is made. Their folders, volumes and containers are inspected after
+that, because only the plan says which of them the change would leave.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+
+import structlog
+
+from loadbalancer.api.defaults import DEFAULT_SERVICE
+from loadbalancer.api.deployments import DeploymentSchema
+from loadbalancer.api.findings import to_notes
+from loadbalancer.api.log_codes import LogCode
+from loadbalancer.api.plan import DATA_NOTE_CODES, format_note
+from loadbalancer.artifacts.folders.data_comparison import FolderData
+from loadbalancer.config.options.global_options import GlobalOptions
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.services import ServiceSettings
+from loadbalancer.fleet.model.backend import FullBackend
+from loadbalancer.platform.control import container_facts
+from loadbalancer.platform.control.data_facts import DataInspector, inspect_switch, observe_running
+from loadbalancer.platform.control.process_context import BalancerProcessContext
+from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.platform.control.service_manager import ServiceManager
+from loadbalancer.platform.plan import projects
+from loadbalancer.platform.plan.change import ChangePlan, ChangeRequest, ObservedService, Trigger
+from loadbalancer.platform.plan.change_plan import list_edits, plan_change
+from loadbalancer.platform.plan.checks.checklist import check_plan
+from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
+from loadbalancer.platform.plan.effects import ServiceState
+from loadbalancer.platform.plan.facts import Facts, ServiceData
+from loadbalancer.platform.state.changes import ChangeStage
+from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.util.time_slicing import run_in_steps, yield_if_needed
+
+log = structlog.get_logger(__name__)
+
+
+class Planner:
+    """Plans the changes to the running services."""
+
+    def __init__(
+        self,
+        context: BalancerProcessContext,
+        manager: ServiceManager,
+        make_backend: Callable[[ServiceSettings], FullBackend],
+    ) -> None:
+        self._context = context
+        self._manager = manager
+        self._make_backend = make_backend
+
+    async def plan(self, request: ChangeRequest, *, inspects_replicas: bool = True) -> ChangePlan:
+        """Return the plan of `request` with its findings. `plan_change` and `check_plan` have the errors.
+
+        Args:
+            inspects_replicas: Whether to check the replicas that go. The engine needs a while to list the
+                files of a container, so a command does that in only one of its plans.
+        """
+        observed = {}
+        for name, controller in [*self._manager.controllers.items()]:
+            is_moved = controller.fleet.replica_set.is_moved
+            if is_moved or name in request.specs or name in request.removed or name == DEFAULT_SERVICE:
+                observed[name] = await _observe(controller, request)
+                await yield_if_needed()
+
+        serving = {
+            name: ServiceState.from_fleet(
+                controller.published_entry, controller.service.desired if controller.has_version else None
+            )
+            for name, controller in self._manager.controllers.items()
+        }
+        plan = await run_in_steps(plan_change(self._manager.store.desired, request, observed, serving))
+
+        facts = await self._inspect_data(plan)
+        if inspects_replicas:
+            facts = await self._inspect_replicas(plan, facts)
+        return await run_in_steps(check_plan(plan, facts))
+
+    async def plan_reload(self, wanted: Sequence[ServiceEntry]) -> ChangePlan:
+        """Return the plan of a reload that has merged the server's own configuration into `wanted`."""
+        context = self._context
+        specs = await build_specs(
+            entry.build_settings(context.settings) for entry in wanted if not entry.project
+        )
+        return await self.plan(
+            ChangeRequest(Trigger.RELOAD, wanted, specs, declining_web=context.declining_web)
+        )
+
+    async def add_data_notes(
+        self, request: ChangeRequest, deployments: Mapping[str, DeploymentSchema]
+    ) -> None:
+        """Add the findings to the `deployments` that `request` has started, which are given by service."""
+        for finding in (await self.plan(request, inspects_replicas=False)).findings:
+            if finding.service and finding.service in deployments:
+                note = replace(finding, service="").to_note()
+                note["needs_confirmation"] = False  # It is too late for a question.
+                deployments[finding.service].setdefault("data_notes", []).append(note)
+
+    async def _inspect_data(self, plan: ChangePlan) -> Facts:
+        request = plan.request
+        services = {name: controller.service for name, controller in self._manager.controllers.items()}
+        inspector = DataInspector(plan.state, services, self._context.settings, self._make_backend)
+        names = {*request.specs, *request.names}
+
+        data = {edit.name: await inspector.inspect(edit.entry, edit.spec.files, names) for edit in plan.edits}
+        for entry, _, _ in plan.removals:
+            if entry.name in request.removed:
+                data[entry.name] = await inspector.inspect(entry, "", names)
+
+        switches = [
+            await inspect_switch(name, services[name], running, version)
+            for name, (running, version) in request.targets.items()
+            if running and version and name in services
+        ]
+        return Facts(data, switches)
+
+    async def _inspect_replicas(self, plan: ChangePlan, facts: Facts) -> Facts:
+        services = {name: controller.service for name, controller in self._manager.controllers.items()}
+        containers = await asyncio.gather(*container_facts.list_inspections(plan, services))
+
+        settings, running = {}, {}
+        for edit in plan.edits:
+            if edit.change is not None:
+                settings[edit.name] = edit.entry.build_settings(self._context.settings).settings
+                if edit.name in services:
+                    running[edit.name] = observe_running(services[edit.name])
+                await yield_if_needed()
+        return replace(facts, containers=containers, settings=settings, running=running)
+
+
+async def plan_start(
+    stored: DesiredServices,
+    merged: DesiredServices,
+    settings: GlobalOptions,
+    declining_web: Collection[str],
+    load_fleet: Callable[[str], Awaitable[DesiredFleet | None]],
+) -> ChangePlan | None:
+    """Return the plan for the options that differ from those of the last run, if there was one and any do.
+    No service is open yet, so all that it knows comes from the saved state.
+
+    Args:
+        merged: The `stored` state with these options.
+        declining_web: As in `ChangeRequest`.
+        load_fleet: Returns the saved state of the named service, or None if it cannot be read.
+    """
+    actions = {edit["service"]: edit["action"] for edit in list_edits(stored.wanted, merged.wanted)}
+    if not (actions and stored.services):
+        return None
+
+    edited = index_by_name(entry for entry in merged.wanted if entry.name in actions)
+    specs = await build_specs(entry.build_settings(settings) for entry in edited.values())
+
+    # Reading a saved state takes a while, and is needless for a service that keeps a program of its own. Only
+    # the version of the default service tells whether it still runs the sample.
+    observed, serving = {}, {}
+    for name, entry in index_by_name(stored.services).items():
+        spec = specs.get(name)
+        may_lose_web = spec is not None and (not spec.has_web or ServiceState(entry, spec).serves_sample)
+        fleet = await load_fleet(name) if may_lose_web or name == DEFAULT_SERVICE else None
+
+        serving[name] = ServiceState.from_fleet(entry, fleet)
+        if serving[name].spec is not None:
+            observed[name] = ObservedService(fleet)
+
+    request = ChangeRequest(Trigger.START, merged.wanted, specs, declining_web=declining_web)
+    plan = await run_in_steps(plan_change(stored, request, observed, serving))
+
+    # A new name starts without the data of a removed one.
+    removed = {
+        entry.name: FolderData(linked=entry.persistent_paths)
+        for entry in stored.wanted
+        if actions.get(entry.name) == "remove" and entry.persistent_paths
+    }
+    data = {}
+    for name, entry in edited.items():
+        may_be_renamed = actions[name] == "add" and entry.raw.renamed_from is None
+        data[name] = ServiceData(others=removed if may_be_renamed else {})
+    return await run_in_steps(check_plan(plan, Facts(data)))
+
+
+def log_warnings(plan: ChangePlan) -> None:
+    """Log the side effects of a change that no command reports, because a start or SIGHUP has made it."""
+    for note in to_notes(plan.findings):
+        if note.get("is_warning") or note["code"] in DATA_NOTE_CODES:
+            log.warning("configuration problem", code=LogCode.CONFIG_WARNING, reason=format_note(note))
+
+
+async def build_specs(services: Iterable[ServiceSettings]) -> dict[str, ServiceSpec]:
+    specs = {}
+    for service in services:
+        specs[service.name] = service.settings.service_spec()
+        await yield_if_needed()
+    return specs
+
+
+async def _observe(controller: ServiceController, request: ChangeRequest) -> ObservedService:
+    """Collect what a plan needs to know about a service. An image is looked up only if it can matter."""
+    service = controller.service
+    spec = request.specs.get(controller.published_entry.name)
+
+    has_other_code = False
+    image = None
+    if request.force and spec is not None and controller.has_version:
+        has_other_code = await service.history.has_other_code(spec, is_project=bool(request.project))
+        if spec.container_template is not None:
+            image = spec.container_template.image_record
+        elif spec.image and not spec.code and projects.list_rolled_back(service.desired):
+            image = await service.history.find_image(spec)
+
+    change = controller.change
+    return ObservedService(
+        desired=service.desired if controller.has_version else None,
+        is_settled=change is not None and change.stage in (ChangeStage.DONE, ChangeStage.ABORTED),
+        runs_sample=controller.runs_sample,
+        has_other_code=has_other_code,
+        image=image,
+    )

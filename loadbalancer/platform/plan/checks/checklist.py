@@ -1,0 +1,101 @@
+"""The list of the checks of a plan, and the function that runs them. No I/O."""
+
+from collections.abc import Callable, Generator, Iterable
+from dataclasses import replace
+
+from loadbalancer.api.findings import Finding
+from loadbalancer.platform.plan.change import ChangePlan, Edit, Removal, Trigger
+from loadbalancer.platform.plan.checks import (
+    access,
+    folders,
+    options,
+    persistent_paths,
+    renaming,
+    replicas,
+    route_tables,
+    sites,
+    versions,
+    volumes,
+    writers,
+)
+from loadbalancer.platform.plan.facts import Facts, Switch
+
+_Check = Callable[[ChangePlan], Iterable[Iterable[Finding]]]
+"""Yields its findings in parts, between which the event loop may run."""
+
+
+def _once(check: Callable[[ChangePlan], Iterable[Finding]]) -> _Check:
+    return lambda plan: [check(plan)]
+
+
+def _each_edit(check: Callable[[ChangePlan, Edit], Iterable[Finding]]) -> _Check:
+    return lambda plan: (check(plan, edit) for edit in plan.edits)
+
+
+def _each_removal(check: Callable[[ChangePlan, Removal], Iterable[Finding]]) -> _Check:
+    return lambda plan: (check(plan, removal) for removal in plan.removals)
+
+
+def _each_switch(check: Callable[[Switch], Iterable[Finding]]) -> _Check:
+    return lambda plan: map(check, plan.facts.switches)
+
+
+_ALL = {*Trigger}
+_SENT_FILE = {Trigger.APPLY, Trigger.UP}
+_FILE = _SENT_FILE | {Trigger.RELOAD}
+_AFTER_START = _ALL - {Trigger.START}
+
+CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
+    # What an edit does to declared data
+    (_each_edit(volumes.check_sharing), _FILE),
+    (_each_edit(volumes.check_seeding), _FILE),
+    (_each_edit(persistent_paths.check_edit), _FILE),
+    (_each_edit(renaming.check_edit), _ALL),
+    (_each_edit(volumes.check_edit), _FILE),
+    # How it takes effect
+    (_each_edit(versions.check_replica_switch), _FILE),
+    (_each_edit(options.check_weights), _FILE),
+    (_each_edit(options.check_postponed_commands), _FILE),
+    (_each_edit(versions.check_project_edit), {Trigger.UP}),
+    # Removed services
+    (_each_removal(persistent_paths.check_removal), _AFTER_START),
+    (_each_removal(options.check_manual_settings), _AFTER_START),
+    (_once(persistent_paths.check_services_left_removed), {Trigger.UP}),
+    # What visitors notice. After `down`, it is no surprise that a site is gone, but it is that a path opens.
+    (_once(sites.check_plan), _FILE | {Trigger.START}),
+    (_once(access.check_moved_paths), _ALL),
+    (_once(route_tables.check_plan), _AFTER_START),
+    (_once(options.check_file), _SENT_FILE),
+    (_each_edit(access.check_edit), _SENT_FILE),
+    # The replicas that an edit replaces
+    (_once(replicas.check_written_files), _ALL),
+    (_each_edit(writers.check_edit), _ALL),
+    (_each_edit(replicas.check_edit), _ALL),
+    # Another version without an edit
+    (_each_switch(volumes.check_switch), _ALL),
+    (_each_switch(folders.check_switch), _ALL),
+    (_each_switch(writers.check_switch), _ALL),
+    (_each_switch(replicas.check_switch), _ALL),
+    (_each_switch(writers.check_rollback), {Trigger.ROLLBACK}),
+    (_each_switch(versions.check_sleeping_rollback), {Trigger.ROLLBACK}),
+    (_each_switch(versions.check_database_downgrade), {Trigger.ROLLBACK}),
+)
+"""Each check, with the ways of changing a service for which it runs. Users see the findings in this order."""
+
+
+def check_plan(plan: ChangePlan, facts: Facts) -> Generator[None, None, ChangePlan]:
+    """Return `plan` with its findings, yielding after each step so that the event loop can run.
+
+    Raises:
+        ConflictError: A service would take a volume or data that it must not have.
+    """
+    plan = replace(plan, facts=facts)
+    findings: list[Finding] = []
+
+    for check, triggers in CHECKS:
+        if plan.request.trigger in triggers:
+            for part in check(plan):
+                findings += part
+                yield
+
+    return replace(plan, findings=findings)

@@ -1,0 +1,41 @@
+"""Finds the files and the work that are lost with the replicas that a change replaces. No I/O."""
+
+from collections.abc import Iterator
+
+from loadbalancer.api.findings import Finding, Kind
+from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.platform.plan.change import ChangePlan, Edit
+from loadbalancer.platform.plan.checks.containers import check_containers
+from loadbalancer.platform.plan.facts import Switch
+
+
+def check_written_files(plan: ChangePlan) -> Iterator[Finding]:
+    for inspected in plan.facts.containers:
+        yield from check_containers(*inspected)
+
+
+def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
+    if edit.replaces_replicas and (service := plan.facts.running.get(edit.name)):
+        yield from _check_interrupted_work(edit.name, service.replica_set)
+
+
+def check_switch(switch: Switch) -> Iterator[Finding]:
+    if switch.replaces_replicas:
+        yield from _check_interrupted_work(switch.name, switch.service.replica_set)
+
+
+def _check_interrupted_work(name: str, replica_set: ReplicaSet) -> Iterator[Finding]:
+    """Yield a note for each instance whose wait in a memory restart a deployment would cut short."""
+    for instance in replica_set.list_instances():
+        if (restart := instance.unattended_stop) is None or restart.cut_short.done():
+            continue
+
+        if restart.stop_timeout or (instance.has_pending_requests and not restart.causes_downtime):
+            option = "stop-timeout" if instance.identity.is_worker else "drain-timeout"
+            text = (
+                f"{instance.identity.hostname} is finishing its work for a memory restart; "
+                f"this deployment cuts that wait to {option}"
+            )
+            if instance.identity.is_worker:
+                text += ", unless the new version fails to start"
+            yield Finding(Kind.NOTICE, name, text)
