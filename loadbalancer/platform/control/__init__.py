@@ -18,6 +18,7 @@ The modules, in reading order:
 - `ended_work`: remembers the workers that were killed, and the jobs that were cancelled.
 - `memory_waits`: finds the work for which a memory restart waits.
 - `memory_restarts`: restarts the replicas that exceed `max-memory-restart`.
+- `unsafe_entries`: finds the unsafe settings of stored services, and of the edits at a start or SIGHUP.
 - `htpasswd_reload`: reloads the htpasswd files of applied services.
 - `state_upgrade`: commits the upgrade of an earlier release's state, and reverts it.
 - `earlier_state`: the copy of that state.
