@@ -33,6 +33,20 @@ Predecessor.commit = fail
 frontend.FAILED_START_DRAIN_SECONDS = 600
 """
 
+SIGNAL_CLIENT_PORT_EXIT = """
+def add_signal(serve):
+    async def serve_and_signal(*arguments):
+        try:
+            await serve(*arguments)
+        finally:
+            pathlib.Path(__file__).with_name("exiting").touch()
+
+    return serve_and_signal
+
+for name in ("_serve_in_process", "_serve_with_proxy_processes"):
+    setattr(frontend.Frontend, name, add_signal(getattr(frontend.Frontend, name)))
+"""
+
 SIGNAL_REDIRECT_EXIT = """
 import contextlib
 from loadbalancer.proxy.transport import https_redirect
@@ -50,7 +64,7 @@ https_redirect.LINGER_SECONDS = 600
 """
 
 
-def start_doomed_process(lb, folder, further_changes=""):
+def start_doomed_process(lb, folder, further_changes):
     """Begin a hot restart whose new process accepts connections, and fails once `folder` has a file `cue`."""
     lb.wait_for(LogCode.READY)
     (folder / "sitecustomize.py").write_text(FAIL_ON_CUE + further_changes)
@@ -97,7 +111,7 @@ def test_new_process_that_fails_finishes_its_connections(tmp_path, variant):
     lb = LoadBalancer(*options, *LONG_HEAD_TIMEOUT, *VARIANTS[variant], replicas=1, env=env)
 
     with lb, ExitStack() as clients:
-        start_doomed_process(lb, tmp_path)
+        start_doomed_process(lb, tmp_path, SIGNAL_CLIENT_PORT_EXIT)
 
         # Only the new process can accept these. A later connection's response shows that it has.
         with suspend([lb.process.pid, *list_proxy_processes(lb)]):
@@ -113,6 +127,9 @@ def test_new_process_that_fails_finishes_its_connections(tmp_path, variant):
         assert finish_request(begun) == b"HTTP/1.1 200"
         with begin_request(shake_hands(silent), "/home") as secured:
             assert finish_request(secured) == b"HTTP/1.1 200"
+
+        begun.close()
+        eventually((tmp_path / "exiting").exists, "the new process has drained the client port")
         assert finish_request(admin) == b"HTTP/1.1 200"
 
         clients.close()
