@@ -6,6 +6,7 @@ when the network configuration changes, which happens whenever a container start
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
 from hashlib import sha256
@@ -18,6 +19,7 @@ from loadbalancer.admin.auth.csrf import is_mutating
 from loadbalancer.admin.auth.guests import is_guest
 from loadbalancer.admin.common.service_context import get_current_service_name
 from loadbalancer.errors import IdempotencyKeyReusedError
+from loadbalancer.fleet.command_queue import withdraw_command
 
 KEY_HEADER = "Idempotency-Key"
 
@@ -30,7 +32,10 @@ class IdempotencyCache:
 
     def __init__(self) -> None:
         self._entries: dict[str, tuple[bytes, asyncio.Future[ResponseReturnValue]]] = {}
-        self._tasks: set[asyncio.Task[None]] = set()
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        """The running handlers, by key."""
+        self._clients: Counter[str] = Counter()
+        """How many requests wait for the response, by key."""
 
     async def run_once(
         self, key: str, fingerprint: bytes, handler: Callable[[], Awaitable[ResponseReturnValue]]
@@ -43,7 +48,8 @@ class IdempotencyCache:
         Args:
             key: The client's idempotency key.
             fingerprint: A digest of the request, used to detect reuse of the key.
-            handler: Applies the change. It keeps running if the client disconnects.
+            handler: Applies the change. It keeps running if all its clients disconnect, unless it still
+                waits in a command queue. It is then withdrawn, and a retry runs it anew.
 
         Raises:
             IdempotencyKeyReusedError: The key was already used for a different request.
@@ -56,15 +62,22 @@ class IdempotencyCache:
             response = asyncio.get_running_loop().create_future()
             self._entries[key] = fingerprint, response
             # A task would keep the whole request in memory, so only the response is cached.
-            task = asyncio.create_task(self._run_handler(key, response, handler), name="change")
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._tasks[key] = asyncio.create_task(self._run_handler(key, response, handler), name="change")
 
         cached_fingerprint, response = self._entries[key]
         if cached_fingerprint != fingerprint:
             raise IdempotencyKeyReusedError
 
-        await asyncio.wait([response])
+        self._clients[key] += 1
+        try:
+            await asyncio.wait([response])
+        finally:
+            self._clients -= Counter([key])
+            if key not in self._clients and key in self._tasks:
+                withdraw_command(self._tasks[key])
+
+        if response.cancelled():  # This retry has arrived while the first attempt was being withdrawn.
+            return await self.run_once(key, fingerprint, handler)
         return response.result()
 
     async def _run_handler(
@@ -83,6 +96,8 @@ class IdempotencyCache:
             del self._entries[key]
             response.set_exception(error)
             response.exception()  # Mark it as retrieved, in case all clients have disconnected.
+        finally:
+            del self._tasks[key]
 
 
 async def fingerprint_request() -> bytes:

@@ -48,6 +48,7 @@ class LogCode(StrEnum):
     CERTIFICATE_UPDATE_FAILED = "certificate_update_failed"
     CHANGE_FAILED = "change_failed"
     CHANGE_QUEUED = "change_queued"
+    CHANGE_WITHDRAWN = "change_withdrawn"
     CHANGE_REJECTED = "change_rejected"
     CHANGE_REQUESTED = "change_requested"
     CLIENTS_REJECTED = "clients_rejected"

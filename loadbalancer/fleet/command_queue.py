@@ -2,14 +2,15 @@
 
 The fleet's lock is held only for moments, and never while a replica starts or drains. By itself, it would let
 `/rm` choose while the replica of an earlier `/add` is still starting, and take the only one that serves. A
-command therefore waits here for its turn before it asks for the lock.
+command therefore waits here for its turn before it asks for the lock. If its client leaves meanwhile, it is
+withdrawn, because that client is likely to send it again.
 
 Heartbeats, repairs, the autoscaler and `/rep` do not pass through this queue, so no start delays them.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
@@ -21,6 +22,15 @@ from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.util.waiting import WakeupEvent, wait_for_first
 
 log = structlog.get_logger(__name__)
+
+_waiting_tasks: "set[asyncio.Task[object] | None]" = set()
+"""The tasks that are in `CommandQueue.wait_for_turn`, in any queue."""
+
+
+def withdraw_command(task: "asyncio.Task[None]") -> None:
+    """Cancel `task` only if it waits for the turn of a command, and so has not begun that."""
+    if task in _waiting_tasks:
+        task.cancel()
 
 
 class CommandKind(Enum):
@@ -63,8 +73,8 @@ class _Lane:
     """The unfinished commands of one process type."""
 
     size: int = 0
-    running: dict[FleetCommand, "asyncio.Task[object] | None"] = field(default_factory=dict)
-    front: asyncio.Lock = field(default_factory=asyncio.Lock)
+    running: set[FleetCommand] = field(default_factory=set)
+    admission_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held by the first command that waits. asyncio grants it in order of arrival, so none overtakes."""
     ended: WakeupEvent = field(default_factory=WakeupEvent)
 
@@ -82,11 +92,6 @@ class CommandQueue:
         self._log = log.bind(service=replica_set.name) if replica_set.name else log
         self._lanes: dict[str, _Lane] = {}
 
-    @property
-    def has_turn(self) -> bool:
-        """Whether the current task is running a command."""
-        return any(asyncio.current_task() in lane.running.values() for lane in self._lanes.values())
-
     def is_busy(self, process: str) -> bool:
         """Return whether a process type has an unfinished command."""
         return process in self._lanes
@@ -95,25 +100,43 @@ class CommandQueue:
     async def take_turn(self, command: FleetCommand) -> AsyncIterator[None]:
         """Wait until `command` may begin. It counts as running until the context ends."""
         lane = self._lanes.setdefault(command.process, _Lane())
-        if lane.front.locked() or self._must_wait(command, lane.running):
+        if lane.admission_lock.locked() or self._must_wait(command, lane.running):
             reason = f"'{command.name}' waits for earlier commands"
             self._log.info("change queued", code=LogCode.CHANGE_QUEUED, reason=reason)
 
         lane.size += 1
         try:
-            async with lane.front:
+            async with lane.admission_lock:
                 while self._must_wait(command, lane.running):
                     await wait_for_first(lane.ended.future)
-                lane.running[command] = asyncio.current_task()
+                lane.running.add(command)
             yield
         finally:
-            lane.running.pop(command, None)
+            lane.running.discard(command)
             lane.ended.interrupt()
 
             lane.size -= 1
             if not lane.size:
                 del self._lanes[command.process]
                 self._replica_set.control_requested.set()  # A configured count may have waited for this.
+
+    async def wait_for_turn(self, command: FleetCommand) -> AsyncExitStack:
+        """Like `take_turn`, for a command that another task will run. That task must close the result.
+
+        Cancelling the caller withdraws the command.
+        """
+        turn = AsyncExitStack()
+        task = asyncio.current_task()
+        _waiting_tasks.add(task)
+        try:
+            await turn.enter_async_context(self.take_turn(command))
+        except asyncio.CancelledError:
+            reason = f"the client of '{command.name}' has left before its turn"
+            self._log.info("change withdrawn", code=LogCode.CHANGE_WITHDRAWN, reason=reason)
+            raise
+        finally:
+            _waiting_tasks.remove(task)
+        return turn
 
     def _must_wait(self, command: FleetCommand, running: Collection[FleetCommand]) -> bool:
         if any(command.conflicts_with(other) for other in running):

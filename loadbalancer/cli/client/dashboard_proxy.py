@@ -18,7 +18,7 @@ from loadbalancer.cli.client.connection import AdminConnection
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.util.clock_and_random import new_token
 
-_REQUEST_HEADERS = ("Accept", "Content-Type", "Last-Event-ID", "Sec-Fetch-Site")
+_REQUEST_HEADERS = ("Accept", "Content-Type", "Idempotency-Key", "Last-Event-ID", "Sec-Fetch-Site")
 
 _DROPPED_RESPONSE_HEADERS = {"connection", "content-encoding", "content-length", "transfer-encoding"}
 """These describe the body as it arrived, before aiohttp decoded it."""

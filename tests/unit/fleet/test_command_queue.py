@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from structlog.testing import capture_logs
 
+from loadbalancer.admin.idempotency import IdempotencyCache
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import WEB, ProcessSpec, ServiceSpec
@@ -234,15 +235,49 @@ async def test_playground_reset_is_one_command():
 
 
 @pytest.mark.virtual_time
-async def test_waiting_command_is_logged_and_runs_although_its_client_has_left():
-    async with running_fleet(FakeBackend()) as (fleet, _):
+async def test_only_a_waiting_command_is_withdrawn_when_its_client_leaves():
+    async with running_fleet(ScriptedBackend(slow=(5, False))) as (fleet, _):
         with capture_logs() as logs:
-            await submit(fleet.add(1, ["new"]))
-            (await submit(fleet.remove(1, ["Server-1"]))).cancel()
-            (await submit(fleet.add(1, ["newest"]))).cancel()
+            commands = [fleet.add(1, ["slow"]), fleet.remove(1), fleet.scale(WEB, 1), fleet.add(1)]
+            for task in reversed([await submit(command) for command in commands]):
+                task.cancel()
 
-        assert [line["code"] for line in logs].count(LogCode.CHANGE_QUEUED) == 2
-        assert await fleet.remove(1) == ["Server-2", "Server-3", "new"]
+            # A withdrawn command holds up no later one.
+            assert await fleet.add(1, ["quick"]) == [*ORIGINALS, "quick"]
+
+        codes = [line["code"] for line in logs]
+        assert codes.count(LogCode.CHANGE_WITHDRAWN) == 3
+        await advance_time(10)
+        assert await fleet.members() == [*ORIGINALS, "slow", "quick"]
+
+
+@pytest.mark.parametrize(
+    ("leaves_at", "retries_at", "removed"),
+    [(1, None, 0), (1, 0.5, 1), (1, 1, 1), (1, 2, 1), (1, 20, 1), (5.5, None, 1), (5.5, 20, 1)],
+)
+@pytest.mark.virtual_time
+async def test_command_with_a_key_runs_once_unless_all_its_clients_leave_before_its_turn(
+    leaves_at, retries_at, removed
+):
+    backend, cache = ScriptedBackend(slow=(5, False)), IdempotencyCache()
+    backend.stop_time = 2
+    async with running_fleet(backend) as (fleet, _):
+
+        async def send(delay):
+            await advance_time(delay)
+            return await cache.run_once("key", b"rm", lambda: fleet.remove(1))
+
+        await submit(fleet.add(1, ["slow"]))
+        first = asyncio.create_task(send(0))
+        retry = asyncio.create_task(send(retries_at)) if retries_at not in (None, leaves_at) else None
+        await advance_time(leaves_at)
+        first.cancel()
+        if retries_at == leaves_at:
+            retry = asyncio.create_task(cache.run_once("key", b"rm", lambda: fleet.remove(1)))
+        await advance_time(30)
+
+        assert len(await fleet.members()) == 4 - removed
+        assert retry is None or retry.result() == ORIGINALS
 
 
 @pytest.mark.virtual_time
