@@ -40,7 +40,7 @@ def set_up_access(context: BalancerProcessContext) -> None:
         _warn_about_short_token(access.token)
     elif _has_admin_port(settings):
         access.is_generated = True
-        access.admits_to_applications = settings.admin_guests
+        access.has_admin_guests = settings.admin_guests
         context.withheld_files.add(_get_file(context))
         _load_token(access, _get_file(context))
 
@@ -60,7 +60,7 @@ def adopt_token(context: BalancerProcessContext, token: str) -> None:
 
 
 @contextmanager
-def offer_to_commands(
+def share_token_with_commands(
     context: BalancerProcessContext, public: socket.socket, admin: socket.socket | None
 ) -> Iterator[Callable[[], None]]:
     """Let the user's commands find a generated token for each port that serves the admin API. Yield a
@@ -72,7 +72,7 @@ def offer_to_commands(
 
     with ExitStack() as stack:
         # On a read-only disk, the command's error still says how to print the token.
-        if context.admin_access.token_command:
+        if context.admin_access.file_command:
             with suppress(OSError):
                 for listener in listeners:
                     stack.enter_context(token_files.offer_token(_get_file(context), listener))
@@ -87,7 +87,7 @@ def advise_on_dashboard(context: BalancerProcessContext, origin: str | None) -> 
 
     # Whoever has only Docker has no `dashboard` command, and the page itself says how to get the token.
     if os.environ.get(IN_IMAGE_VARIABLE) == "1" or not access.token_command:
-        return f"{origin}/lb/ asks for the admin token; {access.advice}"
+        return f"{origin}/lb/ asks for the admin token. {access.advice}"
 
     options = [] if origin == f"http://{DEFAULT_HOST}:{DEFAULT_PORT}" else ["--url", origin]
     if origin.startswith("https:") and not settings.tls_local:
@@ -106,7 +106,10 @@ def _get_file(context: BalancerProcessContext) -> Path:
 def _load_token(access: AdminAccess, file: Path) -> None:
     try:
         access.token = SecretStr(token_files.load_token(file))
-        access.token_command = _format_token_command(file)
+        access.file_command = _format_token_command(file)
+        access.is_in_file = lambda: bool(
+            access.token and token_files.has_token(file, access.token.get_secret_value())
+        )
     except OSError as error:
         access.token = SecretStr(token_files.generate_token())
         _report_unsaved_token(access, file, error)
@@ -125,7 +128,7 @@ def _format_token_command(file: Path) -> str:
 
 
 def _report_unsaved_token(access: AdminAccess, file: Path, error: OSError) -> None:
-    access.token_command = ""
+    access.file_command = ""
     log.warning(
         "cannot save the admin token, so commands are refused",
         code=LogCode.ADMIN_TOKEN_NOT_SAVED,

@@ -45,6 +45,13 @@ def load_token(file: Path) -> str:
     return token
 
 
+def has_token(file: Path, token: str) -> bool:
+    """Return whether a file can be read, and holds `token`."""
+    with suppress(OSError):
+        return _read_token(file) == token
+    return False
+
+
 def save_token(file: Path, token: str) -> None:
     """Replace the token in a file. May raise `OSError`."""
     with _lock_folder(file.parent):

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.options.service_options import ServiceOptions
-from loadbalancer.config.services import ServiceSettings
+from loadbalancer.config.services import ServiceSettings, runs_only_sample_code
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.core import Fleet
 
@@ -75,6 +75,13 @@ def get_current_service_name() -> str:
     """Return the name of the service that the current admin request addresses, or "" if there is none."""
     service = _current_service.get()
     return "" if service is None else service.published.name
+
+
+def is_sample_addressed() -> bool:
+    """Return whether the current admin request addresses a service that now runs a sample."""
+    service = _current_service.get(None)
+    version = None if service is None else service.fleet.version
+    return version is not None and runs_only_sample_code(version.spec)
 
 
 def check_saved(change: str) -> None:

@@ -262,7 +262,7 @@ async function askForToken() {
       button("sign-out").hidden = false;
       return;
     } catch (error) {
-      text = toSentence(error.message.replace(`; ${current.advice}`, ""));
+      text = toSentence(error.message.replace(`. ${current.advice}`, ""));
     }
   }
 }

@@ -28,19 +28,23 @@ def check_probe(response: AdminResponse, url: str) -> None:
 
     raise CommandError(
         f"the load balancer at {redact_url(url)} runs a release before 2.0, so nothing was changed\n"
-        f"read {cite_page('docs/reference/upgrading.md')}, and then upgrade it: {_advise_on_upgrade(url)}",
+        f"Before you upgrade it, read {cite_page('docs/reference/upgrading.md')}\n{_advise_on_upgrade(url)}",
         code=ErrorCode.UNSUPPORTED_BY_SERVER,
     )
 
 
 def _advise_on_upgrade(url: str) -> str:
     if url.startswith(SSH_SCHEME):
-        return f"run `{Command('setup', [url.removeprefix(SSH_SCHEME)])}`"
+        return f"Then run `{Command('setup', [url.removeprefix(SSH_SCHEME)])}`."
     if url == f"unix:{address.SERVER_SOCKET}":
-        return f"run `{Command('setup')}`"
+        return f"Then run `{Command('setup')}`."
     if url.startswith(CONTAINER_SCHEME):
-        return f"run `{Command('up')}` in its Compose project, or give its container this release's image"
+        return (
+            f"If it belongs to a Compose project, run `{Command('up')}` there.\n"
+            "Otherwise, give its container this release's image."
+        )
     return (
-        f"run `{Command('setup', ['USER@HOST'])}` if that has installed it; otherwise install this release "
-        f"there, and run `{Command('hot-restart')}`; if this is a standby, upgrade the leader too"
+        f"If you installed it with `setup`, run `{Command('setup', ['USER@HOST'])}`.\n"
+        f"Otherwise, install this release on its machine, and run `{Command('hot-restart')}`.\n"
+        "If it is a standby, upgrade the leader too."
     )

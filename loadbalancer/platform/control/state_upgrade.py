@@ -35,8 +35,8 @@ FindObstacle = Callable[[], Awaitable[str]]
 """Returns why the earlier release may still take over and what ends that, or "". May raise `BackendError`."""
 
 _REVERTED = (
-    "it has been reverted; install the earlier release, or to upgrade again, stop any standbys and restart "
-    "this one"
+    "you have reverted the upgrade. Install the earlier release now. "
+    "To upgrade again instead, stop any standbys, and restart this load balancer"
 )
 
 log = structlog.get_logger(__name__)
@@ -106,7 +106,7 @@ class StateUpgrade:
 
         if self.obstacle:
             raise ConflictError(
-                f"a change has to wait until the upgrade is committed: {self.obstacle}",
+                f"changes are refused while the state has the earlier release's format: {self.obstacle}",
                 code=ErrorCode.UPGRADE_PENDING,
             )
 

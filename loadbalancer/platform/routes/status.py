@@ -302,8 +302,8 @@ def _find_server_warnings(control: Control) -> Iterator[StatusProblem]:
     yield from control.startup_problems
 
     if obstacle := control.upgrade.obstacle:
-        hint = "until then, nothing is saved, changes are refused, and no cron job runs"
-        yield StatusProblem(Severity.WARN, "the upgrade is not committed", obstacle, hint)
+        hint = "meanwhile, nothing is saved, changes are refused, and no cron job runs"
+        yield StatusProblem(Severity.WARN, "the state still has the earlier release's format", obstacle, hint)
 
     free_bytes = read_free_space(get_state_folder())
     if free_bytes is not None and free_bytes < LOW_SPACE_BYTES:

@@ -28,11 +28,11 @@ def add_upgrade_routes(app: Quart, control: Control) -> None:
         """Put back the state that the previous major release has saved, so that it can start again."""
         await control.run(control.upgrade.revert())
         message = (
-            "the state of the earlier release is back; this load balancer keeps serving, but saves nothing "
-            "and runs no cron job, so replace it with that release now"
+            "The state of the earlier release is back. Replace this load balancer with that release now.\n"
+            "Until then, it keeps serving, but saves nothing and runs no cron job."
         )
 
         # The commands of that release do not look for a generated token.
         if command := control.context.admin_access.token_command:
-            message += f"; for its hot-restart, first run: export LB_ADMIN_TOKEN=$({command})"
+            message += f"\nBefore that release's hot-restart, run: export LB_ADMIN_TOKEN=$({command})"
         return success_response(message)

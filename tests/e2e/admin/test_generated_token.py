@@ -87,7 +87,7 @@ def test_a_refusal_has_a_command_that_prints_the_token(tmp_path):
         # Another user has another state folder.
         result = list_variables(lb.port, XDG_STATE_HOME=str(tmp_path / "other"))
         assert result.error_code is ErrorCode.TOKEN_REQUIRED
-        assert command in result.stderr
+        assert f"\nTo print the token, run this where the load balancer runs: {command}\n" in result.stderr
 
 
 @pytest.mark.parametrize(("options", "names_command"), [((), True), (("--backend", "process"), False)])
@@ -130,6 +130,17 @@ def test_a_given_token_is_not_replaced_by_an_earlier_generated_one():
     with lb:
         assert get_status(lb, generated) == 401
         assert list_variables(lb.port, LB_ADMIN_TOKEN=TOKEN).returncode == 0
+
+
+def test_a_refusal_advises_a_restart_once_the_file_has_lost_the_token():
+    with LoadBalancer(replicas=0) as lb:
+        for change in (get_token_file(lb).unlink, lambda: get_token_file(lb).write_text("a" * 32)):
+            change()
+            refusal = loadbalancer("hot-restart", "--url", f"http://127.0.0.1:{lb.port}").stderr
+
+            assert "start it again" in refusal
+            assert "cat " not in refusal
+            assert lb.call("GET", "/lb/session", headers=GUEST).json["message"]["token_command"] is None
 
 
 def test_a_damaged_file_gets_a_new_token():

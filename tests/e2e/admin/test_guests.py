@@ -280,3 +280,35 @@ def test_a_guest_cannot_use_up_an_idempotency_key():
     with LoadBalancer("--admin-guests", replicas=0) as lb:
         assert lb.call("POST", "/add", {"hostnames": ["A"]}, key | GUEST).status == 200
         assert lb.call("POST", "/add", {"hostnames": ["B"]}, key).status == 200
+
+
+def test_the_commands_for_admin_guests_need_no_token(tmp_path, monkeypatch):
+    with LoadBalancer("--admin-guests", replicas=1) as lb:
+
+        def run_as_guest(*arguments):
+            other_user = {"XDG_STATE_HOME": str(tmp_path / "other")}
+            return loadbalancer(*arguments, "--url", f"http://127.0.0.1:{lb.port}", env=other_user)
+
+        assert run_as_guest("status").error_code is ErrorCode.TOKEN_REQUIRED
+        assert run_as_guest("add", "1", "new").returncode == 0
+        assert "removed new" in run_as_guest("rm", "1").stderr
+        assert "Server-1" in run_as_guest("rep").stdout
+
+        monkeypatch.chdir(tmp_path)
+        Path("lb.toml").write_text("admin-guests = true\n")
+        assert "Server-1" in run_as_guest("rep").stdout
+
+        # Only the list of services tells which of them belong to a project.
+        Path("lb.toml").write_text('project = "shop"\ncommand = "true"\n')
+        assert "--service NAME" in run_as_guest("rm", "1").stderr
+        assert "Server-1" in run_as_guest("rep", "--service", "default").stdout
+
+
+@pytest.mark.parametrize("is_sample", [True, False])
+def test_only_the_refusal_of_a_closed_sample_suggests_a_fresh_start(is_sample):
+    with LoadBalancer(*(SAMPLE if is_sample else ()), "--before", "echo private output", replicas=1) as lb:
+        message = lb.call("POST", "/add", {"n": 1}, GUEST).json["message"]
+
+        assert ("another program has run" in message) is ("--fresh" in message) is is_sample
+        assert "private output" not in message
+        assert "--fresh" not in lb.call("GET", "/lb/env", headers=GUEST).json["message"]

@@ -179,7 +179,7 @@ def test_a_change_is_refused_until_setup_has_finished(lb: Server) -> None:
     refused = run_cli(lb, "scale", "2", "--service", "shop")
     assert (refused.returncode, refused.error_code) == (1, ErrorCode.UPGRADE_PENDING)
     assert "`setup` has not finished" in refused.stderr
-    assert "the upgrade is not committed" in run_cli(lb, "status").stderr
+    assert "the earlier release's format" in run_cli(lb, "status").stderr
     assert 3 not in lb.list_formats()
 
     marker.unlink()

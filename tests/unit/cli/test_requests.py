@@ -88,7 +88,12 @@ def call(monkeypatch: pytest.MonkeyPatch) -> Iterator[mock.Mock]:
     monkeypatch.setattr(AdminClient, "get_status", get_status)
     monkeypatch.setattr(AdminClient, "list_discarded_files", lambda *_: {"notes": []})
     monkeypatch.setattr(AdminClient, "check_pages", lambda client: {"checks": []})
+
+    def respond(client, method, path, *_, **__):
+        return RESPONSE["processes"][0] if path == "/lb/replicas" else mock.DEFAULT
+
     with mock.patch.object(AdminClient, "send", autospec=True, return_value=RESPONSE) as called:
+        called.side_effect = respond
         yield called
 
 
@@ -148,7 +153,9 @@ def test_scaling_down_reports_what_it_removed_and_kept(call, command, weights, w
         for number, weight in enumerate(weights, 1)
     ]
 
-    def respond(client, method, *_, **__):
+    def respond(client, method, path, *_, **__):
+        if path == "/lb/replicas":
+            return {"replicas": replicas}
         if method != "GET":
             replicas.pop()
         names = [replica["hostname"] for replica in replicas]
