@@ -165,6 +165,30 @@ async def test_takeover_interrupts_hung_request() -> None:
             answered.set()
 
 
+async def test_leader_sees_the_disconnect_of_a_client():
+    fleet, events, has_ended = FakeLeadership(), asyncio.Queue(), asyncio.Event()
+    events.put_nowait({"type": "http.request", "body": b"", "more_body": False})
+    scope = {"method": "DELETE", "path": "/rm", "raw_path": b"/rm", "query_string": b"n=1"}
+
+    async def handle(reader, writer):
+        with closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            events.put_nowait({"type": "http.disconnect"})
+            await reader.read()
+            has_ended.set()
+
+    async with await asyncio.start_server(handle, "127.0.0.1") as server:
+        port = server.sockets[0].getsockname()[1]
+        fleet.follow(LockHolder("process", "here", str(port), "now", f"127.0.0.1:{port}", "key"))
+
+        proxy = AdminProxy(fleet)
+        try:
+            await proxy.forward(scope | {"client": None, "headers": []}, events.get, None)
+            await has_ended.wait()
+        finally:
+            await proxy.close()
+
+
 async def test_times_out_without_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admin_proxy, "LEADER_WAIT_SECONDS", 0.1)
     codes: list[str] = []
