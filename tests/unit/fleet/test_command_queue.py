@@ -262,10 +262,11 @@ async def test_command_with_a_key_runs_once_unless_all_its_clients_leave_before_
     backend, cache = ScriptedBackend(slow=(5, False)), IdempotencyCache()
     backend.stop_time = 2
     async with running_fleet(backend) as (fleet, _):
+        remove = mock.Mock(side_effect=lambda: fleet.remove(1))
 
         async def send(delay):
             await advance_time(delay)
-            return await cache.run_once("key", b"rm", lambda: fleet.remove(1))
+            return await cache.run_once("key", b"rm", remove)
 
         await submit(fleet.add(1, ["slow"]))
         first = asyncio.create_task(send(0))
@@ -273,11 +274,15 @@ async def test_command_with_a_key_runs_once_unless_all_its_clients_leave_before_
         await advance_time(leaves_at)
         first.cancel()
         if retries_at == leaves_at:
-            retry = asyncio.create_task(cache.run_once("key", b"rm", lambda: fleet.remove(1)))
+            retry = asyncio.create_task(cache.run_once("key", b"rm", remove))
         await advance_time(30)
 
         assert len(await fleet.members()) == 4 - removed
         assert retry is None or retry.result() == ORIGINALS
+
+        # An attempt that is still connected keeps the command's place.
+        if retry and retries_at < leaves_at:
+            assert remove.call_count == 1
 
 
 @pytest.mark.virtual_time
