@@ -43,8 +43,8 @@ def compute_stop_seconds(configuration: Configuration) -> float:
     for service in configuration.services:
         settings = service.settings
         workers = [process.stop_timeout or 0 for process in settings.process.values()]
-        background[service.name] = max([settings.stop_timeout, *workers])
-        web_replicas[service.name] = settings.drain_timeout + settings.stop_timeout
+        background[service.name] = max([settings.effective_stop_timeout, *workers])
+        web_replicas[service.name] = settings.drain_timeout + settings.effective_stop_timeout
 
     first, *later = compute_stop_order({**dict.fromkeys(background, ()), **configuration.dependencies})
     seconds = max(background[name] for name in first)

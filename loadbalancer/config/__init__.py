@@ -4,6 +4,8 @@ The modules, in reading order:
 
 - `settings`: `Settings`, which combines the models in `options`, and the names of their flags and variables.
 - `services`: the complete configuration: global options, services and their routes.
+- `service_config`: `ServiceConfig`, the one value that describes a service.
+- `diff`: compares two of them.
 - `service_spec`: `ServiceSpec` and `ServiceVersion`, which describe what a replica runs.
 - `request_settings`: the routes and options with which the proxy treats a version's requests.
 - `notices`: warnings about valid settings that do not do what they seem to do.
@@ -16,7 +18,7 @@ The modules, in reading order:
 - `shadowed_routes`: finds the keys of route tables whose requests go to another service.
 - `unsafe_settings`: finds the settings for which a new configuration is refused, but not a stored one.
 - `static_data`: finds the directories of `static` that hold data, such as uploads.
-- `stored_routes`: compares and merges route tables.
+- `stored_routes`: reads route tables in their JSON form.
 - `dependencies`: checks and orders the dependencies between services.
 - `admin_paths`: recognizes the paths of the admin API.
 - `token_files`: stores a generated admin token, and finds it for a command.

@@ -1,17 +1,10 @@
-"""Sorts the options of a service by what a rollback does to them, according to their traits."""
+"""Sorts the options of a service by what a rollback does to them."""
 
 from enum import StrEnum
 
-from loadbalancer.config.options.service_options import ServiceOptions
-from loadbalancer.config.values.traits import (
-    Data,
-    HoldsPath,
-    Operation,
-    RequestSetting,
-    Versioned,
-    collect_traits,
-    find_trait,
-)
+from loadbalancer.config.options.data import DataOptions
+from loadbalancer.config.options.operation import OperationOptions
+from loadbalancer.config.settings import VERSION_OPTIONS
 
 
 class KeyKind(StrEnum):
@@ -26,31 +19,9 @@ class KeyKind(StrEnum):
 
 
 def get_kind(name: str) -> KeyKind:
-    """Return the kind of the option with this field name.
-
-    Raises:
-        LookupError: The option's declaration has no trait that gives it a kind.
-    """
-    field = ServiceOptions.model_fields[name]
-    if find_trait(field, Operation):
-        return KeyKind.OPERATION
-    if find_trait(field, Data):
+    """Return the kind of the option with this field name."""
+    if name in DataOptions.model_fields:
         return KeyKind.DATA
-    if find_trait(field, Versioned) or find_trait(field, RequestSetting):
-        return KeyKind.VERSION
 
-    # `env-file` only supplies the value of `env`, so it has that option's kind.
-    path = find_trait(field, HoldsPath)
-    if path is not None and path.read_into not in ("", name):
-        return get_kind(path.read_into)
-
-    raise LookupError(f"the option {name} has no kind; declare it with a trait such as Operation()")
-
-
-REQUEST_OPTIONS = frozenset(collect_traits(ServiceOptions, RequestSetting))
-"""The options that a version stores in its `RequestSettings`."""
-
-UNVERSIONED_OPTIONS = frozenset(
-    collect_traits(ServiceOptions, Operation).keys() | collect_traits(ServiceOptions, Data).keys()
-).difference(collect_traits(ServiceOptions, Versioned))
-"""The scaling, rollout and data settings that a service stores beside its versions."""
+    stays = name in VERSION_OPTIONS and not VERSION_OPTIONS[name].is_restored
+    return KeyKind.OPERATION if stays or name in OperationOptions.model_fields else KeyKind.VERSION

@@ -8,12 +8,11 @@ from typing import Any, NamedTuple
 
 from loadbalancer.config.access_controls import ACCESS_CONTROLS
 from loadbalancer.config.notices import AccessNotice
-from loadbalancer.config.options.access_rules import Options
-from loadbalancer.config.options.route_tables import RouteTableOptions
+from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.services import RoutedService, ServiceSettings, format_route
-from loadbalancer.config.stored_routes import ROUTE_OPTION, format_route_key, get_routes, list_main_keys
+from loadbalancer.config.stored_routes import ROUTE_OPTION, format_route_key
 from loadbalancer.config.values.lists import to_list
 from loadbalancer.config.values.route_paths import is_below, may_cover
 
@@ -54,32 +53,28 @@ def check_shadowed_keys(services: Sequence[ServiceSettings]) -> list[str]:
     if not any(service.settings.route for service in services):
         return []
 
-    fields = {ROUTE_OPTION, *RouteTableOptions.model_fields}
-    options = {
-        service.name: service.settings.model_dump(mode="json", include=fields, exclude_defaults=True)
-        for service in services
-    }
+    options = {service.name: service.settings for service in services}
     return [key.describe() for key in find_shadowed_keys(services, options)]
 
 
 def find_shadowed_keys(
-    services: Iterable[RoutedService], options: Mapping[str, Options]
+    services: Iterable[RoutedService], options: Mapping[str, RequestOptions]
 ) -> Iterator[ShadowedKey]:
     """Yield the keys that another service shadows without having them too.
 
     Args:
-        options: The options of each service in their JSON form, by its name.
+        options: The options of each service, by its name.
     """
     owners = RouteOwners(services)
 
     for service in {service.name: service for service in owners.by_route.values()}.values():
-        for path, table in get_routes(options[service.name]).items():
+        for path, table in options[service.name].route.items():
             for taken, other in _list_taken_routes(owners, service, path):
-                for field in list_main_keys(table):
+                for field in table.list_main_fields():
                     # A control is meant for the services below its path too. Headers and redirects are not.
                     is_meant = field in ACCESS_CONTROLS or taken[1] == path.rstrip("/")
 
-                    if is_meant and not _has_key(options[other], taken[1], field, table[field]):
+                    if is_meant and not _has_key(options[other], taken[1], field, getattr(table, field)):
                         is_whole_route = taken[1] in owners.list_paths(taken[0])
                         yield ShadowedKey(service.name, path, field, other, taken, is_whole_route)
 
@@ -102,15 +97,15 @@ def _list_taken_routes(
                 yield (host, taken), owner.name
 
 
-def _has_key(options: Options, path: str, field: str, value: Any) -> bool:
+def _has_key(options: RequestOptions, path: str, field: str, value: Any) -> bool:
     """Return whether a service does at a path what a key of another service's table says."""
-    routes = get_routes(options)
+    routes = options.route
 
     # A control counts with any value, because the two services may well have different users.
     if field in ACCESS_CONTROLS:
         tables = [table for route, table in routes.items() if may_cover(route, path)]
-        return any(table.get(field) for table in (options, *tables))
+        return any(getattr(table, field) for table in (options, *tables))
 
     tables = [table for route, table in routes.items() if is_below(path, route)]
-    present = {entry for table in (options, *tables) for entry in to_list(table.get(field, ()))}
+    present = {entry for table in (options, *tables) for entry in to_list(getattr(table, field, None) or ())}
     return present.issuperset(to_list(value))

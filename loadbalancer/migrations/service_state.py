@@ -16,6 +16,8 @@ _OBSOLETE_KEYS = (
     *("controls", "replica_headers", "incomplete"),
 )
 
+_DATA_OPTIONS = ("persist", "disposable", "renamed_from", "shared_volume")
+
 _CAUSES_BEFORE_SERVING = ("preparation_failed", "start_failed", "check_failed", "other_service_failed")
 
 
@@ -91,6 +93,26 @@ def _convert_2_to_3(state: Json, surroundings: Surroundings | None) -> None:
         state.pop(key, None)
     for key in ("controls", "persist"):
         state.get("change", {}).pop(key, None)
+    _join_configs(state, surroundings)
+
+
+def _join_configs(state: Json, surroundings: Surroundings | None) -> None:
+    """A configuration was stored in two fields, and releases before 1.3 had only the one with its spec."""
+    present = state.get("config", surroundings.wanted_config if surroundings else {})
+    owners = [(state, "applied"), (state.get("change", {}), "spec")]
+    owners += [(record, "options") for record in state.get("deployments", ())]
+
+    for owner, key in owners:
+        spec, config = owner.pop(key, None), owner.pop("config", None)
+        if spec is None:
+            continue
+
+        # A change has omitted that field if it had only defaults.
+        if config is None:
+            config = {} if key == "spec" else present
+        operation = dict(config.get("operation", {}))
+        data = {name: operation.pop(name) for name in _DATA_OPTIONS if name in operation}
+        owner["config"] = {"data": data, **config, "operation": operation, "spec": spec}
 
 
 def _may_have_run_unknown_code(state: Json) -> bool:

@@ -36,4 +36,4 @@ async def find_former_fleet(
 
 
 def _list_programs(config: LoadedConfig) -> list[list[object]]:
-    return list_programs(entry.options for entry in config.services)
+    return list_programs(entry.options.to_json() for entry in config.services)

@@ -97,10 +97,10 @@ class PlannedServer:
         )
 
     def _deploy(self, entry: ServiceEntry, spec: ServiceSpec, force: bool) -> DesiredFleet:
-        config = entry.to_config()
+        config = entry.to_config(spec)
         running = spec
         if (fleet := self.fleets.get(entry.name)) is not None:
-            planned = plan_deployment(fleet, replace(entry.to_request(spec, config), force=force))
+            planned = plan_deployment(fleet, replace(entry.to_request(spec), force=force))
             running = planned.version.spec if planned else self.get_spec(entry.name)
         if running.procfile:
             running = apply_procfile(running, parse_procfile(PROCFILE.encode()))
@@ -113,7 +113,6 @@ class PlannedServer:
             if running.has_web
             else (),
             applied_replicas=int(running.has_web),
-            applied=spec,
             config=config,
             settings={1: VersionSettings(effective=config.settings)},
         )

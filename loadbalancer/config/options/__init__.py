@@ -3,16 +3,20 @@
 The modules, in reading order:
 
 - `global_options`: the options of the whole load balancer, with their types, defaults, limits and help texts.
-- `service_options`: the options of one service, declared in the same way.
+- `service_options`: the options of one service, which consist of the next four kinds.
+- `program`: what a service runs. It includes `replica`, `static` and `uploaded`.
+- `requests`: how the proxy treats its requests. It includes `middleware`.
+- `operation`: how it is scaled, watched and deployed. It includes `rollout`.
+- `data`: how its data is kept and shared.
+- `group`: the base class of the options that are stored together.
 - `routes`: the keys that say which requests a service receives.
-- `replica`: the options from which a `ServiceSpec` is built.
+- `replica`: how a replica is run, as in `docker run`.
+- `static`: the options for static files.
+- `uploaded`: what `up` sends in place of a project's paths.
 - `process`: the options of a process type.
-- `rollout`: the options that control how a new version is rolled out.
+- `cron`: the options of a cron job.
 - `middleware`: the options of a service's middleware.
 - `route_tables`: the options of one path of a service.
 - `access_rules`: the traits of access controls, which say which of two values is stricter.
-- `static`: the options for static files.
-- `cron`: the options of a cron job.
-- `data`: the options that keep and share a service's data.
-- `uploaded`: what `up` sends in place of a project's paths.
+- `rollout`: the options that control how a new version is rolled out.
 """

@@ -71,12 +71,9 @@ class RouteSettings(BaseModel):
         """The fields of this class, for copying them into a subclass."""
         return {name: getattr(self, name) for name in RouteSettings.model_fields}
 
-    def diff_routes(self, other: "RouteSettings") -> list[str]:
-        """Return the keys of the configuration file in which the routes of `other` differ."""
-        keys = [key for name, key in ROUTE_KEYS.items() if getattr(self, name) != getattr(other, name)]
-        if not keys and set(self.without) != set(other.without):
-            return ["host" if self.hosts else "path"]
-        return keys
+    def has_same_routes(self, other: "RouteSettings") -> bool:
+        has_same_keys = all(getattr(self, name) == getattr(other, name) for name in ROUTE_KEYS)
+        return has_same_keys and set(self.without) == set(other.without)
 
 
 ROUTE_FIELDS = {key.replace("-", "_"): RouteSettings.model_fields[name] for name, key in ROUTE_KEYS.items()}

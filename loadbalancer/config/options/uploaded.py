@@ -1,4 +1,4 @@
-"""What `loadbalancer up` sends in place of the paths in a project's file. `ServiceOptions` inherits it.
+"""What `loadbalancer up` sends in place of the paths in a project's file. `ProgramOptions` inherits it.
 
 Uploaded error pages are kept in the desired state, because the server has no other copy. Those from a
 directory on the server are not, because they would soon exceed the size limit of a Swarm config.

@@ -5,10 +5,8 @@ type such as `CommandLine` passes its traits on to every option that has this ty
 options alike asks `collect_traits` for them, and keeps no list of its own. `access_rules` has the traits of
 access controls.
 
-Every option of a service has a *kind*, which says what a rollback does to it. `Versioned` and
-`RequestSetting` make it part of a version. The other two kinds are `Operation` and `Data`.
-
-One trait follows from where an option is declared: a change to a field of `GlobalOptions` needs a restart.
+Two things follow from where an option is declared. A change to a field of `GlobalOptions` needs a restart.
+And each base class of `ServiceOptions` is one *kind*, which says what a rollback does to its options.
 """
 
 from collections.abc import Callable, Iterator
@@ -33,6 +31,7 @@ class Versioned:
             names, and keeps those that `deploy` has set.
         needs_deployment: Whether a changed value is reason enough for a new version.
         restarts_replicas: If false, a version that differs only in such options keeps the running replicas.
+        is_restored: If false, a rollback keeps the newest value, although the version stores its own.
         belongs_to: Another option without which this one is not part of a version. A change to either takes
             both from the configuration, so a version never combines values that were not configured together.
     """
@@ -43,27 +42,8 @@ class Versioned:
     has_pairs: bool = False
     needs_deployment: bool = True
     restarts_replicas: bool = True
+    is_restored: bool = True
     belongs_to: str = ""
-
-
-@dataclass(frozen=True)
-class RequestSetting:
-    """The option is part of a version, and says how the proxy treats that version's requests. An edit of it
-    restarts no replica.
-    """
-
-
-@dataclass(frozen=True)
-class Operation:
-    """The option says how a service is operated, whichever version serves. A rollback keeps its newest value.
-
-    This kind takes precedence over `Versioned`, which then only says where the value is stored.
-    """
-
-
-@dataclass(frozen=True)
-class Data:
-    """The option says where a service's data is. Data outlives every version, so no rollback changes it."""
 
 
 class Inheritance(Enum):

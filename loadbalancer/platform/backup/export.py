@@ -150,7 +150,7 @@ class BackupExporter:
 
 def reject_compose_project(services: Sequence[ServiceEntry]) -> None:
     """Raise `BadRequestError` if Compose defines the containers, networks and volumes of a service."""
-    if any(entry.raw.container_template for entry in services):
+    if any(entry.options.container_template for entry in services):
         raise BadRequestError(
             "backup and restore do not cover Compose projects; to move one, copy its directory and its "
             "volumes, and run `up` there",

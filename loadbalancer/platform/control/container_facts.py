@@ -36,7 +36,7 @@ def list_inspections(
     """Yield an inspection for each service from which a plan may remove containers."""
     # A Compose project gets this plan after its other services have changed, so its client has checked.
     for edit in plan.edits:
-        if edit.change is not None and edit.name in services and not edit.entry.raw.container_template:
+        if edit.change is not None and edit.name in services and not edit.entry.options.container_template:
             yield _inspect_edit(services[edit.name], edit)
 
     # The client of `down` has asked `/lb/discarded-files`.
@@ -57,18 +57,18 @@ def list_inspections(
 
 async def _inspect_edit(service: Service, edit: Edit) -> InspectedContainers:
     replica_set = service.fleet.replica_set
-    disposable = edit.entry.raw.disposable
+    disposable = edit.entry.options.disposable
     if edit.replaces_replicas:
         return await _inspect_replicas(
             service, replica_set.all_replicas, edit.new_spec, disposable, may_seed=True
         )
 
-    config = edit.entry.to_config()
+    config = edit.entry.to_config(edit.spec)
     if limit := find_autoscaling_limit(service.stored_config, config):
         return await _inspect_replicas(service, replica_set.replicas, None, disposable, autoscaled_to=limit)
 
     # When autoscaling ends, a count below `min-replicas` applies although it has not been edited.
-    count = config.fixed_replicas
+    count = config.operation.fixed_replicas
     is_lowered = count is not None and count < replica_set.size and count != replica_set.options.size
     return await _inspect_replicas(service, replica_set.replicas if is_lowered else [], None, disposable)
 
@@ -95,7 +95,7 @@ async def _inspect_replicas(
     if not any(instance.version.spec.image for replica in replicas for instance in replica.instances):
         return InspectedContainers(service.name)
     if disposable is None:
-        disposable = service.effective_config.options.disposable
+        disposable = service.effective_config.data.disposable
 
     seeder = service.backend.volume_seeder()
     to_seed: list[NewVolume] | None = [] if seeder else None

@@ -60,7 +60,7 @@ class DataInspector:
             return await self._inspect_volumes(entry, names)
 
         service = await self._find_folders(entry.name)
-        own = await _compare(service, entry, entry.persistent_paths, folder)
+        own = await _compare(service, entry, entry.options.persist, folder)
 
         others = {}
         former = renaming.get_former_name(entry)
@@ -70,10 +70,10 @@ class DataInspector:
             and _may_inherit(service, entry, former.service)
         ):
             source = await self._find_folders(former.service)
-            others[former.service] = await _compare(source, entry, entry.persistent_paths)
+            others[former.service] = await _compare(source, entry, entry.options.persist)
 
         has_source = former is not None and renaming.is_known(self._state, former.service)
-        if (entry.raw.code or entry.raw.folder) and not (has_source or service.spec.files):
+        if (entry.options.code or entry.options.folder) and not (has_source or service.spec.files):
             for name in renaming.list_candidates(self._state, entry, names):
                 others[name] = await _compare(await self._find_folders(name), entry, ())
         return ServiceData(service.spec, own, others, self._active.get(entry.name))
@@ -85,7 +85,7 @@ class DataInspector:
             return ServiceData()
 
         # Only a volume that another service shares needs a look into the containers, which is slow.
-        volumes = entry.raw.volume if len(names) > 1 else ()
+        volumes = entry.options.volume if len(names) > 1 else ()
         added = ServiceSpec(volumes=tuple(text for text in volumes if text not in running.spec.volumes))
         try:
             seeded = await seeder.list_seeded_volumes(running)
@@ -116,8 +116,8 @@ class DataInspector:
 def _may_inherit(service: _ServiceFolders, entry: ServiceEntry, former: str) -> bool:
     """Return whether `renamed-from` has yet to take effect. It does so only once."""
     if service.get_manager is None or not service.spec.files:
-        return bool(entry.raw.code or entry.raw.folder)
-    return bool(entry.persistent_paths) and not service.get_manager().has_inherited(former)
+        return bool(entry.options.code or entry.options.folder)
+    return bool(entry.options.persist) and not service.get_manager().has_inherited(former)
 
 
 async def _compare(
@@ -126,7 +126,7 @@ async def _compare(
     if service.get_manager is None or not (service.spec.files or folder):
         return FolderData()
 
-    rules = make_data_rules(persist, entry.raw.disposable, service.spec)
+    rules = make_data_rules(persist, entry.options.disposable, service.spec)
     return await service.get_manager().compare_data(service.spec.files, folder, rules)
 
 
@@ -173,7 +173,7 @@ async def inspect_switch(
 
     folder, folder_error = FolderData(), ""
     if running.spec.files:
-        options = service.effective_config.options
+        options = service.effective_config.data
         rules = make_data_rules(options.persist, options.disposable, running.spec)
         try:
             folder = await service.backend.folders().compare_data(

@@ -23,7 +23,7 @@ def observe_dependencies(controllers: Controllers, service: str) -> list[Depende
     """Return the state of each service that `service` depends on, according to the latest configuration."""
     if (controller := controllers.get(service)) is None or controller.wanted is None:
         return []
-    names = controller.wanted.raw.depends_on
+    names = controller.wanted.options.depends_on
     return [_observe(name, controllers[name]) for name in names if name in controllers]
 
 
@@ -81,8 +81,8 @@ def _has_new_web_containers(controller: ServiceController, deployment: Deploymen
 def _list_needed(controller: ServiceController) -> set[str]:
     """Return what the running replicas may need. During a change, they follow the old or the new options."""
     return {
-        *controller.published_entry.raw.depends_on,
-        *(controller.wanted or controller.published_entry).raw.depends_on,
+        *controller.published_entry.options.depends_on,
+        *(controller.wanted or controller.published_entry).options.depends_on,
     }
 
 

@@ -46,7 +46,7 @@ async def reload_users(
                     reason = f"{problems[0]}; only users with a valid, unambiguous entry have access"
                     errors.append(ServiceConfigProblem.of(entry.name, f"basic-auth-file: {reason}"))
                 settings = settings.with_users_of(source, users)
-        services.append(entry.model_copy(update={"options": entry.options | settings.options}))
+        services.append(entry.with_options(settings.options))
 
     return desired.model_copy(update={"wanted": tuple(services)}), errors
 

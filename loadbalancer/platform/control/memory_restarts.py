@@ -19,6 +19,7 @@ import structlog
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.api.problems import Problem, Remedies
+from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.values.validators import format_memory, parse_size
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.identity import ReplicaIdentity
@@ -30,7 +31,6 @@ from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.control import memory_waits
 from loadbalancer.platform.control.container_facts import find_data_loss
 from loadbalancer.platform.service.core import Service
-from loadbalancer.platform.state.service_config import StoredConfig
 from loadbalancer.util.backoff import backoff_delays
 from loadbalancer.util.tasks import BackgroundTasks, SupervisedTask
 
@@ -99,7 +99,7 @@ class MemoryRestarter:
         """The time of the last kill in each process type, and the warning about it."""
         self._frequent_until: dict[str, float] = {}
         """The time until which the restarts of each process type are reported as frequent."""
-        self._config: StoredConfig | None = None
+        self._config: ServiceConfig | None = None
         """The configuration with which the earlier attempts were made."""
         self._postponements = 0
         self._logged: set[tuple[str, LogCode]] = set()
@@ -167,13 +167,13 @@ class MemoryRestarter:
 
     def _is_enabled(self) -> bool:
         config = self._service.effective_config
-        limits = (config.options.max_memory_restart, *config.stored.worker_memory_restart.values())
+        limits = (config.operation.max_memory_restart, *config.stored.worker_memory_restart.values())
         return any(map(parse_size, limits))
 
     def _find_limits(self) -> dict[Instance, int]:
         """Return the limit in bytes of each serving instance that has one."""
         config = self._service.effective_config
-        default = parse_size(config.options.max_memory_restart)
+        default = parse_size(config.operation.max_memory_restart)
         own = {process: parse_size(text) for process, text in config.stored.worker_memory_restart.items()}
 
         limits = {}

@@ -47,7 +47,7 @@ def has_stop_timeout(service: Service, instance: Instance) -> bool:
     """Return whether the user has set `stop-timeout` for a worker, or for its service."""
     timeout = instance.worker_spec.stop_timeout if instance.worker_spec else None
     if timeout is None:
-        timeout = service.effective_config.stored.operation.get("stop_timeout")
+        timeout = service.effective_config.operation.stop_timeout
 
     # `up` passes Compose's default on as if it had been set. A container has the key only if it has been.
     template = instance.version.spec.container_template

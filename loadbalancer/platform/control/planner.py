@@ -170,13 +170,13 @@ async def plan_start(
 
     # A new name starts without the data of a removed one.
     removed = {
-        entry.name: FolderData(linked=entry.persistent_paths)
+        entry.name: FolderData(linked=entry.options.persist)
         for entry in stored.wanted
-        if actions.get(entry.name) == "remove" and entry.persistent_paths
+        if actions.get(entry.name) == "remove" and entry.options.persist
     }
     data = {}
     for name, entry in edited.items():
-        may_be_renamed = actions[name] == "add" and entry.raw.renamed_from is None
+        may_be_renamed = actions[name] == "add" and entry.options.renamed_from is None
         data[name] = ServiceData(others=removed if may_be_renamed else {})
     return await run_in_steps(check_plan(plan, Facts(data)))
 

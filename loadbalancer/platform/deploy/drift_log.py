@@ -8,7 +8,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.platform.state import config_merge
-from loadbalancer.platform.state.service_config import EffectiveConfig
+from loadbalancer.platform.state.effective_config import EffectiveConfig
 
 log = structlog.get_logger(__name__)
 
@@ -23,7 +23,7 @@ def _list_drifted_options(
         return []
     is_fixed = is_count_set and config.fleet.scaling is None and version.spec.has_web
     size = ["--replicas"] if is_fixed and replica_set.size != config.fleet.size else []
-    return [*config_merge.diff_options(version.spec, config.spec), *size]
+    return [*config_merge.list_changed_options(version.spec, config.spec), *size]
 
 
 def log_restored_state(

@@ -46,7 +46,7 @@ from loadbalancer.platform.deploy.version_folder import (
 from loadbalancer.platform.jobs.runner import Job, JobKind, JobRequest, JobRunner, JobStatus
 from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.desired import DesiredFleet
-from loadbalancer.platform.state.service_config import EffectiveConfig
+from loadbalancer.platform.state.effective_config import EffectiveConfig
 from loadbalancer.platform.state.shared_replicas import inherit_replicas
 from loadbalancer.util.waiting import wait_for_first
 
@@ -79,9 +79,9 @@ def plan_commands(
         return []
     is_new_folder = bool(version.spec.files) and version.spec.files not in built_folders
     commands = {
-        JobKind.BUILD: config.options.build_command if is_new_folder else "",
+        JobKind.BUILD: config.operation.build_command if is_new_folder else "",
         JobKind.BEFORE: before,
-        JobKind.RELEASE: config.options.release_command or version.spec.release_command,
+        JobKind.RELEASE: config.operation.release_command or version.spec.release_command,
     }
     return [
         JobRequest(kind, command, timeout or config.fleet.timing.before)
@@ -230,7 +230,7 @@ class VersionPreparation:
         if requested:
             return requested
 
-        configured = config.options.before
+        configured = config.operation.before
         if not configured:
             return ""
 
@@ -272,7 +272,7 @@ class VersionPreparation:
         requests = plan_commands(config, version, before, built, timeout)
         if not requests:
             return
-        _reject_persistent_static(version.spec, config.options.persist)
+        _reject_persistent_static(version.spec, config.data.persist)
 
         self.respond()  # The caller polls for the commands' output.
         try:
@@ -284,7 +284,7 @@ class VersionPreparation:
 
     def _warn_about_moved_weights(self, new: ServiceVersion, desired: DesiredFleet) -> None:
         def get_weights(version: int | None) -> dict[str, int]:
-            return parse_weights(desired.get_settings(version).options.get("weights", ""))
+            return parse_weights(desired.get_settings(version).options.weights)
 
         old = get_spec(desired.current_version)
         if note := describe_moved_weights(
@@ -380,7 +380,7 @@ class VersionPreparation:
     async def _build(self, request: JobRequest, version: ServiceVersion, config: EffectiveConfig) -> None:
         folders = self._backend.folders()
         folder = version.spec.files
-        await folders.begin_build(folder, config.options.persist)
+        await folders.begin_build(folder, config.data.persist)
 
         await self._run_command(request, version, config)
         if self.cancelled.done():

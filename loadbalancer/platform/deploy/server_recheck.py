@@ -20,7 +20,7 @@ from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.rules.page_check import PageRequest, PageResponse
 from loadbalancer.platform.deploy.down_servers import awaits_recovery
 from loadbalancer.platform.deploy.page_request import request_page
-from loadbalancer.platform.state.service_config import EffectiveConfig
+from loadbalancer.platform.state.effective_config import EffectiveConfig
 from loadbalancer.routing.origin import Origin
 from loadbalancer.telemetry.paths import MAX_PATH_LENGTH, mask_identifiers
 from loadbalancer.util.tasks import start_task
@@ -58,7 +58,7 @@ async def recheck_ejected_servers(
     ejected = {replica.serving_instance for replica in replica_set.members() if replica.is_ejected}
 
     async def repeat(origin: Origin, path: str) -> PageResponse:
-        request, headers = _build_request(origin, path, config), config.options.request_header
+        request, headers = _build_request(origin, path, config), config.stored.settings.options.request_header
         return await request_page(servers[origin], request, headers, new.spec.start_timeout)
 
     responses = await asyncio.gather(*(start_task(repeat(origin, path)) for origin, path in paths.items()))

@@ -233,7 +233,7 @@ class StaticFilePublisher:
         """Describe the files of a version that is not serving, as far as its access controls permit."""
         files = self._describe(desired.get_version(number))
         stored = desired.settings.get(number) or VersionSettings()
-        held = select_dropped_access(desired.get_settings(current).options, stored.effective.options)
+        held = select_dropped_access(desired.get_settings(current).access, stored.effective.access)
         if files is None or not held:
             return files
         # Asking for the old password would tell that the file exists, so such a version gives no file at all.

@@ -10,7 +10,7 @@ from loadbalancer.config.values.data_paths import FormerName, PersistentPath, is
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.fleet.model.container_data import RestartGuard
 from loadbalancer.platform.state.desired import DesiredFleet
-from loadbalancer.platform.state.service_config import EffectiveConfig
+from loadbalancer.platform.state.effective_config import EffectiveConfig
 
 MAX_LISTED_FILES = 3
 
@@ -22,19 +22,19 @@ async def take_over_data(
     Return the paths for which the replicas have been restarted.
     """
     paths: list[PurePath] = []
-    if config.options.persist and current.files:
+    if config.data.persist and current.files:
         folders = backend.folders()
-        if paths := await folders.list_unattached(config.options.persist, current.files):
+        if paths := await folders.list_unattached(config.data.persist, current.files):
             async with guard() as frozen:
                 if frozen is not None:
                     await frozen.stop()
                 await folders.attach(paths, current.files)
 
-    await backend.persist(config.options.persist, current)
+    await backend.persist(config.data.persist, current)
 
-    former = FormerName.parse(config.options.renamed_from or "").service
-    if former and config.options.persist:
-        await backend.folders().inherit(former, config.options.persist, current.files)
+    former = FormerName.parse(config.data.renamed_from or "").service
+    if former and config.data.persist:
+        await backend.folders().inherit(former, config.data.persist, current.files)
     return paths
 
 
@@ -43,7 +43,7 @@ def keep_attached(entries: Sequence[str], paths: Sequence[PurePath], desired: De
     if desired.config is None:
         return desired
 
-    before = desired.config.persistent_paths
+    before = desired.config.data.persist
     persist = [text for text in before if not is_covered(PersistentPath.parse(text).path, paths)]
     persist += [text for text in entries if PersistentPath.parse(text).path in paths]
 
@@ -73,14 +73,14 @@ async def renew_folder(
     """
     if base is None or new.spec.files != base.spec.files:
         return new, ""
-    if not needs_rebuild(base.spec, new.spec, config.options.build_command or ""):
+    if not needs_rebuild(base.spec, new.spec, config.operation.build_command or ""):
         return new, ""
 
     # The plan of `up` has asked about the files that the new folder lacks. No other command asks, so its
     # version stays with the data.
     folders = backend.folders()
     if not (config.project and new.cause == "config"):
-        rules = make_data_rules(config.options.persist, config.options.disposable, base.spec)
+        rules = make_data_rules(config.data.persist, config.data.disposable, base.spec)
         data = await folders.compare_data(base.spec.files, "", rules)
         if left := [*data.undeclared, *data.unknown]:
             return new, (

@@ -17,6 +17,7 @@ from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import Action, KeyEdit, ServiceChange, list_details, list_keys
 from loadbalancer.api.problems import Problem, Remedy
+from loadbalancer.config.diff import diff, diff_part
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec, get_spec
 from loadbalancer.errors import ConflictError
@@ -25,7 +26,7 @@ from loadbalancer.platform.plan.change import ChangePlan, ChangeRequest, Edit, O
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.plan.effects import ServiceState
 from loadbalancer.platform.plan.key_edits import KeyValues, list_key_edits
-from loadbalancer.platform.state.config_merge import diff_fields, mask_fields
+from loadbalancer.platform.state.config_merge import mask_fields
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.reconfiguration import (
     ServiceChangeRequest,
@@ -120,12 +121,11 @@ def _plan_edit(
 ) -> Edit:
     """Plan what a service does to reach `entry`. Its keys count as edited if they differ from `former`."""
     spec, desired = request.specs[entry.name], service.desired
-    keys = former.diff(entry) if former else []
+    keys = [*diff_part(former, entry)] if former else []
     if desired is None:
         return Edit(entry, spec, previous, service, keys, change=_make_change(entry.name, "add", keys))
 
-    config = entry.to_request(spec, entry.to_config())
-    config = replace(config, force=request.force, has_other_code=service.has_other_code)
+    config = replace(entry.to_request(spec), force=request.force, has_other_code=service.has_other_code)
     planned, running = plan_deployment(desired, config), desired.expected_version
 
     if service.is_settled:
@@ -192,7 +192,7 @@ def list_edits(before: Sequence[ServiceEntry], after: Sequence[ServiceEntry]) ->
     for name in old | new:
         if name not in old or name not in new:
             changes.append(_make_change(name, "remove" if name in old else "add"))
-        elif keys := old[name].diff(new[name]):
+        elif keys := [*diff_part(old[name], new[name])]:
             changes.append(_make_change(name, "update", keys))
     return changes
 
@@ -221,13 +221,13 @@ def _make_change(name: str, action: Action, keys: Sequence[str] = ()) -> Service
 def _list_reverted_keys(desired: DesiredFleet, request: ServiceChangeRequest) -> set[str]:
     """Return the keys in which the file only catches up with a rollback, as after `git revert`."""
     version = desired.current_version
-    if not desired.is_rolled_back or version is None or desired.applied is None or desired.config is None:
+    if not desired.is_rolled_back or version is None or desired.config is None:
         return set()
 
-    settings = desired.get_settings(version.number)
-    differed = diff_fields(version.spec, desired.applied) + settings.diff(desired.config.settings)
-    differs = diff_fields(version.spec, request.spec) + settings.diff(request.config.settings)
-    return set(list_keys(differed)) - set(list_keys(differs + list_operation_keys(desired, request)))
+    running = desired.config.with_version(version.spec, desired.get_settings(version.number))
+    differed = diff(running, desired.config).version
+    differs = [*diff(running, request.config).version, *list_operation_keys(desired, request)]
+    return set(list_keys(differed)) - set(list_keys(differs))
 
 
 def _describe_update(

@@ -105,7 +105,7 @@ def _describe_undeployed(
 
 
 def _describe_inactive_controls(active: ServiceEntry, wanted: ServiceEntry) -> str:
-    keys = list(map(to_key, list_stricter_controls(wanted.options, active.options)))
+    keys = list(map(to_key, list_stricter_controls(wanted.access, active.access)))
     if not keys:
         return ""
     return f"the change to {format_keys(keys)} is not in effect"

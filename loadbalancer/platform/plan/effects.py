@@ -47,7 +47,7 @@ class ServiceState:
         if desired is None or desired.is_removed or (version := desired.expected_version) is None:
             return cls(entry)
 
-        has_visitors = (desired.members and desired.served) or entry.options.get("target_concurrency")
+        has_visitors = (desired.members and desired.served) or entry.options.target_concurrency
         return cls(entry, version.spec, is_stopped=version.spec.has_web and not has_visitors)
 
     @property

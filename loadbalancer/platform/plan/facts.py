@@ -11,7 +11,7 @@ from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.platform.plan.checks.containers import InspectedContainers
 from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.state.desired import DesiredFleet
-from loadbalancer.platform.state.service_config import EffectiveConfig
+from loadbalancer.platform.state.effective_config import EffectiveConfig
 
 
 @dataclass(frozen=True, slots=True)

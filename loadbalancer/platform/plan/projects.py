@@ -10,8 +10,10 @@ from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.problems import Problem, Remedy
+from loadbalancer.config.diff import diff_part
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.options.routes import RouteKey
+from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.options.uploaded import UploadedCode
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import format_route
@@ -76,7 +78,7 @@ def update_project(
 
     routes = {route for entry in services for route in entry.routes}
     sample = wanted.get(DEFAULT_SERVICE) if runs_sample else None
-    if sample is not None and not (sample.options and routes.isdisjoint(sample.routes)):
+    if sample is not None and not (sample.options.to_json() and routes.isdisjoint(sample.routes)):
         del wanted[DEFAULT_SERVICE]
 
     named = index_by_name(services)
@@ -90,7 +92,9 @@ def update_project(
 def reserve(entry: ServiceEntry) -> ServiceEntry:
     """Return the entry with which a new service waits for its code. It has no route and starts nothing."""
     # A service that returns after `down` loads its saved state under this entry, and so migrates it.
-    options = {"code": entry.raw.code, "replicas": 0, **select_late_options(entry.options)}
+    options = ServiceOptions.model_validate(
+        {"code": entry.options.code, "replicas": 0, **select_late_options(vars(entry.options))}
+    )
     return entry.model_copy(update={"options": options, "without": (*entry.without, *entry.routes)})
 
 
@@ -167,7 +171,7 @@ def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image: ImageRecord
 
     running = desired.expected_version
     wanted = config_merge.add_deployed_variables(spec, running, desired.applied) if running else spec
-    edited = {*config_merge.diff_fields(get_spec(running), wanted)} - {"code", "image"}
+    edited = {*diff_part(get_spec(running), wanted)} - {"code", "image"}
     versions = {version.number: version for version in desired.versions}
     predecessors = {
         record.new: versions.get(record.old) for record in reversed(desired.deployments) if record.old
@@ -175,8 +179,8 @@ def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image: ImageRecord
     for version in reversed(list_rolled_back(desired)):
         # A rollback has undone only what the version changed, and not what it shares with its predecessor.
         before = predecessors.get(version.number) or running
-        undone = {*config_merge.diff_fields(get_spec(before), version.spec)}
-        restored = (undone & edited) - {*config_merge.diff_fields(version.spec, wanted)}
+        undone = {*diff_part(get_spec(before), version.spec)}
+        restored = (undone & edited) - {*diff_part(version.spec, wanted)}
         if restored or (has_same_code(version) and not has_same_code(before) and not has_same_code(running)):
             return version.number
     return None

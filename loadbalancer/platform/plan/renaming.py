@@ -11,7 +11,7 @@ from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEnt
 
 
 def get_former_name(entry: ServiceEntry) -> FormerName | None:
-    text = entry.raw.renamed_from
+    text = entry.options.renamed_from
     return FormerName.parse(text, entry.project) if text else None
 
 

@@ -12,7 +12,7 @@ import aiohttp
 from pydantic import BaseModel, ConfigDict, Field
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE
-from loadbalancer.config.options.service_options import ServiceOptions
+from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.config.services import is_default_sample
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.platform.control.control import Control
@@ -66,7 +66,7 @@ class PlaygroundSettings(BaseModel):
     bounded: bool | None = None
     hedging: bool | None = None
 
-    def build_override(self, configured: ServiceOptions) -> dict[str, object]:
+    def build_override(self, configured: RequestOptions) -> dict[str, object]:
         """Return the service options in which these settings differ from the configured ones.
 
         Raises:
@@ -86,7 +86,7 @@ class PlaygroundSettings(BaseModel):
             options[option] = name
 
         if self.bounded not in (None, configured.load_factor > 0):
-            options["load_factor"] = ServiceOptions.model_fields["load_factor"].default if self.bounded else 0
+            options["load_factor"] = RequestOptions.model_fields["load_factor"].default if self.bounded else 0
         if self.hedging not in (None, configured.hedge_after > 0):
             options["hedge_after"] = HEDGE_AFTER_SECONDS if self.hedging else 0.0
         return options
@@ -152,7 +152,7 @@ class PlaygroundSession:
         self.follow_config()
 
         settings = self.settings.model_copy(update=change.model_dump(exclude_unset=True))
-        override = settings.build_override(self.controller.service.effective_config.options)
+        override = settings.build_override(self.controller.service.effective_config.stored.settings.options)
 
         if override != self._override:
             before = self.controller.published.settings
@@ -189,7 +189,7 @@ class PlaygroundSession:
             self._story.add(Step("configuration", "busy", text))
 
     def _get_configured_routing(self) -> tuple[object, ...]:
-        options = self.controller.service.effective_config.options
+        options = self.controller.service.effective_config.stored.settings.options
         return options.policy, options.ring, options.load_factor, options.hedge_after
 
     def check_no_experiment(self) -> None:
@@ -284,7 +284,10 @@ class Playground:
         self._watch(controller)
         now, session, replica_set = self._watched_at, self._session, controller.fleet.replica_set
         settings = session.settings if session else PlaygroundSettings()
-        options, configured = controller.published.settings, controller.service.effective_config.options
+        options, configured = (
+            controller.published.settings,
+            controller.service.effective_config.stored.settings.options,
+        )
         has_user_keys = settings.users and options.hash_on == "request-id"
         ring = controller.fleet.snapshot.ring if has_user_keys else None
         members = {replica.number: replica.hostname for replica in replica_set.members()}
@@ -324,7 +327,7 @@ class Playground:
     async def update(self, change: PlaygroundSettings) -> None:
         async with self._lock:
             # An unknown name must not even open a session.
-            change.build_override(self._require_sample().service.effective_config.options)
+            change.build_override(self._require_sample().service.effective_config.stored.settings.options)
 
             session = self._open_session()
             session.check_no_experiment()

@@ -13,7 +13,7 @@ from operator import attrgetter
 from typing import Literal
 from weakref import WeakKeyDictionary
 
-from loadbalancer.config.options.service_options import ServiceOptions
+from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.fleet.model.instance import InstancePhase
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_health import count_missed_heartbeats
@@ -170,7 +170,7 @@ def describe_fault(name: str, fault: Fault) -> Step:
             return step("good", f"You healed {name}.", "healed")
 
 
-def describe_routing_changes(before: ServiceOptions, after: ServiceOptions) -> list[Step]:
+def describe_routing_changes(before: RequestOptions, after: RequestOptions) -> list[Step]:
     """Describe each difference between two sets of options that the page can cause."""
     steps = []
 

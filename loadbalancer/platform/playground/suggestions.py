@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from loadbalancer.config.options.service_options import ServiceOptions
+from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.platform.playground.faults import Fault
 from loadbalancer.routing.policy_table import describe_policy
 
@@ -46,7 +46,7 @@ def suggest_click(faults: Mapping[str, Fault], *, is_sending: bool, is_outage: b
     return f"Watch where the requests go, and then click Heal on {hostname}."
 
 
-def suggest_comparison(options: ServiceOptions, runs: Sequence[ServiceOptions]) -> str:
+def suggest_comparison(options: RequestOptions, runs: Sequence[RequestOptions]) -> str:
     """Return the next step in the experiment. Each comparison changes one setting.
 
     Args:
@@ -81,5 +81,5 @@ def suggest_comparison(options: ServiceOptions, runs: Sequence[ServiceOptions]) 
     return f"Click Send 10,000 requests. Then {change}, and send again to compare."
 
 
-def _get_routing(options: ServiceOptions) -> tuple[object, ...]:
+def _get_routing(options: RequestOptions) -> tuple[object, ...]:
     return options.policy, options.ring, options.load_factor > 0

@@ -35,7 +35,7 @@ from loadbalancer.platform.logs.service_logs import ServiceLogs
 from loadbalancer.platform.service.core import Service, save_state
 from loadbalancer.platform.service.startup import ServiceStartup
 from loadbalancer.platform.state.desired import DesiredFleet
-from loadbalancer.platform.state.service_config import EffectiveConfig, ResolveConfig
+from loadbalancer.platform.state.effective_config import EffectiveConfig, ResolveConfig
 from loadbalancer.util.clock_and_random import WallClock, wall_time
 from loadbalancer.util.interfaces import add_defaults
 
@@ -125,7 +125,7 @@ def build_service(
     switch = rollouts.switch
 
     jobs = JobRunner(backend, wall_clock, replica_set.freeze_gate)
-    archive = LogArchive(backend.log_folder, lambda: parse_size(switch.effective.options.log_size))
+    archive = LogArchive(backend.log_folder, lambda: parse_size(switch.effective.operation.log_size))
     recorder = LogRecorder(archive, wall_clock)
     reader = ReplicaLogReader(replica_set, archive)
     job_history = JobHistory(jobs, archive, recorder)
@@ -135,7 +135,7 @@ def build_service(
     jobs.on_job.append(job_history.track)
     replica_set.gate = switch
     replica_set.observers += [recorder, rollouts]
-    backend.follow_persist(lambda: switch.effective.options.persist)
+    backend.follow_persist(lambda: switch.effective.data.persist)
     backend.follow_deployments(LateCopies(store))
 
     make_preparation = partial(

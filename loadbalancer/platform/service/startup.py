@@ -25,8 +25,8 @@ from loadbalancer.platform.jobs.runner import JobRunner
 from loadbalancer.platform.state import reconfiguration, recovery
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.effective_config import EffectiveConfig
 from loadbalancer.platform.state.reconfiguration import ServiceChangeRequest
-from loadbalancer.platform.state.service_config import EffectiveConfig
 from loadbalancer.platform.state.shared_replicas import restore_inherited_version
 from loadbalancer.platform.state.surroundings import complete_labelled_version, describe_surroundings
 from loadbalancer.platform.state.version_plan import plan_version
@@ -186,7 +186,7 @@ class ServiceStartup:
         self._switch.use(config)
         try:
             version = await self._make_preparation().run(version, desired, config)
-            desired = desired.copy_with([version], current=version.number, applied=config.spec)
+            desired = desired.copy_with([version], current=version.number, config=request.config)
             desired = desired.with_settings(version.number, VersionSettings(effective=plan.settings))
         except BackendError as error:
             failure = explain_missing_version(

@@ -8,71 +8,33 @@ An edited `folder` or a moved image tag is not a changed option, so a reboot nev
 Even `apply --force` does not follow a tag, which may point to a build that was just rolled back.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
-from functools import cache
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from loadbalancer.api.advice import format_keys
 from loadbalancer.api.commands import Command
 from loadbalancer.api.defaults import UNNAMED_IMAGE_REPOSITORY
+from loadbalancer.api.plan import list_keys
+from loadbalancer.config.diff import KEY_BY_SPEC_FIELD, PAIR_FIELDS, Difference, diff_entries, diff_part
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_spec import ProcessSpec, ServiceSpec, ServiceVersion, get_spec
-from loadbalancer.config.settings import FILE_ONLY_OPTIONS, VERSION_OPTIONS, Settings, to_option_name
+from loadbalancer.config.settings import FILE_ONLY_OPTIONS, VERSION_OPTIONS, resolve_field
 from loadbalancer.config.values.masked_names import find_masks
 from loadbalancer.config.values.validators import NameValuePairs
 from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
 
-OPTION_BY_FIELD = {
-    trait.field: name.replace("_", "-") if name in FILE_ONLY_OPTIONS else to_option_name(name)
-    for name, trait in VERSION_OPTIONS.items()
-    if trait.needs_deployment
-}
-"""Maps each `ServiceSpec` field whose change needs a deployment to its flag, or to its key if it has none."""
-
-KEY_VALUE_FIELDS = tuple(trait.field for trait in VERSION_OPTIONS.values() if trait.has_pairs)
-"""Fields that hold name-value pairs, which are merged pair by pair."""
-
 _SOURCE_FIELDS = ("image", "folder", "code")
 """Fields that together say where the code comes from."""
 
-_COLLECTION_FIELDS = (*KEY_VALUE_FIELDS, "processes", "cron")
-"""Fields that hold named entries. The order of the entries has no effect on a replica."""
 
-_FIELD_BY_KEY = {option.removeprefix("--"): field for field, option in OPTION_BY_FIELD.items()}
-
-
-def diff_options(old: ServiceSpec, new: ServiceSpec) -> list[str]:
-    """Return the command-line options, such as `--image`, whose values differ between two service specs."""
-    return [*dict.fromkeys(option for option, _ in _diff_specs(old, new))]
-
-
-def diff_fields(old: ServiceSpec, new: ServiceSpec) -> list[str]:
-    """Return the configuration file keys whose values differ between two service specs, such as `image` or
-    `env.NAME`.
-    """
-    return [option.removeprefix("--") + suffix for option, suffix in _diff_specs(old, new)]
-
-
-def collect_fields(spec: ServiceSpec) -> dict[str, Any]:
-    """Return the value of each field that `diff_fields` may name, unless it is empty or has its default."""
-    values: dict[str, Any] = {}
-    for key, name in _FIELD_BY_KEY.items():
-        if name in _COLLECTION_FIELDS:
-            values |= {f"{key}.{entry}": value for entry, value in _get_entries(spec, name).items()}
-
-        unset = False if name == "has_web" else getattr(_build_default_spec(), name)
-        if getattr(spec, name) != unset:
-            values[key] = getattr(spec, name)
-    return values
-
-
-@cache
-def _build_default_spec() -> ServiceSpec:
-    return Settings.model_validate({"backend": "process"}).service_spec()
+def list_changed_options(old: ServiceSpec, new: ServiceSpec) -> list[str]:
+    """Return the flags, such as `--image`, in which two specs differ. An option without one has its key."""
+    keys = list_keys(diff_part(old, new))
+    return [key if resolve_field(key) in FILE_ONLY_OPTIONS else f"--{key}" for key in keys]
 
 
 def mask_fields(fields: Iterable[str], *specs: ServiceSpec) -> list[str]:
-    """Return a result of `diff_fields` as it may be shown. `specs` have the variables that it names."""
+    """Return the keys of a diff as they may be shown. `specs` have the variables that they name."""
     masks = {f"env.{name}": f"env.{mask}" for name, mask in collect_masks(*specs).items()}
     return [*dict.fromkeys(masks.get(field, field) for field in fields)]
 
@@ -87,48 +49,6 @@ def collect_masks(*specs: ServiceSpec) -> dict[str, str]:
     return masks
 
 
-def _diff_specs(old: ServiceSpec, new: ServiceSpec) -> Iterator[tuple[str, str]]:
-    """Yield (option, suffix) for each difference. The suffix is `.NAME` for an entry of a collection, and
-    empty otherwise. What a Procfile has contributed belongs to the code, and is ignored.
-    """
-    old, new = strip_procfile(old), strip_procfile(new)
-    for field, option in OPTION_BY_FIELD.items():
-        if field in _COLLECTION_FIELDS:
-            yield from ((option, f".{name}") for name in _diff_entries(old, new, field))
-        elif getattr(old, field) != getattr(new, field):
-            yield option, ""
-
-
-def _diff_entries(old: ServiceSpec, new: ServiceSpec, field: str) -> dict[str, str]:
-    """Return `added`, `changed` or `removed` for each entry of a collection that differs."""
-    before, after = _get_entries(old, field), _get_entries(new, field)
-    names = {**before, **after}
-
-    changes = {}
-    for name in sorted(names) if field in KEY_VALUE_FIELDS else names:
-        if before.get(name) == after.get(name):
-            continue
-
-        if name not in before:
-            changes[name] = "added"
-        elif name in after:
-            changes[name] = "changed"
-        else:
-            changes[name] = "removed"
-    return changes
-
-
-def _get_entries(spec: ServiceSpec, field: str) -> dict[str, Any]:
-    """Return a collection's entries for comparison. A process type's replica count affects no replica."""
-    if field == "processes":
-        return {
-            process.name: {**dict(process), "env": dict(process.env), "replicas": None}
-            for process in spec.processes
-            if process != ProcessSpec(name=process.name, replicas=process.replicas)
-        }
-    return {job.name: job for job in spec.cron} if field == "cron" else dict(getattr(spec, field))
-
-
 def includes_changes(base: ServiceVersion | None, first: ServiceVersion, second: ServiceVersion) -> bool:
     """Return whether the version `second` keeps every change that the version `first` made to `base`. A
     different image or folder counts as a change too.
@@ -136,7 +56,7 @@ def includes_changes(base: ServiceVersion | None, first: ServiceVersion, second:
     has_new_build = not first.has_same_build(base) if base else bool(first.image_id or first.spec.files)
     if has_new_build and not first.has_same_build(second):
         return False
-    return {*diff_fields(get_spec(base), first.spec)}.isdisjoint(diff_fields(first.spec, second.spec))
+    return diff_part(get_spec(base), first.spec).keys().isdisjoint(diff_part(first.spec, second.spec))
 
 
 def names_other_code(before: ServiceSpec, after: ServiceSpec) -> bool:
@@ -171,20 +91,20 @@ def describe_version_changes(
     older = copy_start_timeouts(stored, newer.spec)
     has_new_timeout = older != stored or newer.replicas_of is not None
 
-    options = diff_options(older.spec, newer.spec)
-    described = ["--env", "web", "process", "cron", "code", "container-template"]
+    fields = diff_part(older.spec, newer.spec)
+    options = list_keys(fields)
+    described = ["env", "web", "process", "cron", "code", "container-template"]
     # An uploaded image is named after its contents, so the user has not changed the option.
-    has_new_upload = "--image" in options and newer.spec.image.startswith(f"{UNNAMED_IMAGE_REPOSITORY}:")
+    has_new_upload = "image" in options and newer.spec.image.startswith(f"{UNNAMED_IMAGE_REPOSITORY}:")
     if has_new_upload:
-        described.append("--image")
-    changes = [f"{option.removeprefix('--')} changed" for option in options if option not in described]
+        described.append("image")
+    changes = [f"{option} changed" for option in options if option not in described]
     old_types, new_types = older.spec.process_types, newer.spec.process_types
     for name in dict.fromkeys((*old_types, *new_types)):
         if name not in old_types or name not in new_types:
             changes.append(f"process {name} {'added' if name in new_types else 'removed'}")
-        elif name in _diff_entries(older.spec, newer.spec, "processes"):
+        elif name in diff_entries(older.spec, newer.spec, "processes"):
             changes.append(f"process {name} changed")
-    fields = diff_fields(older.spec, newer.spec)
     changes += [f"cron job {key.removeprefix('cron.')} changed" for key in fields if key.startswith("cron.")]
     if older.image == newer.image and not older.has_same_image(newer):
         changes.append("another build of the image")
@@ -201,13 +121,19 @@ def describe_version_changes(
         version.spec.model_copy(update={"env": tuple(version.spec.all_variables.items())})
         for version in (older, newer)
     )
-    variables = _diff_entries(old_spec, new_spec, "env")
+    variables = diff_entries(old_spec, new_spec, "env")
     masks = collect_masks(older.spec, newer.spec)
-    changes += [f"variable {masks.get(name, name)} {change}" for name, change in variables.items()]
-    changes += [f"{format_keys([key])} changed" for key in keys if f"--{key}" not in options]
+    changes += [f"variable {masks.get(name, name)} {_name_edit(edit)}" for name, edit in variables.items()]
+    changes += [f"{format_keys([key])} changed" for key in keys if key not in options]
     if changes:
         return changes
     return ["start-timeout changed" if has_new_timeout else "a restart"]
+
+
+def _name_edit(edit: Difference) -> str:
+    if edit.old is None:
+        return "added"
+    return "removed" if edit.new is None else "changed"
 
 
 def select_deployed_variables(version: ServiceVersion, applied: ServiceSpec | None) -> NameValuePairs:
@@ -237,8 +163,8 @@ def format_deploy_command(running: ServiceSpec, configured: ServiceSpec, service
         args += ["--command", "COMMAND"]  # Like variable values, the command may contain a password.
 
     masks = collect_masks(running, configured)
-    for name, change in _diff_entries(running, configured, "env").items():
-        if change != "removed":  # A variable that only `deploy` has set may be a secret's only copy.
+    for name, edit in diff_entries(running, configured, "env").items():
+        if edit.new is not None:  # A variable that only `deploy` has set may be a secret's only copy.
             args += ["--env", f"{masks.get(name, name)}=VALUE"]
     return str(Command("deploy", args, service))
 
@@ -248,7 +174,7 @@ def merge_spec(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec
     running = strip_procfile(running)  # The new version reads its own Procfile.
     changes = {
         field: _merge_field(previous, current, running, field)
-        for field in OPTION_BY_FIELD
+        for field in KEY_BY_SPEC_FIELD
         if getattr(previous, field) != getattr(current, field)
     }
 
@@ -274,11 +200,13 @@ def merge_spec(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec
 
 def _merge_field(previous: ServiceSpec, current: ServiceSpec, running: ServiceSpec, field: str) -> Any:
     """Return the merged value of a changed field. Pairs and process types are merged one by one."""
-    if field not in (*KEY_VALUE_FIELDS, "processes"):
+    if field not in (*PAIR_FIELDS, "processes"):
         return getattr(current, field)
-    changed = _diff_entries(previous, current, field)
+    changed = diff_entries(previous, current, field)
     kept = {_get_name(entry): entry for entry in getattr(running, field)}
-    kept = {name: entry for name, entry in kept.items() if changed.get(name) != "removed"}
+    kept = {
+        name: entry for name, entry in kept.items() if name not in changed or changed[name].new is not None
+    }
     updates = {_get_name(entry): entry for entry in getattr(current, field) if _get_name(entry) in changed}
     return tuple((kept | updates).values())
 

@@ -4,7 +4,9 @@ has ended. No I/O.
 
 from typing import Self
 
+from loadbalancer.config.diff import diff_part
 from loadbalancer.config.request_settings import RequestSettings
+from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.state.replicas import DesiredReplicas
 from loadbalancer.platform.state.changes import ChangeStage, ConfigChange, UnversionedChange
@@ -12,7 +14,6 @@ from loadbalancer.platform.state.deployment import (
     Deployment,
     RollbackCause,
 )
-from loadbalancer.platform.state.service_config import StoredConfig
 from loadbalancer.platform.state.version_settings import SettingsByVersion, VersionSettings
 
 
@@ -25,8 +26,7 @@ class DesiredConfiguration(DesiredReplicas):
         unversioned_change: The latest change, if it is more recent than every deployment.
         is_removed: Whether `down` or `apply` has removed the service, and no change has succeeded since. It
             keeps its versions, but none of them may run.
-        applied: The configured spec that has taken effect. Only differences from it are deployed.
-        config: The rest of that configuration. Its scaling and rollout settings are those in effect.
+        config: The configuration that has taken effect. Only differences from it are deployed.
         applied_worker_counts: The configured counts that have taken effect.
     """
 
@@ -34,9 +34,13 @@ class DesiredConfiguration(DesiredReplicas):
     change: ConfigChange | None = None
     unversioned_change: UnversionedChange | None = None
     is_removed: bool = False
-    applied: ServiceSpec | None = None
-    config: StoredConfig | None = None
+    config: ServiceConfig | None = None
     applied_worker_counts: dict[str, int] = {}  # noqa: RUF012
+
+    @property
+    def applied(self) -> ServiceSpec | None:
+        """The spec in `config`. After `deploy` or `rollback`, the current version has another one."""
+        return self.config.spec if self.config else None
 
     @property
     def runnable_number(self) -> int | None:
@@ -51,14 +55,14 @@ class DesiredConfiguration(DesiredReplicas):
             stored = self.settings.get(candidate or 0)
             if stored is not None and not stored.is_inherited:
                 return stored.effective
-        return (self.config or StoredConfig()).settings
+        return self.config.settings if self.config else RequestSettings()
 
     def with_settings(self, number: int, settings: VersionSettings) -> Self:
         return self.model_copy(update={"settings": {**self.settings, number: settings}})
 
     def diff_settings(self, old: int | None, new: int | None) -> list[str]:
         """Return the keys of the request settings in which two versions differ."""
-        return self.get_settings(old).diff(self.get_settings(new))
+        return [*diff_part(self.get_settings(old), self.get_settings(new))]
 
     # Configuration changes
 
@@ -92,7 +96,7 @@ class DesiredConfiguration(DesiredReplicas):
             )
             return self.with_change(change.fail(reason, change.deployment))
 
-        desired = self._apply_configuration(change.spec, change.config).with_change(change.succeed())
+        desired = self._apply_configuration(change.config).with_change(change.succeed())
         if change.deployment is None and change.operation_keys:
             edit = UnversionedChange(
                 started_at=change.started_at, group=change.group, keys=change.operation_keys
@@ -145,16 +149,14 @@ class DesiredConfiguration(DesiredReplicas):
             counts.update(dict.fromkeys(self.applied_worker_counts.keys() - configured.keys(), 1))
         return self.model_copy(update={"worker_counts": counts, "applied_worker_counts": configured})
 
-    def _apply_configuration(self, spec: ServiceSpec, config: StoredConfig | None) -> Self:
-        desired = self.apply_worker_counts(spec)
+    def _apply_configuration(self, config: ServiceConfig) -> Self:
+        desired = self.apply_worker_counts(config.spec)
 
         # A count of 0 normally stays, because a user has set it. But if autoscaling has left it, no request
         # would ever start a replica again. The change's own deployment may have woken a single one.
         was_asleep = not self.members or (self.change is not None and self.change.had_no_replicas)
-        ends_autoscaling = (
-            config and self.config and self.config.autoscaling_limits and not config.autoscaling_limits
-        )
-        if was_asleep and ends_autoscaling:
+        was_autoscaled = self.config is not None and self.config.operation.target_concurrency
+        if was_asleep and was_autoscaled and not config.operation.target_concurrency:
             desired = desired.model_copy(update={"applied_replicas": 0})
 
-        return desired.model_copy(update={"applied": spec, "config": config or self.config})
+        return desired.model_copy(update={"config": config})

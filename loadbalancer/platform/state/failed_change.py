@@ -6,8 +6,9 @@ retry, its writes would be lost at the switch. A start therefore retries a chang
 """
 
 from loadbalancer.api.advice import explain_retry_at_start, explain_skip_at_start
+from loadbalancer.config.diff import diff_part
 from loadbalancer.config.image_record import ImageRecord
-from loadbalancer.platform.state import config_merge, reconfiguration
+from loadbalancer.platform.state import reconfiguration
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.deployment import RollbackCause
 from loadbalancer.platform.state.desired import DesiredFleet
@@ -28,7 +29,7 @@ def is_skipped_at_start(desired: DesiredFleet, request: ServiceChangeRequest, *,
         return has_served or change.has_group_served or not is_cold_start
 
     # Another edit, as of the replica count, is a new change. It must not take a rejected version with it.
-    has_other_spec = bool(config_merge.diff_options(desired.applied or request.spec, request.spec))
+    has_other_spec = bool(diff_part(desired.applied or request.spec, request.spec))
     is_to_blame = _find_cause(desired) != RollbackCause.OTHER_SERVICE_FAILED
     return is_cold_start and has_served and is_to_blame and (has_other_spec or request.has_other_code)
 

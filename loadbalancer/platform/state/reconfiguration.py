@@ -9,14 +9,15 @@ unchanged configuration leaves the deployment alone, because it may be a hotfix 
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from loadbalancer.config.diff import diff, diff_part
 from loadbalancer.config.image_record import ImageRecord
+from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.service_spec import ServiceSpec, get_spec
-from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.changes import ChangeStage, ConfigChange, UnversionedChange
 from loadbalancer.platform.state.deployment import DeploymentStage
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.effective_config import EffectiveConfig
 from loadbalancer.platform.state.rollback import ChangeResult, find_last_change
-from loadbalancer.platform.state.service_config import EffectiveConfig, StoredConfig
 from loadbalancer.platform.state.version_plan import (
     VersionPlan,
     VersionRequest,
@@ -44,9 +45,8 @@ class ServiceChangeRequest:
         is_count_set: False if `replicas` is known to be left at its default.
     """
 
-    spec: ServiceSpec
+    config: ServiceConfig
     fingerprint: str = field(repr=False)
-    config: StoredConfig = field(default_factory=StoredConfig)
     group: str = ""
     project: str = ""
     commit: str | None = None
@@ -56,6 +56,10 @@ class ServiceChangeRequest:
     has_other_code: bool = False
     follows_tag: bool = False
     is_count_set: bool = True
+
+    @property
+    def spec(self) -> ServiceSpec:
+        return self.config.spec
 
     @property
     def deploys_first_version(self) -> bool:
@@ -91,7 +95,7 @@ def needs_first_bake(spec: ServiceSpec, project: str) -> bool:
 
 def request_options(config: EffectiveConfig) -> ServiceChangeRequest:
     """Return a request for options that do not come from an entry in the list of services."""
-    return ServiceChangeRequest(spec=config.spec, fingerprint="", config=config.stored)
+    return ServiceChangeRequest(config=config.stored, fingerprint="")
 
 
 def find_change(desired: DesiredFleet, request: ServiceChangeRequest) -> ConfigChange | None:
@@ -148,10 +152,8 @@ def has_interrupted_force(desired: DesiredFleet, request: ServiceChangeRequest) 
 
 def _list_edited_fields(desired: DesiredFleet, request: ServiceChangeRequest) -> list[str]:
     """Return the fields of a version that `request` edits, compared with the last applied configuration."""
-    fields = config_merge.diff_fields(desired.applied or request.spec, request.spec)
-    if request.follows_tag and request.has_other_code:
-        fields.append("image")
-    return fields + (desired.config or request.config).settings.diff(request.config.settings)
+    fields = [*diff(desired.config or request.config, request.config).version]
+    return [*fields, "image"] if request.follows_tag and request.has_other_code else fields
 
 
 def list_operation_keys(desired: DesiredFleet, request: ServiceChangeRequest) -> list[str]:
@@ -159,7 +161,7 @@ def list_operation_keys(desired: DesiredFleet, request: ServiceChangeRequest) ->
     if desired.config is None or desired.runnable_number is None:
         return []
 
-    keys = desired.config.diff_operation(request.config)
+    keys = [*diff(desired.config, request.config).unversioned]
 
     counts = desired.applied_worker_counts
     scaled = [
@@ -177,11 +179,8 @@ def has_undeployed_options(desired: DesiredFleet, request: ServiceChangeRequest)
         return True
 
     preparing = desired.preparing
-    spec = (preparing and preparing.options) or desired.expected_spec
-    config = (preparing and preparing.config) or desired.expected_config or request.config
-    if spec is None or config.settings.diff(request.config.settings):
-        return True
-    return bool(config_merge.diff_options(spec, request.spec))
+    config = (preparing and preparing.config) or desired.expected_config
+    return config is None or bool(diff(config, request.config).version)
 
 
 def may_deploy(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
@@ -227,10 +226,8 @@ def find_completed_change(desired: DesiredFleet, spec: ServiceSpec) -> ConfigCha
     if change is None or change.stage not in (ChangeStage.FAILED, ChangeStage.ABORTED):
         return None
 
-    lacking = set(config_merge.diff_fields(get_spec(desired.current_version), change.spec)) & set(
-        change.fields
-    )
-    if lacking and lacking.isdisjoint(config_merge.diff_fields(spec, change.spec)):
+    lacking = diff_part(get_spec(desired.current_version), change.spec).keys() & change.fields
+    if lacking and lacking.isdisjoint(diff_part(spec, change.spec)):
         return change
     return None
 
@@ -254,7 +251,6 @@ def begin_change(
         id=number if earlier else number + 1,
         stage=ChangeStage.RUNNING,
         fingerprint=request.fingerprint,
-        spec=request.spec,
         config=request.config,
         group=request.group,
         started_at=now,
@@ -273,8 +269,8 @@ def _list_undecided_fields(desired: DesiredFleet, request: ServiceChangeRequest)
     They need no version of their own, but the change must not be reported as done before they serve.
     """
     expected = get_spec(desired.expected_version)
-    deploying = config_merge.diff_fields(get_spec(desired.current_version), expected)
-    differing = set(config_merge.diff_fields(expected, request.spec))
+    deploying = diff_part(get_spec(desired.current_version), expected)
+    differing = diff_part(expected, request.spec)
     return [name for name in deploying if name not in differing]
 
 
@@ -307,7 +303,6 @@ def record_without_deployment(
             DeploymentStage.REPLACING,
             now,
             is_config=True,
-            options=request.spec,
             config=request.config,
             group=request.group,
             canary=100,

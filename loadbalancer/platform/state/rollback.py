@@ -14,12 +14,12 @@ from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.defaults import DEFAULT_BATCH_SIZE, DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.access_controls import list_stricter_controls
+from loadbalancer.config.diff import diff_part
 from loadbalancer.config.options.middleware import to_key
 from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.services import format_route
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.fleet.state.start_timeouts import copy_start_timeouts
-from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.deployment import (
     MANUAL_ROLLBACK_REASON,
@@ -158,7 +158,7 @@ def _changes_only_start_timeout(desired: DesiredFleet, record: Deployment) -> bo
         return False
     if not new.shares_replicas_with(old) or desired.diff_settings(old.number, new.number):
         return False
-    return not config_merge.diff_fields(copy_start_timeouts(old, new.spec).spec, new.spec)
+    return not diff_part(copy_start_timeouts(old, new.spec).spec, new.spec)
 
 
 def find_default_target(desired: DesiredFleet) -> int | None:
@@ -173,13 +173,13 @@ def list_unconfirmed_controls(desired: DesiredFleet) -> list[str]:
     kept = desired.list_kept_controls()
     change = desired.change
     rollback = desired.find_deployment(lambda record: record.is_manual_rollback)
-    if not kept or rollback is None or change is None or change.started_at is None or change.config is None:
+    if not kept or rollback is None or change is None or change.started_at is None:
         return kept
     if change.stage is not ChangeStage.DONE or change.started_at < rollback.since:
         return kept
 
     present = desired.get_settings(desired.current)
-    unrequested = set(map(to_key, list_stricter_controls(present.options, change.config.settings.options)))
+    unrequested = set(map(to_key, list_stricter_controls(present.access, change.config.settings.access)))
     return [key for key in kept if key in unrequested]
 
 

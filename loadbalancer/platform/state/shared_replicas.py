@@ -4,22 +4,21 @@ A changed request setting, cron job or start timeout is no reason to restart the
 version all the same, and its rollout passes the running instances on to that version.
 """
 
+from loadbalancer.api.plan import list_keys
+from loadbalancer.config.diff import KEY_BY_SPEC_FIELD, diff_part
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.settings import VERSION_OPTIONS
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.desired import DesiredFleet
 
-_RESTART_FREE_OPTIONS = {
-    config_merge.OPTION_BY_FIELD[trait.field]
-    for trait in VERSION_OPTIONS.values()
-    if not trait.restarts_replicas
+_RESTART_FREE_KEYS = {
+    KEY_BY_SPEC_FIELD[trait.field] for trait in VERSION_OPTIONS.values() if not trait.restarts_replicas
 }
 
 
 def restarts_replicas(old: ServiceSpec, new: ServiceSpec) -> bool:
     """Return whether two specs differ in an option that affects a running replica."""
-    return not _RESTART_FREE_OPTIONS.issuperset(config_merge.diff_options(old, new))
+    return not _RESTART_FREE_KEYS.issuperset(list_keys(diff_part(old, new)))
 
 
 def inherit_replicas(
@@ -28,9 +27,8 @@ def inherit_replicas(
     """Return the resolved version `new`, marked as keeping the replicas of `base` if they need no restart.
     A version from `deploy` never keeps them, because that command also asks for a restart.
     """
-    changed = config_merge.diff_options(base.spec, new.spec)
-    has_reason = bool(changed) or has_new_settings
-    needs_restart = new.cause == "deploy" or not has_reason or not _RESTART_FREE_OPTIONS.issuperset(changed)
+    has_reason = has_new_settings or bool(diff_part(base.spec, new.spec))
+    needs_restart = new.cause == "deploy" or not has_reason or restarts_replicas(base.spec, new.spec)
     if needs_restart or not _has_same_code(new, base):
         return new
     return new.model_copy(

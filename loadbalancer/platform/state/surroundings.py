@@ -3,6 +3,7 @@
 from collections.abc import Collection, Sequence
 from datetime import datetime
 
+from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.state.adoption import find_surviving_instance
@@ -37,10 +38,10 @@ def describe_surroundings(
 
     return Surroundings(
         spec=_dump_spec(active.spec),
-        config=active.config.model_dump(mode="json", exclude_defaults=True),
+        config=_dump_config(active.config),
         replicas=replicas,
         wanted_spec=_dump_spec(wanted.spec),
-        wanted_config=wanted.config.model_dump(mode="json", exclude_defaults=True),
+        wanted_config=_dump_config(wanted.config),
         fingerprint=wanted.fingerprint,
         now=now.isoformat(),
         instances=instances,
@@ -54,6 +55,10 @@ def complete_labelled_version(version: ServiceVersion, source: ServiceSpec) -> S
     labelled = version.spec.model_dump(mode="json", exclude_unset=True)
     missing = select_missing_settings(labelled, _dump_spec(source))
     return version.model_copy(update={"spec": version.spec.model_copy(update=missing)})
+
+
+def _dump_config(config: ServiceConfig) -> Json:
+    return config.model_dump(mode="json", exclude={"spec"}, exclude_defaults=True)
 
 
 def _dump_spec(spec: ServiceSpec) -> Json:

@@ -7,6 +7,7 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Literal
 
+from loadbalancer.config.diff import diff_part
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
@@ -79,7 +80,7 @@ def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
         # Both sides are compared as configured. What a Procfile has contributed is no edit, and hides none.
         previous = base.spec if request.force else applied or spec
         spec = config_merge.merge_spec(strip_procfile(previous), strip_procfile(spec), base.spec)
-        fields = config_merge.diff_fields(base.spec, spec)
+        fields = [*diff_part(base.spec, spec)]
         if request.resolves_image and spec.image and "image" not in fields:
             fields.append("image")
         if request.copies_folder and spec.folder and spec.files:
@@ -91,7 +92,7 @@ def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
 
         present = complete_settings(desired, base, settings)
         settings = _merge_settings(desired, present, request, base.spec, spec)
-        fields += [key for key in present.diff(settings) if key not in fields]
+        fields += [key for key in diff_part(present, settings) if key not in fields]
         if not fields and request.cause == "config":
             return VersionPlan(base, is_new=False, settings=present)
 
@@ -164,7 +165,7 @@ def _choose_heartbeat_host(spec: ServiceSpec, settings: RequestSettings) -> str:
     if spec.upstream or spec.container_template:
         return ""
 
-    redirected = settings.redirect_hosts
+    redirected = settings.options.redirect_host
     return next((host for host in settings.hosts if host not in redirected and "*" not in host), "")
 
 

@@ -6,7 +6,7 @@ The proxy processes only record them. Logging them here gives one line, however 
 import structlog
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.config.options.service_options import ServiceOptions
+from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.routing.routing_file import RoutingFile
 from loadbalancer.telemetry.counters import Counters, RoutingFailure
 from loadbalancer.util.clock_and_random import wall_time
@@ -39,7 +39,7 @@ class RoutingFailureReporter:
                 **({"service": self._service} if self._service else {}),
             )
 
-    def find_current(self, options: ServiceOptions) -> RoutingFailure | None:
+    def find_current(self, options: RequestOptions) -> RoutingFailure | None:
         """Return the latest recent mistake in a file that is still in use, or None."""
         checksums = [
             file.checksum for file in (options.policy, options.ring) if isinstance(file, RoutingFile)

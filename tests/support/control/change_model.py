@@ -11,7 +11,8 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Any
 
-from loadbalancer.config.key_kinds import REQUEST_OPTIONS, KeyKind, get_kind
+from loadbalancer.config.key_kinds import KeyKind, get_kind
+from loadbalancer.config.options.requests import RequestOptions
 
 Table = Mapping[str, Any]
 File = Mapping[str, Table]
@@ -100,7 +101,7 @@ def is_part_of_version(key: str) -> bool:
 
 
 def is_request_setting(key: str) -> bool:
-    return key in ROUTE_KEYS or key in REQUEST_OPTIONS
+    return key in ROUTE_KEYS or key in RequestOptions.model_fields
 
 
 def list_edits(old: Table, new: Table) -> set[str]:
@@ -119,7 +120,7 @@ def merge(service: Service, table: Table, *, force: bool) -> Table:
 
     # New code was written for all the request settings of its file, also those that a rollback has undone.
     if edits.intersection(CODE_KEYS):
-        edits.update(REQUEST_OPTIONS, ROUTE_KEYS)
+        edits.update(RequestOptions.model_fields, ROUTE_KEYS)
 
     return _copy_keys(service.table, table, edits)
 

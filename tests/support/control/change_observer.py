@@ -6,8 +6,11 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
-from loadbalancer.config.key_kinds import REQUEST_OPTIONS, UNVERSIONED_OPTIONS
+from loadbalancer.config.options.data import DataOptions
+from loadbalancer.config.options.operation import OperationOptions
+from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.config.options.routes import RouteKey
+from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.config.services import ServiceSettings
@@ -35,7 +38,7 @@ _DEPLOYMENT_FIELDS = (
 
 def describe_request_settings(service: ServiceSettings) -> Facts:
     facts: Facts = {"strip_path": service.strip_path}
-    for name in REQUEST_OPTIONS:
+    for name in RequestOptions.model_fields:
         value = getattr(service.settings, name)
         facts[name] = sorted(value) if isinstance(value, tuple) else value
     return facts
@@ -228,14 +231,14 @@ class Observer:
         yield from diff_facts(seen, {"static": bool(spec.static), "limit": limit})
 
         # What operators read, and what the fleet goes by.
-        for key in UNVERSIONED_OPTIONS:
+        for key in OperationOptions.model_fields | DataOptions.model_fields:
             yield from diff_facts(
                 *({key: getattr(one.settings, key)} for one in (registered.service, expected))
             )
         options = build_fleet_options(expected.settings, self._world.rng)
         in_effect = self._world.controllers[name].service.effective_config
         for key in _DEPLOYMENT_FIELDS:
-            pair = in_effect.options, expected.settings
+            pair = ServiceOptions.select(in_effect.operation, in_effect.data), expected.settings
             yield from diff_facts(*({f"service.{key}": getattr(source, key)} for source in pair))
         for key in _FLEET_FIELDS:
             yield from diff_facts(
@@ -244,7 +247,7 @@ class Observer:
         for key in ("cron", "start_timeout"):
             yield from diff_facts(*({key: getattr(one, key)} for one in (fleet.running_spec, spec)))
         grace = self._world.lb.backends[name].grace
-        yield from diff_facts({"grace": grace}, {"grace": expected.settings.stop_timeout})
+        yield from diff_facts({"grace": grace}, {"grace": expected.settings.effective_stop_timeout})
 
         # What runs.
         counts = Counter({WEB: len(snapshot.upstreams)} if spec.upstream else {})

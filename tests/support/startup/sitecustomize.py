@@ -14,14 +14,18 @@ TOLERANT_TIMEOUTS = {"heartbeat_timeout": 5.0, "connect_timeout": 10.0}
 `queue-timeout` keeps its value, because a longer one would hide the outages that tests look for.
 """
 
+_MODELS = ("OperationOptions", "RequestOptions", "Settings")
+"""The models that declare them. The last one is for release 1.14.0."""
+
 LOG_SOCKET_VARIABLE = "TEST_LOG_SOCKET"
 
 
 def _change_defaults(module):
     """Change the defaults themselves. A flag would miss the services of a file, and those that `up` sends."""
-    for name, seconds in TOLERANT_TIMEOUTS.items():
-        module.Settings.model_fields[name].default = seconds
-    module.Settings.model_rebuild(force=True)
+    for model in filter(None, (getattr(module, name, None) for name in _MODELS)):
+        for name in TOLERANT_TIMEOUTS.keys() & model.model_fields:
+            model.model_fields[name].default = TOLERANT_TIMEOUTS[name]
+        model.model_rebuild(force=True)
 
 
 def _report_written_log(module):
@@ -60,6 +64,8 @@ def _report_written_log(module):
 
 
 _CHANGES = {
+    "loadbalancer.config.options.operation": _change_defaults,
+    "loadbalancer.config.options.requests": _change_defaults,
     "loadbalancer.config.settings": _change_defaults,
     "loadbalancer.telemetry.log_stream": _report_written_log,
 }

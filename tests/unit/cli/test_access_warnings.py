@@ -12,6 +12,7 @@ from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.platform.plan.checks.access import check_moves, check_removed_access
 from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.plan.effects import list_moves
+from tests.support.middleware_rig import ANN_ENTRY
 
 
 @pytest.mark.parametrize(
@@ -46,7 +47,7 @@ def test_a_private_path_that_moves_below_the_route(prefixes, is_removed):
     assert any(notes) is is_removed
 
 
-PASSWORD = {"basic_auth": ["ann:$2b$04$secret"]}
+PASSWORD = {"basic_auth": [ANN_ENTRY]}
 
 
 def make_entry(name, address, strip_path=False, **options):
@@ -58,7 +59,7 @@ def make_entry(name, address, strip_path=False, **options):
 
 def list_warnings(before, after):
     notes = to_notes(check_moves(list_moves(RouteOwners(before), RouteOwners(after))))
-    assert all(note["concerns_access"] and "secret" not in note["message"] for note in notes)
+    assert all(note["concerns_access"] and ANN_ENTRY[-20:] not in note["message"] for note in notes)
     return [note["message"] for note in notes]
 
 
@@ -99,7 +100,7 @@ def test_a_path_that_its_protected_service_gives_up():
 
     for after in (
         [shop],
-        [shop, make_entry("admin", "a.test/staff", **admin.options)],
+        [shop, make_entry("admin", "a.test/staff", **admin.options.to_json())],
         [shop, make_entry("renamed", "a.test/admin")],
     ):
         (warning,) = list_warnings([shop, admin], after)
@@ -173,7 +174,8 @@ def test_each_control_that_a_route_table_loses_is_named(wanted, removed):
 
     assert len(messages) == len(removed)
     assert all(
-        key in message and "secret" not in message for key, message in zip(removed, messages, strict=True)
+        key in message and ANN_ENTRY[-20:] not in message
+        for key, message in zip(removed, messages, strict=True)
     )
 
 

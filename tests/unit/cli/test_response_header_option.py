@@ -8,10 +8,11 @@ import pytest
 
 from loadbalancer.api.advice import format_keys
 from loadbalancer.cli.commands.serve_options import ServeOptionsCommand
+from loadbalancer.config.diff import diff_part
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.sources import load_configuration, load_settings
+from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.settings import FLAG_OPTIONS, strip_option_variables, to_option_name
-from loadbalancer.platform.plan.desired_state import SERVICE_FIELDS, ServiceEntry
 
 both_names = pytest.mark.parametrize("name", ["response-header", "answer-header"])
 
@@ -61,6 +62,7 @@ def test_an_error_names_the_variable_that_is_set(variable: str) -> None:
 
 
 def test_plan_names_every_option_as_its_flag_does() -> None:
-    for field in FLAG_OPTIONS.keys() & SERVICE_FIELDS:
-        (key,) = ServiceEntry(name="shop").diff(ServiceEntry(name="shop", options={field: "1"}))
+    for field in FLAG_OPTIONS.keys() & ServiceOptions.model_fields:
+        options = ServiceOptions.select()
+        (key,) = diff_part(options, options.model_copy(update={field: "1"}))
         assert format_keys([key]) == to_option_name(field).removeprefix("--")

@@ -3,21 +3,30 @@
 import pytest
 
 from loadbalancer.config.access_controls import ACCESS_CONTROLS
-from loadbalancer.config.key_kinds import REQUEST_OPTIONS, UNVERSIONED_OPTIONS, KeyKind, get_kind
+from loadbalancer.config.key_kinds import KeyKind, get_kind
+from loadbalancer.config.options.data import DataOptions
+from loadbalancer.config.options.operation import OperationOptions
+from loadbalancer.config.options.program import ProgramOptions
+from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.config.options.service_options import ServiceOptions
+from loadbalancer.config.settings import VERSION_OPTIONS
 
 
-@pytest.mark.parametrize("name", ServiceOptions.model_fields)
-def test_every_key_has_a_kind(name: str) -> None:
-    assert get_kind(name) in KeyKind
+def test_every_key_belongs_to_one_group() -> None:
+    groups = (ProgramOptions, RequestOptions, OperationOptions, DataOptions)
+    assert sorted(name for group in groups for name in group.model_fields) == sorted(
+        ServiceOptions.model_fields
+    )
 
 
-def test_no_key_has_two_kinds() -> None:
-    assert REQUEST_OPTIONS.isdisjoint(UNVERSIONED_OPTIONS)
+def test_a_version_stores_every_option_of_the_program() -> None:
+    assert ProgramOptions.model_fields.keys() - VERSION_OPTIONS.keys() == {
+        "env_file"
+    }  # It is read into `env`.
 
 
 def test_access_controls_are_part_of_the_version() -> None:
-    assert ACCESS_CONTROLS.keys() <= REQUEST_OPTIONS
+    assert ACCESS_CONTROLS.keys() <= RequestOptions.model_fields.keys()
 
 
 @pytest.mark.parametrize(

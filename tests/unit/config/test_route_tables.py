@@ -15,19 +15,16 @@ from loadbalancer.config.access_controls import (
     list_stricter_controls,
     select_dropped_access,
 )
+from loadbalancer.config.diff import diff_part
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.notices import AccessNotice
-from loadbalancer.config.options.route_tables import RouteTableOptions
+from loadbalancer.config.options.route_tables import EMPTY_TABLE, RouteTableOptions, merge_route_edits
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.secret_paths import list_secret_paths
 from loadbalancer.config.services import FileSource
 from loadbalancer.config.settings import Settings
-from loadbalancer.config.stored_routes import (
-    diff_route_tables,
-    merge_route_edits,
-)
 from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.state.version_settings import VersionSettings
 from loadbalancer.workers.messages import ServiceMessage
@@ -199,7 +196,7 @@ def test_refuses_only_redirects_that_loop(redirects, is_loop):
     ],
 )
 def test_only_a_redirect_is_stored_under_a_slash_or_an_escape(text, expected):
-    assert ServiceEntry.from_service(load(text).services[1]).options["route"] == expected
+    assert ServiceEntry.from_service(load(text).services[1]).options.to_json()["route"] == expected
 
 
 @pytest.mark.parametrize(
@@ -282,7 +279,7 @@ def test_rollback_restores_the_other_keys_of_a_route_and_names_what_it_keeps():
     present = RequestSettings(options=routes(my_page=ANN | {"answer_header": ["A: b"]}, c={"redirect": "/"}))
 
     kept = VersionSettings(effective=old).restore(present, (), restores_access=False)
-    assert kept.effective.options == routes(my_page={"rate_limit": "1/s"} | ANN)
+    assert kept.effective.options.to_json() == routes(my_page={"rate_limit": "1/s"} | ANN)
     assert kept.kept_controls == ['route."/my_page".basic-auth']
     assert kept.restore(present, (), restores_access=True).effective == old
 
@@ -310,19 +307,19 @@ def test_an_edit_of_one_key_leaves_the_other_keys_of_routes():
     expected = routes(a=ANN | {"redirect": "/3"}, b=OFFICE, c={"rate_limit": "3/s"})
 
     entries = [ServiceEntry(name="shop", options=options) for options in (active, before, after)]
-    assert entries[0].with_changes(*entries[1:]).options == expected
-    assert entries[1].diff(entries[2]) == ['route."/a".redirect', 'route."/c".rate-limit']
+    assert entries[0].with_changes(*entries[1:]).options.to_json() == expected
+    assert [*diff_part(*entries[1:])] == ['route."/a".redirect', 'route."/c".rate-limit']
 
     settings = [entry.request_settings for entry in entries]
-    assert settings[0].with_edits(*settings[1:]).options == expected
-    assert settings[1].diff(settings[2]) == entries[1].diff(entries[2])
+    assert settings[0].with_edits(*settings[1:]).options.to_json() == expected
+    assert diff_part(*settings[1:]) == diff_part(*entries[1:])
 
 
 @pytest.mark.parametrize("field", RouteTableOptions.model_fields)
 def test_no_key_of_a_route_is_lost_in_a_merge_or_a_comparison(field):
-    after = routes(a={field: "value"})
-    assert merge_route_edits({}, {}, after) == after["route"]
-    assert len(diff_route_tables({}, after)) == 1
+    tables = {"/a": EMPTY_TABLE.model_copy(update={field: "value"})}
+    assert merge_route_edits({}, {}, tables) == tables
+    assert len(diff_part(RequestSettings(), RequestSettings().with_options(route=tables))) == 1
 
 
 def test_a_users_file_changes_only_the_routes_that_read_it():
@@ -331,17 +328,16 @@ def test_a_users_file_changes_only_the_routes_that_read_it():
     expected = routes(a=BOB | one, b=ANN | two)
 
     before, after = routes(a=BOB | one, b=ANN | one), routes(a=BOB | one, b=BOB | one)
-    assert merge_route_edits(current, before, after) == expected["route"]
-    assert (
-        RequestSettings(options=current).with_users_of(FileSource(("/1",)), [BOB_ENTRY]).options == expected
-    )
+    settings = [RequestSettings(options=options) for options in (current, before, after)]
+    assert settings[0].with_edits(*settings[1:]).options.to_json() == expected
+    assert settings[0].with_users_of(FileSource(("/1",)), [BOB_ENTRY]).options.to_json() == expected
 
 
 def test_routes_are_stored_and_sent_as_configured():
     options = routes(a=ANN, b=OFFICE | {"redirect": "/#b"})
     entry = ServiceEntry(name="shop", options=options)
     for stored in (entry, entry.request_settings):
-        assert json.loads(stored.model_dump_json())["options"] == options
+        assert json.loads(stored.model_dump_json(exclude_defaults=True))["options"] == options
 
     service = entry.build_settings(Settings.model_validate({}))
     for include_secrets in (False, True):

@@ -11,7 +11,7 @@ from loadbalancer.platform.plan.checks.access import check_moves
 from loadbalancer.platform.plan.checks.route_tables import check_route_tables
 from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.plan.effects import list_moves
-from tests.support.middleware_rig import ANN_ENTRY
+from tests.support.middleware_rig import ANN_ENTRY, make_user_entry
 
 PASSWORD = {"basic_auth": [ANN_ENTRY]}
 LIMIT = {"rate_limit": "1/s", "rate_burst": 2}
@@ -54,7 +54,7 @@ def find(*entries):
         (shop("/", HEADER | REDIRECT), chat(), None),
         # The other service has the key too.
         (shop(), chat(PASSWORD), None),
-        (shop(), chat({"route": {"/chat/admin": {"basic_auth": ["bob:hash"]}}}), None),
+        (shop(), chat({"route": {"/chat/admin": {"basic_auth": [make_user_entry("bob", "b")]}}}), None),
         (shop(table=HEADER), chat({"route": {"/chat": HEADER}}), None),
     ],
 )

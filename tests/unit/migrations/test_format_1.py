@@ -50,7 +50,9 @@ def test_earlier_state_opens_whole(deployment: tuple[Any, ...], expected: tuple[
     assert desired.get_version(2).spec == ServiceSpec(files="f2", env=(("K", "2"),))
     (record,) = desired.deployments
     assert (record.id, record.batch, desired.last_version, desired.maintenance) == (7, 2, 4, True)
-    assert record.options == (ServiceSpec(command="bringing") if record.is_running else None)
+    assert (record.config and record.config.spec) == (
+        ServiceSpec(command="bringing") if record.is_running else None
+    )
     assert DesiredFleet.parse(desired.serialize()) == desired
 
 

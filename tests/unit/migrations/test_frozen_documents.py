@@ -99,9 +99,9 @@ def assert_has_services(states, view):
 
 def assert_has_controls(entry, view):
     requests = view["requests"]
-    assert entry.options["private"] == ["/internal"]
-    assert len(entry.options.get("basic_auth", ())) == (2 if requests["shop.test/"]["status"] == 401 else 0)
-    assert ("/admin" in entry.options.get("route", {})) == ("shop.test/admin/ as bob" in requests)
+    assert entry.options.private == ("/internal",)
+    assert len(entry.options.basic_auth) == (2 if requests["shop.test/"]["status"] == 401 else 0)
+    assert ("/admin" in entry.options.route) == ("shop.test/admin/ as bob" in requests)
 
 
 def check_documents(documents, fleet, view):
@@ -112,6 +112,11 @@ def check_documents(documents, fleet, view):
     if service_list is not None:
         services = DesiredServices.from_document(service_list)
         assert DesiredServices.parse(services.serialize()) == services
+
+        # The fingerprint of a change is a hash of these options, so reading them must not alter any.
+        stored = [entry.get("options", {}) for entry in DesiredServices.migrate(service_list)["wanted"]]
+        assert [entry.options.to_json() for entry in services.wanted] == stored
+
         assert {entry.name for entry in services.wanted} == view["services"].keys()
         assert_has_controls(next(entry for entry in services.wanted if entry.name.startswith("shop")), view)
 

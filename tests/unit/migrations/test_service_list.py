@@ -39,7 +39,10 @@ def test_every_entry_loses_its_disguise_and_keeps_its_fingerprint():
     )
 
     assert "private_for_routes" not in state.serialize()
-    assert (state.wanted[0].options, state.wanted[0].compute_fingerprint()) == (CONFIGURED, FINGERPRINT)
+    assert (state.wanted[0].options.to_json(), state.wanted[0].compute_fingerprint()) == (
+        CONFIGURED,
+        FINGERPRINT,
+    )
 
 
 @pytest.mark.parametrize("options", [DISGUISED, CONFIGURED])
@@ -71,7 +74,9 @@ def test_overrides_become_options():
         "gates": {"private": []} | OFFICE,
         "held_paths": ["data"],
     }
-    assert ServiceEntry.model_validate(migrate_entry(stored)).options == OFFICE | {"persist": ["data"]}
+    assert ServiceEntry.model_validate(migrate_entry(stored)).options.to_json() == OFFICE | {
+        "persist": ["data"]
+    }
 
 
 def test_a_volume_belongs_to_the_project_that_first_writes_to_it():

@@ -11,6 +11,7 @@ import pytest
 
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.request_settings import RequestSettings
+from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.instance import Instance
@@ -20,16 +21,18 @@ from loadbalancer.platform.state import reconfiguration
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.deployment import DeploymentStage
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.effective_config import EffectiveConfig
 from loadbalancer.platform.state.reconfiguration import ServiceChangeRequest, request_options
 from loadbalancer.platform.state.rollback import RollbackRequest, start_rollback
-from loadbalancer.platform.state.service_config import EffectiveConfig, StoredConfig
 from loadbalancer.platform.state.surroundings import describe_surroundings
 from tests.support.fleet.fakes import make_options
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 SPEC = ServiceSpec(image="shop:1", heartbeat_path="/up", upstream_protocol="h2c", start_timeout=8)
 SETTINGS = RequestSettings(hosts=("shop",), options={"allow": ["10.0.0.0/8"]})
-OPTIONS = replace(make_options(FleetOptions(mock.Mock(), SPEC)), stored=StoredConfig(settings=SETTINGS))
+OPTIONS = replace(
+    make_options(FleetOptions(mock.Mock(), SPEC)), stored=ServiceConfig(spec=SPEC, settings=SETTINGS)
+)
 VERSIONS = [{"number": number, "spec": {"image": f"shop:{number}"}} for number in (1, 2)]
 
 
@@ -231,11 +234,11 @@ def test_every_copy_of_the_settings_loses_its_disguise() -> None:
     )
 
     assert "private" not in desired.serialize()
-    assert desired.get_settings(2).options == routes
+    assert desired.get_settings(2).options.to_json() == routes
 
 
 def test_a_change_that_still_lacked_its_routes_is_resumed() -> None:
-    active = make_request(replace(OPTIONS, stored=StoredConfig(settings=RequestSettings(hosts=("old",)))))
+    active = make_request(replace(OPTIONS, stored=ServiceConfig(settings=RequestSettings(hosts=("old",)))))
     surroundings = describe_surroundings(active, make_request(OPTIONS), 3, NOW)
     change = {"id": 1, "stage": "done", "fingerprint": "abc", "spec": {}}
     stored = {"format": 2, "members": [], "versions": VERSIONS, "current": 1, "change": change}

@@ -188,7 +188,7 @@ def find_responder(server: PlannedServer, host: str, path: str) -> Responder | N
         if "" not in dict(spec.static):
             return None
         program = "static files"
-    return Responder(entry.name, program, frozenset([*entry.persistent_paths, *spec.volumes]))
+    return Responder(entry.name, program, frozenset([*entry.options.persist, *spec.volumes]))
 
 
 def is_told(notes: list[PlanNote], host: str, *words: str) -> bool:

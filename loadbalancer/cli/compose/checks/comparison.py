@@ -49,7 +49,11 @@ def _find_kept_count(web: WebPlan, process: ProcessPlan, observed: ObservedProje
 
     # If autoscaling ends while it has left no replica, the configured count applies.
     kind = web.get_process_type(process)
-    is_asleep = not saved.members and saved.config is not None and saved.config.autoscaling_limits is not None
+    is_asleep = (
+        not saved.members
+        and saved.config is not None
+        and saved.config.operation.autoscaling_limits is not None
+    )
     if kind == WEB and is_asleep and not process.raw.target_concurrency:
         return None
 

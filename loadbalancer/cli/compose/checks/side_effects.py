@@ -27,7 +27,7 @@ def _check_callers(plan: Plan, web: WebPlan, table: ServiceTable, saved: Desired
     if web.settings.uses_https:  # The connections of the other services are relayed, and meet no control.
         return
 
-    present = select_access(saved.get_settings(saved.current).options)
+    present = saved.get_settings(saved.current).access
     added = {
         name: value
         for name, value in select_access(table.options).items()

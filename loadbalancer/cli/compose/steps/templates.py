@@ -122,7 +122,7 @@ def list_scaled_files(
     # Autoscaling ignores an edit of `replicas`.
     config = tables.load_config(plan, web, table)
     limit = find_autoscaling_limit(saved.config, config)
-    is_lowered = config.autoscaling_limits is None and web.web.count < len(saved.members)
+    is_lowered = config.operation.autoscaling_limits is None and web.web.count < len(saved.members)
     if not (limit or is_lowered):
         return []
 

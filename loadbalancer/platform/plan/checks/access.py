@@ -32,7 +32,7 @@ def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     if edit.change is not None and edit.name in plan.before:
         old = plan.before[edit.name].entry
         prefixes = () if old.strip_path else old.paths
-        yield from check_removed_access(edit.name, old.options, edit.entry.options, prefixes)
+        yield from check_removed_access(edit.name, old.access, edit.entry.access, prefixes)
 
 
 def check_removed_access(
@@ -77,15 +77,15 @@ def check_moves(moves: Iterable[Move]) -> Iterator[Finding]:
 def _select_lost_access(path: str, old: ServiceEntry, new: ServiceEntry) -> Controls:
     """Return the access controls that `old` has at or below `path`, and that `new` lacks."""
     # A route table that covers the whole path protects it as well as a key of the service would.
-    options = dict(new.options)
-    for route, table in get_routes(new.options).items():
+    controls = new.access
+    for route, table in get_routes(controls).items():
         if may_cover(route, path):
-            options |= select_access(table)
-    dropped = select_dropped_access(options, old.options)
+            controls |= table
+    dropped = select_dropped_access(controls, old.access)
 
     # The rules that `old` has for other paths are not lost.
     raw = RawOptions(dropped)
-    private = _add_prefixes(new.raw.private, new)
+    private = _add_prefixes(new.options.private, new)
     raw.private = _list_unblocked(_add_prefixes(raw.private, old), private, [path])
     tables = {
         route: table

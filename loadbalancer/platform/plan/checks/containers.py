@@ -14,6 +14,7 @@ from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Remedy
 from loadbalancer.artifacts.folders.file_kinds import DATABASE_DIRECTORY_MARKERS, FileKind
+from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.values.data_paths import is_covered
 from loadbalancer.config.values.mounts import list_data_mounts, parse_mount
 from loadbalancer.fleet.model.container_data import ContainerData, NewVolume, WrittenFile
@@ -24,7 +25,6 @@ from loadbalancer.platform.plan.checks.advice import (
     list_paths,
 )
 from loadbalancer.platform.plan.checks.move_script import format_move
-from loadbalancer.platform.state.service_config import StoredConfig
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,9 +58,9 @@ class InspectedContainers(NamedTuple):
     settings: DataSettings = DataSettings()
 
 
-def find_autoscaling_limit(old: StoredConfig | None, new: StoredConfig) -> int | None:
+def find_autoscaling_limit(old: ServiceConfig | None, new: ServiceConfig) -> int | None:
     """Return `max-replicas` if `new` turns autoscaling on or lowers its minimum, and otherwise None."""
-    before, after = old.autoscaling_limits if old else None, new.autoscaling_limits
+    before, after = old.operation.autoscaling_limits if old else None, new.operation.autoscaling_limits
     if after is None or (before is not None and before[0] <= after[0]):
         return None
     return after[1]

@@ -21,7 +21,7 @@ from loadbalancer.platform.plan.facts import Switch
 
 
 def check_switch(switch: Switch) -> Iterator[Finding]:
-    name, data, options = switch.name, switch.folder, switch.service.config.options
+    name, data, options = switch.name, switch.folder, switch.service.config.data
 
     if switch.folder_error:
         summary = f"cannot check whether files are left behind: {switch.folder_error}"

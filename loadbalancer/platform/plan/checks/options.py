@@ -9,19 +9,13 @@ from loadbalancer.config.sticky_cookies import check_shared_cookies
 from loadbalancer.config.values.types import parse_weights
 from loadbalancer.platform.plan.change import ChangePlan, Edit, Removal
 
-_COMMAND_OCCASIONS = {
-    "build_command": "the next version that has new code",
-    "release_command": "the next version that replaces the replicas",
-}
-"""When each command of a deployment runs. An edit of the command alone creates no such version."""
-
 
 def check_file(plan: ChangePlan) -> Iterator[Finding]:
     """Yield the loader's notices, and those about cookies that are shared with services of other files."""
     notices = plan.request.notices
     yield from notices
 
-    sticky = {entry.name: entry.raw.sticky for entry in plan.wanted}
+    sticky = {entry.name: entry.options.sticky for entry in plan.wanted}
     shared = check_shared_cookies(plan.wanted, sticky, {entry.name for entry in plan.request.services})
     yield from (finding for finding in map(to_finding, shared) if finding not in notices)
 
@@ -33,7 +27,7 @@ def check_weights(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
         return
 
     hostnames = [member.hostname for member in desired.members]
-    unknown = [name for name in parse_weights(edit.entry.options.get("weights", "")) if name not in hostnames]
+    unknown = [name for name in parse_weights(edit.entry.options.weights) if name not in hostnames]
     if hostnames and unknown:
         text = (
             f"the weight of {', '.join(unknown)} has no effect while there is no such replica; "
@@ -47,9 +41,12 @@ def check_postponed_commands(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]
     if edit.observed.desired is None or edit.replaces_replicas:
         return
 
-    for field_name, occasion in _COMMAND_OCCASIONS.items():
-        key = field_name.replace("_", "-")
-        if key in edit.keys and edit.entry.options.get(field_name):
+    options = edit.entry.options
+    for key, command, occasion in (
+        ("build-command", options.build_command, "the next version that has new code"),
+        ("release-command", options.release_command, "the next version that replaces the replicas"),
+    ):
+        if key in edit.keys and command:
             text = f"this change does not run {key}; it first runs with {occasion}"
             yield Finding(Kind.NOTICE, edit.name, text)
 

@@ -37,8 +37,8 @@ def check_persistent_paths(
         planned: The spec of the new version, or None if the request creates none.
     """
     previous = data.active
-    before = previous.persistent_paths if previous else []
-    persist = entry.persistent_paths
+    before = previous.options.persist if previous else []
+    persist = entry.options.persist
     yield from _check_added_paths(entry, before, data.own)
 
     # If the service comes from another file, the user has not removed the path, but has never named it.
@@ -57,7 +57,7 @@ def check_persistent_paths(
         )
 
     yield from _check_merged_files(entry.name, data.own)
-    disposable = entry.raw.disposable
+    disposable = entry.options.disposable
     if planned is None or not _changes_folder(entry, data.running, planned):
         yield from check_same_folder(entry.name, persist, disposable, data.own)
     elif entry.project:
@@ -80,13 +80,13 @@ def _changes_folder(entry: ServiceEntry, running: ServiceSpec, planned: ServiceS
     is_same_folder = planned.files == running.files or (bool(planned.code) and not planned.files)
     if planned.code != running.code or not is_same_folder:
         return True
-    return needs_rebuild(running, planned, entry.raw.build_command or "")
+    return needs_rebuild(running, planned, entry.options.build_command or "")
 
 
 def _check_added_paths(entry: ServiceEntry, before: Sequence[str], data: FolderData) -> Iterator[Finding]:
     """Yield a note for each new persistent path that may be meant as a file, but would become a directory."""
     known = parse_paths([*before, *data.linked])
-    for text in entry.persistent_paths:
+    for text in entry.options.persist:
         added = PersistentPath.parse(text)
         if added.path not in known and added.is_directory and not added.is_declared:
             message = (
@@ -131,7 +131,7 @@ def _check_later_backups(removed: ServiceEntry, remaining: Sequence[ServiceEntry
     taken_over = {source for entry in siblings for source in entry.volumes}
     has_volume = any(not source.startswith("/") for source in removed.volumes.keys() - taken_over)
 
-    if siblings and (has_volume or removed.persistent_paths):
+    if siblings and (has_volume or removed.options.persist):
         message = "its data stays, so `backup` fails until you bring the service back, or `forget` it"
         yield Finding(Kind.NOTICE, removed.name, message)
 

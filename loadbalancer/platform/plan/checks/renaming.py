@@ -65,7 +65,7 @@ def _check_takeover(
             Message(problem, _advise_on_removal(entry, former)), code=ErrorCode.SERVICE_IN_USE
         )
 
-    if entry.persistent_paths:
+    if entry.options.persist:
         message = f"gets a copy of the persistent data of the service {name}"
         if has_version:
             message += "; a file that both services have stays as it is here"
@@ -79,7 +79,7 @@ def _check_takeover(
         yield Finding(Kind.LACKS_DATA, entry.name, message, needs_confirmation=True)
 
     if left := [*data.unlinked, *data.written]:
-        persist = json.dumps([*entry.persistent_paths, *left], ensure_ascii=False)
+        persist = json.dumps([*entry.options.persist, *left], ensure_ascii=False)
         message = (
             f"starts without {', '.join(left)} of the service {name}; to take that over too, set "
             f"persist = {persist}"
@@ -91,7 +91,7 @@ def _check_candidate(
     state: DesiredServices, entry: ServiceEntry, name: str, data: FolderData
 ) -> Iterator[Finding]:
     found = [*data.linked, *data.written]
-    wanted = parse_paths(entry.persistent_paths)
+    wanted = parse_paths(entry.options.persist)
     common = [
         text
         for text, path in zip(found, parse_paths(found), strict=True)
@@ -109,7 +109,7 @@ def _check_candidate(
     former = FormerName(state.projects[name], name)
     remedy = f"set {format_key(entry, former)}"
     if not common:
-        remedy += f" and persist = {json.dumps([*entry.persistent_paths, *found], ensure_ascii=False)}"
+        remedy += f" and persist = {json.dumps([*entry.options.persist, *found], ensure_ascii=False)}"
     if name not in state.retired:
         remedy = Message(f"{remedy}, and ", _advise_on_removal(entry, former))
 

@@ -3,7 +3,6 @@
 from collections.abc import Collection, Iterator
 
 from loadbalancer.api.findings import Finding
-from loadbalancer.config.access_controls import select_access
 from loadbalancer.config.notices import to_finding
 from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.shadowed_routes import ShadowedKey, find_shadowed_keys
@@ -28,7 +27,7 @@ def check_route_tables(
         subjects: The names of the services that the user is working on. The others get a note only if this
             change is its cause.
     """
-    if not any(get_routes(entry.options) for entry in after):
+    if not any(entry.options.route for entry in after):
         return
 
     known, owners = {*_find_keys(before)}, RouteOwners(before)
@@ -49,4 +48,4 @@ def _is_protecting(key: ShadowedKey, owners: RouteOwners[ServiceEntry]) -> bool:
     owner = owners.find(key.taken)
     if owner is None or owner.name != key.service:
         return False
-    return key.field in select_access(get_routes(owner.options).get(key.path, {}))
+    return key.field in get_routes(owner.access).get(key.path, {})

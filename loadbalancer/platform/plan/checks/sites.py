@@ -11,7 +11,7 @@ from loadbalancer.api.advice import cite_page
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Remedy
-from loadbalancer.config.access_controls import ACCESS_CONTROLS
+from loadbalancer.config.access_controls import restricts_clients
 from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.procfile import RELEASE, strip_procfile
 from loadbalancer.config.service_spec import WEB, ServiceSpec
@@ -148,7 +148,7 @@ def _check_lost_procfile(
         return
 
     kept = {WEB, *(process.name for process in new.processes)}
-    if effects.after[name].entry.options.get("release_command"):
+    if effects.after[name].entry.options.release_command:
         kept.add(RELEASE)
     if not (removed := [process for process, _ in old.procfile_commands if process not in kept]):
         return
@@ -237,10 +237,7 @@ def _describe_publication(service: ServiceState, routes: Sequence[RouteKey]) -> 
     scope = f" below {', '.join(paths)}" if all(paths) else ""
     reach = "at the server's own address, and for every host that no other service has"
 
-    if any(
-        rule.protects_content and not rule.hides_paths and entry.options.get(name)
-        for name, rule in ACCESS_CONTROLS.items()
-    ):
+    if restricts_clients(entry.access):
         return Finding(Kind.NOTICE, entry.name, f"it has no `host`, so it gets the requests{scope} {reach}")
 
     # A plan does not read the Procfile, which may have only workers.

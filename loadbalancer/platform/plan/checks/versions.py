@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from loadbalancer.api.findings import Finding, Kind
+from loadbalancer.config.diff import diff, diff_part
 from loadbalancer.config.service_spec import ServiceSpec, get_spec
 from loadbalancer.platform.deploy.own_data import has_own_data
 from loadbalancer.platform.plan import projects
@@ -19,7 +20,9 @@ def check_replica_switch(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
 
     spec = planned.version.spec
     has_web_replicas = desired.members and spec.has_web and not spec.upstream
-    if has_web_replicas and desired.get_settings(desired.expected_version.number).diff(planned.settings):
+    if has_web_replicas and diff_part(
+        desired.get_settings(desired.expected_version.number), planned.settings
+    ):
         effect = "requests wait" if spec.update_order == "stop-first" else "twice as many run"
         text = (
             "the new replicas need other request settings than the old ones, so all are replaced at once, "
@@ -40,7 +43,7 @@ def check_project_edit(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     elif (
         desired.in_progress is None
         and desired.config
-        and desired.config.diff_operation(edit.entry.to_config())
+        and diff(desired.config, edit.entry.to_config(edit.spec)).unversioned
     ):
         text = "this change creates no version, so `rollback` will not undo it"
         yield Finding(Kind.NO_VERSION, edit.name, text)

@@ -180,7 +180,7 @@ def check_shared_volumes(
     Raises:
         ConflictError: A project would start to use a volume of another owner.
     """
-    declared = {*map(normpath, entry.raw.shared_volume)}
+    declared = {*map(normpath, entry.options.shared_volume)}
     former = renaming.get_former_name(entry)
     for source, is_writable in entry.volumes.items():
         if source in declared:

@@ -13,9 +13,9 @@ from unittest import mock
 import pytest
 
 from loadbalancer.config.access_controls import replace_access
+from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.upstream_options import UpstreamOptions
 from loadbalancer.fleet.member_list_announcer import MemberListClient
-from loadbalancer.platform.plan.desired_state import SERVICE_FIELDS
 from tests.support.control.options import OPTIONS
 from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
@@ -88,7 +88,7 @@ async def get_components(world: ControlPlaneRig) -> SimpleNamespace:
 
 
 def test_table_covers_every_option() -> None:
-    assert {*OPTIONS, *TESTED_SEPARATELY} == {*SERVICE_FIELDS}, (
+    assert {*OPTIONS, *TESTED_SEPARATELY} == {*ServiceOptions.model_fields}, (
         "each option of a service has a row in OPTIONS of this file"
     )
 

@@ -51,7 +51,7 @@ def list_marks(
 def test_plan_asks_if_data_stays_in_a_folder_that_is_left(
     planned: ServiceSpec | None, build_command: str, marks: list[str]
 ) -> None:
-    entry = make_entry(build_command=build_command)
+    entry = make_entry(build_command=build_command or None)
     data = ServiceData(RUNNING, FolderData(written=["media/"]))
     assert list_marks(DesiredServices(), entry, planned, data) == marks
 

@@ -5,10 +5,11 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.config.diff import KEY_BY_SPEC_FIELD
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.values.traits import Derived, collect_traits
 from loadbalancer.platform.deploy.request import DeploymentRequest
-from loadbalancer.platform.state.config_merge import OPTION_BY_FIELD, merge_spec
+from loadbalancer.platform.state.config_merge import merge_spec
 from tests.support.control.rig import ControlPlaneRig, ServiceBackend, service_table
 from tests.support.fleet.fakes import advance_time
 
@@ -23,8 +24,8 @@ def get_running_spec(world: ControlPlaneRig) -> ServiceSpec:
 
 def test_every_field_of_a_version_is_compared_or_derived() -> None:
     derived = collect_traits(ServiceSpec, Derived)
-    assert sorted([*OPTION_BY_FIELD, *derived, "pull"]) == sorted(ServiceSpec.model_fields)
-    assert all({*trait.sources} <= OPTION_BY_FIELD.keys() for trait in derived.values())
+    assert sorted([*KEY_BY_SPEC_FIELD, *derived, "pull"]) == sorted(ServiceSpec.model_fields)
+    assert all({*trait.sources} <= KEY_BY_SPEC_FIELD.keys() for trait in derived.values())
     # `pull` says how to get a new version's image, so each new version takes it from the request.
     configured = ServiceSpec(pull="always")
     assert merge_spec(configured, configured, ServiceSpec(pull="never")).pull == "always"

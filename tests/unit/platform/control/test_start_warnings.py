@@ -67,7 +67,7 @@ async def test_the_sample_makes_way_without_a_note():
 async def test_a_command_from_deploy_is_not_taken_for_the_sample():
     before = configure({"replicas": 1})
     deployed = configure({"command": "serve"}).fleets["default"]
-    fleet = deployed.model_copy(update={"applied": before.fleets["default"].applied})
+    fleet = deployed.model_copy(update={"config": before.fleets["default"].config})
 
     assert (await start(before, configure({"replicas": 2}), {"default": fleet}))[0] == []
 

@@ -1,0 +1,50 @@
+"""A service's configuration together with the objects that are built from it. It is never saved."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+
+from loadbalancer.config.options.data import DataOptions
+from loadbalancer.config.options.operation import OperationOptions
+from loadbalancer.config.service_config import ServiceConfig
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.rules.page_check import PageRequest
+
+
+@dataclass(frozen=True, slots=True)
+class EffectiveConfig:
+    """What a service runs with.
+
+    Args:
+        stored: The configuration, from which `ResolveConfig` makes this value again.
+        fleet: What the core needs of it, such as the hash ring.
+        page_requests: The requests with which a new version is checked before it gets traffic.
+        project: The project whose `up` has set the configuration, or empty.
+    """
+
+    stored: ServiceConfig
+    fleet: FleetOptions
+    page_requests: tuple[PageRequest, ...] = ()
+    project: str = ""
+
+    @property
+    def spec(self) -> ServiceSpec:
+        return self.stored.spec
+
+    @property
+    def operation(self) -> OperationOptions:
+        return self.stored.operation
+
+    @property
+    def data(self) -> DataOptions:
+        return self.stored.data
+
+    @property
+    def has_pre_deploy_command(self) -> bool:
+        return bool(self.operation.before or self.operation.release_command)
+
+    def with_spec(self, spec: ServiceSpec) -> "EffectiveConfig":
+        return replace(self, stored=self.stored.with_spec(spec), fleet=replace(self.fleet, spec=spec))
+
+
+ResolveConfig = Callable[[ServiceConfig], EffectiveConfig]
