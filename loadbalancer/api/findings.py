@@ -4,7 +4,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from loadbalancer.api.plan import DATA_NOTE_CODES, NoteCode, PlanNote, make_note
+from loadbalancer.api.consent import Cost, format_item
+from loadbalancer.api.plan import NoteCode, PlanNote, make_note
 from loadbalancer.api.problems import Problem
 
 
@@ -56,14 +57,14 @@ class Finding:
     Args:
         service: The service that it concerns, or None if `text` says that.
         remedies: The ways to avoid it, as `Problem` takes them.
-        needs_confirmation: Whether it takes data or the web process from a site as a side effect.
+        cost: What it costs the site, if the change needs consent for it.
     """
 
     kind: Kind
     service: str | None
     text: str
     remedies: Sequence[str] = ()
-    needs_confirmation: bool = False
+    cost: Cost | None = None
 
     @property
     def message(self) -> str:
@@ -71,8 +72,8 @@ class Finding:
 
     def to_note(self) -> PlanNote:
         note = make_note(self.service, _CODES.get(self.kind, "notice"), self.message)
-        if note["code"] in (*DATA_NOTE_CODES, "loses_web_process"):
-            note["needs_confirmation"] = self.needs_confirmation
+        if self.cost:
+            note["cost"] = self.cost
         if self.kind in (Kind.WARNING, Kind.LOOSENS_ACCESS, Kind.LOSES_WEB_PROCESS):
             note["is_warning"] = True
         if self.kind is Kind.LOOSENS_ACCESS:
@@ -84,3 +85,8 @@ class Finding:
 
 def to_notes(findings: Iterable[Finding]) -> list[PlanNote]:
     return [finding.to_note() for finding in findings]
+
+
+def list_costs(findings: Iterable[Finding]) -> list[str]:
+    """Return the items to which a request must consent."""
+    return sorted({format_item(finding.service, finding.cost) for finding in findings if finding.cost})

@@ -325,9 +325,9 @@ class Execution:
 
         # A template that refers to a dependency's container changes when that container is replaced. The
         # plan could not foresee this new version, so nobody has agreed to what it discards.
-        announced = {note["service"] for note in self._change.notes if note.get("needs_confirmation")}
+        announced = {note["service"] for note in self._change.notes if "cost" in note}
         for note in templates.list_discarded_files(self._plan, change.web, change.table, self._observed):
-            if note.get("needs_confirmation") and note["service"] not in announced:
+            if "cost" in note and note["service"] not in announced:
                 raise CommandError(
                     f"{note['service']}: {note['message']}\n"
                     "nothing was deployed; to continue anyway, pass --yes",

@@ -95,8 +95,7 @@ class Planner:
         """Add the findings to the `deployments` that `request` has started, which are given by service."""
         for finding in (await self.plan(request, inspects_replicas=False)).findings:
             if finding.service and finding.service in deployments:
-                note = replace(finding, service="").to_note()
-                note["needs_confirmation"] = False  # It is too late for a question.
+                note = replace(finding, service="", cost=None).to_note()  # It is too late for a question.
                 deployments[finding.service].setdefault("data_notes", []).append(note)
 
     async def _inspect_data(self, plan: ChangePlan) -> Facts:

@@ -54,7 +54,7 @@ def test_a_failed_check_is_only_a_warning(monkeypatch: pytest.MonkeyPatch, step:
     monkeypatch.setattr(discarded_files, step, Mock(side_effect=CommandError("the disk is full")))
 
     (note,) = discarded_files.check_load_balancer("docker://shop-notes-1")
-    assert not note.get("needs_confirmation")
+    assert "cost" not in note
     assert "the disk is full" in note["message"]
 
 
@@ -69,5 +69,5 @@ def test_a_database_that_cannot_be_read_still_needs_confirmation(
     (note,) = discarded_files.list_notes(
         "notes", [{"Id": "1", "Name": "/notes-1", "Mounts": [], "Config": {}}]
     )
-    assert note["needs_confirmation"]
+    assert "cost" in note
     assert "/app/db.sqlite3" in note["message"]

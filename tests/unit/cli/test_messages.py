@@ -26,6 +26,6 @@ def test_wrapping_splits_no_word_and_no_command() -> None:
 def test_confirmed_note_is_only_a_warning(yes: bool, label: str, capsys: pytest.CaptureFixture[str]) -> None:
     with click.Context(click.Command("down")) as context:
         context.params["yes"] = yes
-        print_notes([{"service": None, "code": "leaves_files", "message": "a", "needs_confirmation": True}])
+        print_notes([{"service": None, "code": "leaves_files", "message": "a", "cost": "data"}])
 
     assert capsys.readouterr().err == f"{label}: a\n"

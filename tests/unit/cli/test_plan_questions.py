@@ -12,7 +12,7 @@ from loadbalancer.cli.project.lookup import read_project
 from loadbalancer.config.notices import AccessNotice
 from tests.support.folders import write_files
 
-WEB = PlanNote(service="shop", code="loses_web_process", message="", needs_confirmation=True)
+WEB = PlanNote(service="shop", code="loses_web_process", message="", cost="web_process")
 DATA = make_data_note("shop", "leaves_files", "", is_edited=False)
 
 

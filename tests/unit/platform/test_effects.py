@@ -67,7 +67,7 @@ def test_a_web_process_that_is_lost_unasked_is_a_question(source, before, after,
     assert advice in question["message"]
     assert "s3cret" not in question["message"]
     assert question["is_warning"]
-    assert question["needs_confirmation"]
+    assert "cost" in question
     assert "switches_replicas" not in [note["code"] for note in notes]
 
 

@@ -8,6 +8,7 @@ import os
 from collections.abc import Iterable, Iterator, Mapping
 
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.plan import PlanNote, make_data_note
 from loadbalancer.backends.docker.compose_labels import LABEL_PROJECT
 from loadbalancer.backends.docker.containers.config import get_labels
@@ -108,7 +109,7 @@ def list_notes(
         )
         # With the same options, Compose would select another project than the remembered one.
         is_doubtful = bool(project.options.project_name) and not is_named
-        yield PlanNote(service=None, code="notice", message=message, needs_confirmation=is_doubtful)
+        yield Finding(Kind.NOTICE, None, message, cost="data" if is_doubtful else None).to_note()
 
     if project.stored.webs:
         return

@@ -101,7 +101,11 @@ def check_containers(
 
         # Autoscaling keeps the container, so visitors miss its data only if they can reach another replica.
         yield Finding(
-            Kind.LEAVES_FILES, service, summary, remedies, needs_confirmation=settings.autoscaled_to != 1
+            Kind.LEAVES_FILES,
+            service,
+            summary,
+            remedies,
+            cost="data" if settings.autoscaled_to != 1 else None,
         )
     elif unknown:
         message = (
@@ -129,7 +133,7 @@ def _describe_seeding(
 
             # A volume over the whole program would make this deployment succeed with the old code.
             hides_program = is_covered(PurePath(container.working_directory), code)
-            yield Finding(Kind.SEEDS_DATA, service, message, needs_confirmation=hides_program)
+            yield Finding(Kind.SEEDS_DATA, service, message, cost="data" if hides_program else None)
             return
 
 
@@ -138,7 +142,7 @@ def _check_copy(service: str, volume: NewVolume, settings: DataSettings) -> Iter
     name, target, _ = volume.mount
 
     def ask(text: str, *remedies: str) -> Finding:
-        return Finding(Kind.SEEDS_DATA, service, text, remedies, needs_confirmation=True)
+        return Finding(Kind.SEEDS_DATA, service, text, remedies, cost="data")
 
     if volume.conflicts is None:
         yield ask(

@@ -82,7 +82,7 @@ def _check_earlier_folder(
             "data, so it lacks what later versions have written there"
         )
         remedy = Remedy("to avoid that, check out the earlier code, and run", Command("up"))
-        yield Finding(Kind.LACKS_DATA, name, summary, [remedy], needs_confirmation=True)
+        yield Finding(Kind.LACKS_DATA, name, summary, [remedy], cost="data")
 
     shadowed = [text for text in data.shadowed if text not in data.next_own_copies]
     yield from check_new_folder(name, persist, disposable, replace(data, shadowed=shadowed))
@@ -111,7 +111,7 @@ def check_new_folder(
         # lowdb and json-server save their file by renaming, which would replace the link at its first write.
         if json_file := next((text for text in data.written if text.endswith(".json")), None):
             remedies.append(advise_on_replaced_link(name, PurePath(json_file)))
-        yield Finding(Kind.LEAVES_FILES, name, summary, remedies, needs_confirmation=True)
+        yield Finding(Kind.LEAVES_FILES, name, summary, remedies, cost="data")
 
     if data.unknown:
         message = (
@@ -121,7 +121,7 @@ def check_new_folder(
         yield Finding(Kind.LEAVES_FILES, name, message)
 
     for text in data.diverged:
-        yield replace(_describe_divergence(name, text, data), kind=Kind.LACKS_DATA, needs_confirmation=True)
+        yield replace(_describe_divergence(name, text, data), kind=Kind.LACKS_DATA, cost="data")
 
     yield from _check_earlier_code(name, data)
 

@@ -53,7 +53,7 @@ def check_persistent_paths(
             entry.name,
             _describe_removal(text, persist),
             [remedy],
-            needs_confirmation=not is_edited,
+            cost=None if is_edited else "data",
         )
 
     yield from _check_merged_files(entry.name, data.own)

@@ -68,7 +68,7 @@ def _describe_web_loss(effects: Effects, name: str, old: ServiceSpec, new: Servi
     remedies = [_advise_on_web_process(name, old, new)]
     if before.is_stopped:
         return Finding(Kind.WARNING, name, summary, remedies)
-    return Finding(Kind.LOSES_WEB_PROCESS, name, summary, remedies, needs_confirmation=True)
+    return Finding(Kind.LOSES_WEB_PROCESS, name, summary, remedies, cost="web_process")
 
 
 def _describe_other_work(spec: ServiceSpec) -> str:
@@ -213,7 +213,7 @@ def _describe_move(
     if effects.after[new].serves_sample and not effects.before[old].serves_sample:
         summary += f", and {new} runs the sample, because it names no program of its own"
         remedy = f"to serve your site there, move the keys that name its program into the table of {new}"
-        return Finding(Kind.LOSES_WEB_PROCESS, new, summary, [remedy], needs_confirmation=True)
+        return Finding(Kind.LOSES_WEB_PROCESS, new, summary, [remedy], cost="web_process")
 
     if is_shadowed:
         hosts = [*dict.fromkeys((*effects.after[old].entry.hosts, *(host for host, _ in routes)))]

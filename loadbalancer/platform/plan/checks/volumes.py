@@ -84,9 +84,9 @@ def check_detached_volumes(
         is_edited = mount not in detached or mount.data_key in known
         if mount in mounted:
             remedy = _advise_on_mount(mount, _find_wider_mount(mount, running, planned))
-            yield Finding(Kind.DETACHES_DATA, name, summary, [remedy], needs_confirmation=not is_edited)
+            yield Finding(Kind.DETACHES_DATA, name, summary, [remedy], cost=None if is_edited else "data")
         else:
-            yield Finding(Kind.LACKS_DATA, name, summary, needs_confirmation=not is_edited)
+            yield Finding(Kind.LACKS_DATA, name, summary, cost=None if is_edited else "data")
 
 
 def check_seeding(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
@@ -102,7 +102,9 @@ def check_seeding(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
                 f"the new version does not mount {mount.describe()}, which has the files in {mount.target}"
             )
             remedy, has_files = _advise_on_mount(mount), mount.source not in data.seeded_empty
-            yield Finding(Kind.DETACHES_DATA, edit.name, summary, [remedy], needs_confirmation=has_files)
+            yield Finding(
+                Kind.DETACHES_DATA, edit.name, summary, [remedy], cost="data" if has_files else None
+            )
 
 
 def _find_wider_mount(mount: Mount, running: ServiceSpec, planned: ServiceSpec) -> Mount | None:
@@ -209,7 +211,7 @@ def check_shared_volumes(
             if other in dropped:
                 remedy = Message("if you have renamed that service, first run: ", Command("down", [other]))
             message = Message(f"the service {other} also writes to the volume {source}; ", remedy)
-            yield Finding(Kind.SHARES_DATA, entry.name, message, needs_confirmation=other in dropped)
+            yield Finding(Kind.SHARES_DATA, entry.name, message, cost="data" if other in dropped else None)
 
 
 def _reject_shared_seeding(name: str, data: ServiceData, services: Sequence[ServiceEntry]) -> None:

@@ -98,7 +98,7 @@ async def test_container_is_not_read_if_everything_is_disposable() -> None:
 async def test_data_asks_and_names_the_volume_that_keeps_it(path: str, volume: str) -> None:
     note = get_note(await inspect(path), "logs:/logs")
 
-    assert note["needs_confirmation"]
+    assert "cost" in note
     assert f'["logs:/logs", "{volume}"]' in note["message"]
 
 
@@ -110,7 +110,7 @@ async def test_advised_volume_has_a_name_of_its_own() -> None:
 @pytest.mark.parametrize(("contents", "asks"), [(SQLITE_HEADER + bytes(20_000), True), (b"text", False)])
 async def test_file_without_a_telling_name_is_judged_by_its_header(contents: bytes, asks: bool) -> None:
     note = get_note(await inspect("/app/store", contents=contents))
-    assert note.get("needs_confirmation", False) is asks
+    assert ("cost" in note) is asks
 
 
 async def test_database_among_the_code_must_move() -> None:
@@ -125,7 +125,7 @@ async def test_settings_and_compiled_templates_cause_one_warning() -> None:
     )
     note = get_note(data)
 
-    assert not note.get("needs_confirmation")
+    assert "cost" not in note
     assert "/vol/;" in note["message"]
 
 
@@ -143,7 +143,7 @@ async def test_advised_value_of_disposable_answers_the_question(path: str) -> No
 @pytest.mark.parametrize("disposable", [[], ["*"]])
 async def test_any_file_that_a_new_mount_would_hide_asks(disposable: list[str]) -> None:
     data = await inspect("/data/sessions/home.html", rules=ContainerRules(disposable, mounts=["/data"]))
-    assert get_note(data)["needs_confirmation"]
+    assert "cost" in get_note(data)
 
 
 @pytest.mark.parametrize(
@@ -163,7 +163,7 @@ async def test_new_volume_asks_only_if_it_hides_the_program(
     )
 
     notes = to_notes(check_containers("shop", [data], DataSettings(to_seed=[volume])))
-    assert [(note["code"], note.get("needs_confirmation", False)) for note in notes] == expected
+    assert [(note["code"], "cost" in note) for note in notes] == expected
 
 
 @pytest.mark.parametrize(
@@ -181,7 +181,7 @@ def test_new_volume_asks_if_it_would_lack_a_replica_or_copy_a_mount(
     settings = DataSettings(["new:/data", "/key:/data/key:ro"], to_seed=[volume])
 
     _, question = to_notes(check_containers("shop", [], settings))
-    assert question["needs_confirmation"]
+    assert "cost" in question
     assert named in question["message"]
 
 
@@ -197,7 +197,7 @@ async def test_check_that_runs_out_of_time_uses_what_it_has_seen(monkeypatch: py
     data = await written_files.inspect_container(docker, "1", "shop-1", ContainerRules())
     warning, question = to_notes(check_containers("shop", [data], DataSettings(to_seed=[])))
     assert data.problem in warning["message"]
-    assert question["needs_confirmation"]
+    assert "cost" in question
     assert '"shop-uploads:/app/uploads"' in question["message"]
 
 
@@ -222,7 +222,7 @@ def test_container_that_cannot_be_read_only_causes_a_warning() -> None:
     note = get_note(ContainerData("shop-1", problem="its node is a worker"))
 
     assert "its node is a worker" in note["message"]
-    assert not note.get("needs_confirmation")
+    assert "cost" not in note
 
 
 @pytest.mark.parametrize(
@@ -232,7 +232,4 @@ def test_widened_volume_needs_a_confirmation_without_its_inner_one(previous: str
     volume = NewVolume(parse_mount("new:/data"), ["shop-1"], [], {})
     settings = DataSettings(["new:/data"], to_seed=[volume], previous=[previous])
 
-    assert (
-        any(note.get("needs_confirmation") for note in to_notes(check_containers("shop", [], settings)))
-        is asks
-    )
+    assert any("cost" in note for note in to_notes(check_containers("shop", [], settings))) is asks

@@ -187,7 +187,7 @@ async def test_up_asks_when_autoscaling_starts_or_its_minimum_falls(
     await world.start(shop(**before))
     containers.files["shop-1"] = [UPLOAD]
     notes = await plan(world, **after)
-    assert [note["needs_confirmation"] for note in notes] == questions
+    assert ["cost" in note for note in notes] == questions
     assert all("/app/uploads/" in note["message"] and "autoscaling" in note["message"] for note in notes)
 
 
@@ -207,7 +207,7 @@ async def test_up_asks_only_if_the_configured_count_removes_a_replica(
     await world.start(shop(target_concurrency=5, **before))
     containers.files["shop-2"] = [UPLOAD]
     notes = await plan(world, **after)
-    assert [note["needs_confirmation"] for note in notes] == ([True] if remaining == 1 else [])
+    assert ["cost" in note for note in notes] == ([True] if remaining == 1 else [])
 
     await world.apply(shop(**after))
     await advance_time(1)
@@ -222,7 +222,7 @@ async def test_up_asks_when_the_count_falls_to_its_default(world, containers, be
     containers.files["shop-1"] = [UPLOAD]
 
     notes = await plan(world, replicas=3, keep_versions=4)
-    assert [note["needs_confirmation"] for note in notes] == questions
+    assert ["cost" in note for note in notes] == questions
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ def list_marks(
 ) -> list[str]:
     renamed = check_renamed_service(state, entry, data.others, has_version=bool(data.running.files))
     notes = to_notes([*check_persistent_paths(entry, planned, data), *renamed])
-    return ["asks" if note.get("needs_confirmation") else note["code"] for note in notes]
+    return ["asks" if "cost" in note else note["code"] for note in notes]
 
 
 @pytest.mark.parametrize(

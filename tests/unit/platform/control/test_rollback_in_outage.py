@@ -141,7 +141,7 @@ async def test_database_returns_to_another_release_only_after_a_question(world: 
     await up(world, web="web:2", db="db:17")
 
     notes = (await roll_back(world, check=True))["notes"]
-    assert [(note["service"], note["needs_confirmation"]) for note in notes] == [("db", True)]
+    assert [(note["service"], "cost" in note) for note in notes] == [("db", True)]
 
     # The database keeps the version of a change that fails afterwards, so that change cannot be skipped.
     services = {

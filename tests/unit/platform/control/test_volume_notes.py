@@ -33,7 +33,7 @@ def test_plan_warns_if_the_file_drops_a_volume_that_a_rollback_has_unmounted(
     )
 
     assert len(notes) == warnings
-    assert all("first" in note["message"] and not note.get("needs_confirmation") for note in notes)
+    assert all("first" in note["message"] and "cost" not in note for note in notes)
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ async def test_rollback_names_the_volumes_that_the_running_spec_lacks(
 
     notes = to_notes(check_switch(await inspect_switch("web", service, running, target)))
 
-    assert [bool(note.get("needs_confirmation")) for note in notes] == questions
+    assert ["cost" in note for note in notes] == questions
 
 
 def make_compose_spec(*volumes: str) -> ServiceSpec:

@@ -27,7 +27,7 @@ async def up(world: ControlPlaneRig, project: str, name: str, **options: Any) ->
 
 def list_marks(result: Any) -> list[tuple[str, bool]]:
     notes = result["plan"]["notes"]
-    return [(note["code"], note["needs_confirmation"]) for note in notes if "needs_confirmation" in note]
+    return [(note["code"], "cost" in note) for note in notes if note["code"].endswith(("_data", "_files"))]
 
 
 @pytest.mark.smoke
@@ -104,7 +104,7 @@ def test_sharing_in_the_state_of_an_earlier_release_only_warns() -> None:
     shop, blog = (ServiceEntry(name=name, project=name, options={"volume": ["data:/db"]}) for name in "ab")
     owners = DesiredServices(wanted=(shop, blog)).find_volume_owners()
     [note] = to_notes(check_shared_volumes(blog, blog, {}, owners, ()))
-    assert (note["code"], note["needs_confirmation"]) == ("shares_data", False)
+    assert (note["code"], "cost" in note) == ("shares_data", False)
 
 
 def test_making_a_read_only_volume_writable_counts_as_new_sharing() -> None:

@@ -14,7 +14,7 @@ CRON = 'cron.nightly = { schedule = "@daily", command = "1" }\n'
 async def list_warnings(world: ControlPlaneRig, how: str, text: str) -> list[str]:
     if how == "apply":
         notes = (await world.apply(text))["plan"]["notes"]
-        assert not any(note.get("needs_confirmation") for note in notes)
+        assert not any("cost" in note for note in notes)
         return [note["message"] for note in notes if note.get("is_warning")]
 
     world.log.clear()

@@ -1,0 +1,44 @@
+"""Refuses a change whose request has not consented to what it costs. No I/O."""
+
+from collections.abc import Iterable
+from typing import Annotated
+
+from pydantic import Field
+
+from loadbalancer.api.consent import COSTS, describe_costs, format_item
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.findings import Finding
+from loadbalancer.api.plan import format_note
+from loadbalancer.api.problems import Problem
+from loadbalancer.errors import ConflictError
+
+_ITEM = rf"([^:,]+:)?({'|'.join(COSTS)})"
+
+ConsentParameter = Annotated[
+    str,
+    Field(
+        pattern=rf"^({_ITEM}(,{_ITEM})*)?$",
+        description="comma-separated costs that the change may have, each as SERVICE:KIND, or as KIND for "
+        f"every service; the kinds are {', '.join(COSTS)}",
+    ),
+]
+
+
+def require_consent(findings: Iterable[Finding], consent: str) -> None:
+    """Raise `ConflictError` if a finding has a cost that the parameter `consent` does not list."""
+    given = set(consent.split(","))
+    missing = [
+        (finding, finding.cost)
+        for finding in findings
+        if finding.cost and given.isdisjoint((finding.cost, format_item(finding.service, finding.cost)))
+    ]
+    if not missing:
+        return
+
+    reasons = "; ".join(format_note(finding.to_note()) for finding, _ in missing)
+    items = ",".join(dict.fromkeys(format_item(finding.service, cost) for finding, cost in missing))
+    problem = Problem(
+        f"this would {describe_costs(cost for _, cost in missing)}, so nothing changed: {reasons}",
+        f"to continue anyway, add {items} to the parameter `consent`",
+    )
+    raise ConflictError(problem, code=ErrorCode.CONFIRMATION_REQUIRED)
