@@ -165,7 +165,8 @@ def test_a_revert_outlasts_a_takeover_so_that_the_members_return_one_at_a_time(
         assert second.call("POST", "/add", {"n": 1}).error_code is ErrorCode.UPGRADE_PENDING
         assert 3 not in list_formats(fleet)
 
-        returned = stack.enter_context(make_member(fleet, earlier))
+        # It leads before it has had the services from a leader, and serves only when that wait has expired.
+        returned = stack.enter_context(DockerBalancer(fleet, "--standby", replicas=0, env=earlier.env))
         returned.wait_for(LogCode.LEADERSHIP_ACQUIRED)
         assert second.stop() == 0
         assert (returned.request_status(), returned.container_ids()) == (200, ids)
