@@ -170,7 +170,7 @@ def compare(plain: ProbeProject, ours: ProbeProject, steps: Sequence[str]) -> No
                 reference.result()
         if has_load_balancer(ours) != had_load_balancer:
             assert step in ("run --rm -T cli", "up -d web") or "up" in step.split(", ")
-        announced = re.findall(r"(web|jobs): .* left behind: /files/container/", "".join(output))
+        announced = re.findall(r"(web|jobs): .* deleted: /files/container/", "".join(output))
         for service in () if had_load_balancer else announced:
             # A worker stays, unless it is edited, or a prune has deleted the record of its version.
             is_replaced = service == "web" or "edit" in step.split(", ")
@@ -246,10 +246,10 @@ def test_a_change_of_a_worker_loses_no_data_unannounced(ours: ProbeProject) -> N
     ours.write("compose.override.yaml", "x-loadbalancer: {start-timeout: 99}")
     ours.loadbalancer("up")
     ours.write("compose.override.yaml", "x-loadbalancer: {heartbeat-path: /health}")
-    assert "left behind: /files/container/rows.db" in ours.loadbalancer("up", status=1)
+    assert "deleted: /files/container/rows.db" in ours.loadbalancer("up", status=1)
     (ours.directory / "compose.override.yaml").unlink()
     ours.write("secrets.env", "SECRET=other\n")
-    assert "left behind: /files/container/rows.db" in ours.loadbalancer("up", status=1)
+    assert "deleted: /files/container/rows.db" in ours.loadbalancer("up", status=1)
 
     remedy = "up --detach --no-deps --force-recreate jobs"
     assert remedy in ours.loadbalancer("up", "--worker", "", status=1)
@@ -272,7 +272,7 @@ def test_up_leads_back_to_the_data_of_a_stopped_replica(ours: ProbeProject) -> N
     remedy = f"rm --force {ours.name}-web-1"
     assert remedy in ours.loadbalancer("up", status=1)
     docker(*remedy.split())
-    assert "left behind: /files/container/first" in ours.loadbalancer("up")
+    assert "deleted: /files/container/first" in ours.loadbalancer("up")
     assert "web/anonymous/first" in ours.add_files("last")
 
 

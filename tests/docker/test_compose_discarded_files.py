@@ -16,7 +16,7 @@ services:
     ports: ["127.0.0.1:${PORT}:8000"]
 """
 
-LOSS = "left behind: /data/rows.db"
+LOSS = "deleted: /data/rows.db"
 
 
 @pytest.mark.long

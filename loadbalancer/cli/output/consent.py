@@ -48,21 +48,26 @@ class Consent:
         self.review(plan())
         return self.send(plan, send)
 
-    def send(self, plan: Callable[[], Iterable[PlanNote]], send: Callable[[str], _Result]) -> _Result:
+    def send(
+        self,
+        plan: Callable[[], Iterable[PlanNote]],
+        send: Callable[[str], _Result],
+        outcome: str = "nothing changed",
+    ) -> _Result:
         """Like `run`, but make a dry run only if the server refuses the change."""
         while True:
             try:
                 return send(self.parameter)
             except CommandError as error:
                 # Each round needs a new answer, so the loop ends.
-                if error.code is not ErrorCode.CONFIRMATION_REQUIRED or not self.review(plan()):
+                if error.code is not ErrorCode.CONFIRMATION_REQUIRED or not self.review(plan(), outcome):
                     raise
 
-    def review(self, notes: Iterable[PlanNote]) -> bool:
+    def review(self, notes: Iterable[PlanNote], outcome: str = "nothing changed") -> bool:
         """Print the notes that the user has not seen, and `ask` about them."""
         notes = list(notes)
         self.show(notes)
-        return self.ask(notes)
+        return self.ask(notes, outcome)
 
     def show(self, notes: Iterable[PlanNote]) -> None:
         """Print the notes that the user has not seen."""

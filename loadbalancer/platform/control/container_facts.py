@@ -1,8 +1,7 @@
 """Looks into the containers that a command would remove. `plan.checks.containers` says what it finds.
 
-A plan gets its facts from `list_inspections`. `restart`, `scale`, a backup and the dashboard change no
-configuration, and call `check_replicas`. A restart that nobody has ordered asks `find_data_loss`, and the
-autoscaler asks `find_scale_down_loss`.
+A plan gets its facts from `list_inspections`. A backup calls `check_replicas`. A restart that nobody has
+ordered asks `find_data_loss`, and the autoscaler asks `find_scale_down_loss`.
 """
 
 import asyncio
@@ -20,7 +19,7 @@ from loadbalancer.fleet.model.container_data import ContainerData, ContainerRule
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.update_order import UpdateOrders, demands_stop_first
-from loadbalancer.platform.plan.change import ChangePlan, Edit
+from loadbalancer.platform.plan.change import ChangePlan, Edit, Trigger
 from loadbalancer.platform.plan.checks.containers import (
     DataSettings,
     InspectedContainers,
@@ -53,6 +52,13 @@ def list_inspections(
                 or not all(instance.version.shares_replicas_with(version) for instance in replica.instances)
             ]
             yield _inspect_replicas(service, replaced, version.spec if version else None)
+
+    for name, change in plan.request.replicas.items():
+        if (service := services.get(name)) is not None:
+            fleet = service.fleet
+            leaving = [one for one in fleet.replica_set.all_replicas if one.hostname in change.hostnames]
+            is_replaced = plan.request.trigger is Trigger.RESTART
+            yield _inspect_replicas(service, leaving, fleet.running_spec if is_replaced else None)
 
 
 async def _inspect_edit(service: Service, edit: Edit) -> InspectedContainers:
@@ -174,7 +180,7 @@ async def find_data_loss(
     replicas = [replica for replica in replica_set.all_members() if instance in replica.instances]
     spec = service.fleet.running_spec
     findings = await check_replicas(service, replicas, spec, ignore_unreadable=ignore_unreadable)
-    return Problem(findings[-1].message) if findings else None
+    return _describe_worst(findings)
 
 
 async def find_scale_down_loss(service: Service, replica: Replica) -> Problem | None:
@@ -187,7 +193,12 @@ async def find_scale_down_loss(service: Service, replica: Replica) -> Problem | 
     is_excused = is_on_node and replica.hostname not in service.fleet.autoscaler.scale_down_check.list_kept()
 
     findings = await check_replicas(service, [replica], ignore_unreadable=is_excused, ignore_unknown=True)
-    return Problem(findings[-1].message) if findings else None
+    return _describe_worst(findings)
+
+
+def _describe_worst(findings: Sequence[Finding]) -> Problem | None:
+    known = [finding for finding in findings if finding.cost]
+    return Problem((known or findings)[-1].message) if findings else None
 
 
 def _rank_replica(replica: Replica) -> tuple[bool, str, int]:

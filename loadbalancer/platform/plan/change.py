@@ -29,10 +29,13 @@ class Trigger(Enum):
     DEPLOY = auto()
     """Any request to `/lb/deploy`, which can also return one service to an earlier version."""
     ROLLBACK = auto()
+    SCALE = auto()
+    """Also the dashboard's removal of replicas."""
+    RESTART = auto()
 
     @property
     def edits_configuration(self) -> bool:
-        return self not in (Trigger.DEPLOY, Trigger.ROLLBACK)
+        return self not in (Trigger.DEPLOY, Trigger.ROLLBACK, Trigger.SCALE, Trigger.RESTART)
 
 
 class Target(NamedTuple):
@@ -47,6 +50,18 @@ class Target(NamedTuple):
     version: ServiceVersion | None
 
 
+class ReplicaChange(NamedTuple):
+    """What `scale` or `restart` does to the replicas of a service.
+
+    Args:
+        hostnames: Those that may lose their containers.
+        counts: The new number of replicas, by process type.
+    """
+
+    hostnames: Collection[str]
+    counts: Mapping[str, int] = {}
+
+
 @dataclass(frozen=True, slots=True)
 class ChangeRequest:
     """What a command asks for.
@@ -57,6 +72,7 @@ class ChangeRequest:
         project: The project that asks. If it is empty, `services` replace the server's own configuration.
         removed: The names of the project's services to remove.
         targets: The services that get another version without an edit, by name.
+        replicas: The services that keep their version, but not their replicas, by name.
         force: Whether to undo what `deploy` and `rollback` have changed.
         names: All services in the project's file, including those that the request leaves alone.
         declining_web: The names of the `services` whose table says `web = false`.
@@ -70,6 +86,7 @@ class ChangeRequest:
     project: str = ""
     removed: Collection[str] = ()
     targets: Mapping[str, Target] = field(default_factory=dict)
+    replicas: Mapping[str, ReplicaChange] = field(default_factory=dict)
     force: bool = False
     names: Collection[str] = ()
     declining_web: Collection[str] = ()

@@ -67,16 +67,18 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_once(route_tables.check_plan), _AFTER_START),
     (_once(options.check_file), _SENT_FILE),
     (_each_edit(access.check_edit), _SENT_FILE),
-    # The replicas that an edit replaces
+    # The replicas that a change replaces, removes or adds
     (_once(replicas.check_written_files), _ALL),
     (_each_edit(writers.check_edit), _ALL),
     (_each_edit(replicas.check_edit), _ALL),
+    (_once(writers.check_scaling), _ALL),
     # Another version without an edit
     (_each_switch(volumes.check_switch), _ALL),
     (_each_switch(folders.check_switch), _ALL),
     (_each_switch(writers.check_switch), _ALL),
     (_each_switch(replicas.check_switch), _ALL),
     (_each_switch(writers.check_rollback), {Trigger.ROLLBACK}),
+    (_each_switch(versions.check_web_rollback), {Trigger.ROLLBACK}),
     (_each_switch(versions.check_sleeping_rollback), {Trigger.ROLLBACK}),
     (_each_switch(versions.check_database_downgrade), {Trigger.ROLLBACK}),
 )

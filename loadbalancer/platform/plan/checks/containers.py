@@ -1,4 +1,4 @@
-"""Says which written files a step would leave behind with its containers, and how to keep them. No I/O."""
+"""Says which written files a step would delete with its containers, and how to keep them. No I/O."""
 
 import json
 import re
@@ -77,7 +77,7 @@ def check_containers(
     settings = settings or DataSettings()
 
     for problem in dict.fromkeys(container.problem for container in containers if container.problem):
-        message = f"cannot check all files that would be left behind: {problem}"
+        message = f"cannot check all files that would be deleted: {problem}"
         yield Finding(Kind.LEAVES_FILES, service, message)
 
     for volume in settings.to_seed or ():
@@ -107,7 +107,8 @@ def check_containers(
             remedies,
             cost="data" if settings.autoscaled_to != 1 else None,
         )
-    elif unknown:
+
+    if unknown:
         message = (
             f"{_describe_loss('files', unknown)}; put them into a volume if they are data, or else add them "
             "to disposable"
@@ -190,7 +191,7 @@ def _describe_autoscaled_data(files: dict[str, list[WrittenFile]], max_replicas:
 
 
 def _describe_loss(
-    what: str, files: dict[str, list[WrittenFile]], detail: str = "that would be left behind"
+    what: str, files: dict[str, list[WrittenFile]], detail: str = "that would be deleted"
 ) -> str:
     paths = {_format_path(file): file.directory for found in files.values() for file in found}
 

@@ -59,6 +59,16 @@ def check_project_edit(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
         yield Finding(Kind.KEEPS_VARIABLES, edit.name, f"keeps the variables that deploy has set: {names}")
 
 
+def check_web_rollback(switch: Switch) -> Iterator[Finding]:
+    """Yield the question before a rollback to a version without a web process."""
+    replica_set, target = switch.service.replica_set, switch.target
+    has_visitors = replica_set.size or replica_set.options.scaling is not None
+
+    if has_visitors and switch.running.spec.has_web and not target.spec.has_web:
+        text = f"version {target.number} has no web process, so the rollback removes the web replicas"
+        yield Finding(Kind.LOSES_WEB_PROCESS, switch.name, text, cost="web_process")
+
+
 def check_sleeping_rollback(switch: Switch) -> Iterator[Finding]:
     """Yield a note if a rollback will end without a replica that shows whether its version can serve."""
     replica_set, target = switch.service.replica_set, switch.target

@@ -1,6 +1,6 @@
 """Finds the changes after which two instances write to data that may allow only one. No I/O.
 
-`fleet.single_writers` has the rule, because `/add` and `scale` need it too.
+`fleet.single_writers` has the rule, because `/add` needs it too.
 """
 
 from collections.abc import Iterator, Sequence
@@ -15,6 +15,7 @@ from loadbalancer.fleet.single_writers import (
     IF_SINGLE_WRITER,
     Writers,
     advise_on_writers,
+    check_scaled_writers,
     is_multiplied,
     observe_writers,
 )
@@ -79,6 +80,13 @@ def _describe_multiplication(name: str, process: str, writers: Writers) -> Findi
 
     text = f"one {process} replica ran alone with stop-first, but {writers.replicas} will run at once"
     return Finding(Kind.SHARES_DATA, name, text, [f"{IF_SINGLE_WRITER}, set replicas to 1"])
+
+
+def check_scaling(plan: ChangePlan) -> Iterator[Finding]:
+    for name, change in plan.request.replicas.items():
+        if (service := plan.facts.running.get(name)) is not None:
+            for process, count in change.counts.items():
+                yield from check_scaled_writers(service.replica_set, process, count)
 
 
 def check_switch(switch: Switch) -> Iterator[Finding]:
