@@ -8,7 +8,6 @@ To refuse another mistake, add a key to `_GUARDED_KEYS`, or a check to `list_uns
 
 from collections.abc import Collection, Iterator
 from functools import cache
-from typing import TYPE_CHECKING
 
 from pydantic import BaseModel
 
@@ -19,9 +18,6 @@ from loadbalancer.config.options.static import split_mount
 from loadbalancer.config.settings import DOCUMENTED_NAMES, TABLE_OPTIONS, Settings, resolve_field
 from loadbalancer.config.static_data import check_static_data
 from loadbalancer.config.values.traits import HoldsPairs, collect_traits
-
-if TYPE_CHECKING:
-    from loadbalancer.config.services import ServiceSettings
 
 _GUARDED_KEYS = ("volume", *DataOptions.model_fields)
 """The options that must not lose their effect by standing in the wrong table."""
@@ -35,7 +31,7 @@ _LITERAL_ADVICE = {
 
 
 def list_unsafe_settings(
-    service: "ServiceSettings", *, env_sources: Collection[str] = (), is_stray_default: bool = False
+    service: str, settings: Settings, env_sources: Collection[str], *, is_stray_default: bool
 ) -> list[str]:
     """Return a message for each unsafe setting of a service. Each says what to write instead.
 
@@ -43,13 +39,7 @@ def list_unsafe_settings(
         env_sources: The variables that `up` has read from an env file, as `NAME` or `PROCESS.NAME`.
         is_stray_default: The result of `services.is_stray_default`.
     """
-    settings = service.settings
-    owner = "the top level" if service.name == DEFAULT_SERVICE else f"[service.{service.name}]"
-
-    # An env file has no tables, so its variables are meant literally.
-    if env_file := service.files.get("env"):
-        settings = settings.model_copy(update={"env": env_file.inline})
-
+    owner = "the top level" if service == DEFAULT_SERVICE else f"[service.{service}]"
     problems = [*_check_entries(settings, env_sources), *_check_static(settings)]
     if is_stray_default:
         problems += _check_stray_keys(settings)

@@ -8,7 +8,6 @@ from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.services import ServiceSettings, is_stray_default
-from loadbalancer.config.unsafe_settings import list_unsafe_settings
 from loadbalancer.errors import BadRequestError
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.plan.desired_state import DesiredServices, LoadedConfig, ServiceEntry
@@ -29,7 +28,7 @@ async def check_loaded_config(loaded: LoadedConfig, default: ServiceSettings) ->
         services = chain([default], services)
 
     found = await collect_gradually(
-        list_unsafe_settings(service, is_stray_default=_is_stray(service, entries)) for service in services
+        service.list_unsafe_settings(is_stray_default=_is_stray(service, entries)) for service in services
     )
     return [*chain.from_iterable(found)]
 
@@ -37,8 +36,8 @@ async def check_loaded_config(loaded: LoadedConfig, default: ServiceSettings) ->
 def check_running_service(controller: ServiceController, desired: DesiredServices) -> list[str]:
     """Return the unsafe settings with which a service runs, because an earlier release has accepted them."""
     service = controller.published
-    return list_unsafe_settings(
-        service, env_sources=controller.env_sources, is_stray_default=_is_stray(service, desired.services)
+    return service.list_unsafe_settings(
+        env_sources=controller.env_sources, is_stray_default=_is_stray(service, desired.services)
     )
 
 

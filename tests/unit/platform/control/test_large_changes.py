@@ -5,8 +5,8 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.config import diff
 from loadbalancer.platform.control import route_publisher
-from loadbalancer.platform.state import config_merge
 from tests.support.control.rig import open_rig, service_table
 from tests.support.operations import count_operations
 
@@ -17,12 +17,12 @@ async def test_plan_indexes_the_variables_equally_often_however_many_change(worl
 
     async def count_indexes(variables):
         text = service_table("shop", env=[f"V{number}=x" for number in range(variables)])
-        with mock.patch.object(config_merge, "_get_entries", wraps=config_merge._get_entries) as index:
+        with mock.patch.object(diff, "_index_entries", wraps=diff._index_entries) as index:
             (change,) = (await world.apply(text, "?check=true"))["plan"]["changes"]
         assert len(change["edits"]) == variables
         return index.call_count
 
-    assert await count_indexes(100) == await count_indexes(10)
+    assert await count_indexes(100) == await count_indexes(10) > 0
 
 
 @pytest.mark.virtual_time
