@@ -4,4 +4,12 @@ from loadbalancer.migrations.formats import decode_document
 
 
 def to_format_2(text):
-    return {"members": [], "replica_headers": []} | decode_document(text) | {"format": 2}
+    state = {"members": [], "replica_headers": []} | decode_document(text) | {"format": 2}
+
+    owners = [(state, "applied"), (state.get("change") or {}, "spec")]
+    owners += [(record, "options") for record in state.get("deployments", ())]
+    for owner, key in owners:
+        if (config := owner.get("config")) is not None:
+            owner[key] = config.pop("spec", {})
+            config["operation"] = config.get("operation", {}) | config.pop("data", {})
+    return state

@@ -457,7 +457,7 @@ async def test_opens_state_of_later_release_unless_invalid(world: ControlPlaneRi
     await world.restart("kill")
     assert await world.request("shop") == "shop"
     store.saved_state = store.saved_state.replace('"replicas":1', '"policy":"later"')
-    with raises_code(BackendError, ErrorCode.STATE_CORRUPTED, "options.policy", "--fresh"):
+    with raises_code(BackendError, ErrorCode.STATE_CORRUPTED, "options.policy: Input should", "discard"):
         await world.restart("kill")
     await world.restart("kill", fresh=True)
     assert await world.request("shop") == "shop"

@@ -40,7 +40,8 @@ def test_commands_are_planned_in_order(files: str, configured: str, expected: li
     def make_snapshot(_: Any) -> Snapshot:
         raise NotImplementedError
 
-    options = make_options(FleetOptions(make_snapshot), build_command="install", release_command=configured)
+    release = configured or None
+    options = make_options(FleetOptions(make_snapshot), build_command="install", release_command=release)
     version = ServiceVersion(spec=ServiceSpec(files=files, release_command="from procfile"))
     assert [request.command for request in plan_commands(options, version, "seed", {"built"})] == expected
 
