@@ -5,7 +5,6 @@ import os
 import shlex
 import shutil
 import signal
-from pathlib import Path
 
 import pytest
 
@@ -15,9 +14,8 @@ from loadbalancer.cli.client.containers import PENDING_SUFFIX
 from loadbalancer.cli.compose.reading.image import ensure_image
 from loadbalancer.cli.compose.steps.transaction import UNDO_LABEL
 from tests.support.docker.user_project import BASE_IMAGE, UserProject
-from tests.support.frozen.compose import deploy_with_release
-from tests.support.harness import eventually, request
-from tests.support.releases import WITH_PROJECTS
+from tests.support.frozen.compose import thaw_whole_project
+from tests.support.harness import eventually
 
 NOTES = """\
 services:
@@ -160,12 +158,8 @@ def test_up_leaves_the_container_of_a_concurrent_up_alone(project: UserProject) 
 
 
 @pytest.mark.long
-def test_the_workers_of_release_1_1_stay_until_something_changes(
-    project: UserProject, tmp_path: Path
-) -> None:
-    project.write("compose.yaml", NOTES)
-    project.write("compose.override.yaml", WORKER)
-    deploy_with_release(project, WITH_PROJECTS, tmp_path / "release", "notes", "--worker", "jobs")
+def test_the_workers_of_release_1_1_stay_until_something_changes(project: UserProject) -> None:
+    thaw_whole_project(project)
     replicas = sorted(project.list_replicas("notes"))
     assert len(replicas) == 2
 
@@ -181,28 +175,27 @@ def test_the_workers_of_release_1_1_stay_until_something_changes(
     assert project.compose("exec", "-T", "jobs", "cat", "/release") == "two"
 
 
-def test_a_project_of_release_1_1_keeps_its_history_data_and_options(
-    project: UserProject, tmp_path: Path
-) -> None:
-    project.write("compose.yaml", NOTES)
-    project.write("production.env", f"PORT={project.port}\nSTAGE=production\n")
-    image = deploy_with_release(project, WITH_PROJECTS, tmp_path / "release", "--env-file", "production.env")
-    check_serving(project, "one")
+def test_a_project_of_release_1_1_keeps_its_history_data_and_options(project: UserProject) -> None:
+    thaw_whole_project(project)
 
-    def get_own_image() -> str:
-        return docker("inspect", "--format={{.Config.Image}}", f"{project.name}-notes-1")
+    def run_in_web(*command: str) -> str:
+        replicas = project.list_replicas("notes", '{{.Label "loadbalancer.hostname"}}={{.ID}}')
+        return docker("exec", dict(replica.split("=") for replica in replicas)["notes-1"], *command)
 
     project.write("release", "store fails")
     assert "store is broken" in project.loadbalancer("up", status=1)
-    assert get_own_image() != image, "the upgrade is committed before the deployment"
+    own_image = docker("inspect", "--format={{.Config.Image}}", f"{project.name}-notes-1")
+    assert own_image != f"{project.name}-earlier", "the upgrade is committed before the deployment"
     check_serving(project, "one")
 
     project.write("release", "two")
     project.loadbalancer("up")
     check_serving(project, "two")
+    assert run_in_web("printenv", "STAGE") == "production"
+
     project.loadbalancer("rollback")
     check_serving(project, "one")
-    assert request(project.port, "GET", "/").json["secret"] == "production"
+    assert run_in_web("cat", "/data/orders.txt") == "one teapot"
 
     pruned = project.prune_volumes()
     assert any(name.startswith("loadbalancer-choices-") for name in pruned)

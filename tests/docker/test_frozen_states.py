@@ -1,4 +1,4 @@
-"""What each release has left on a Docker Engine opens whole: its containers, its volumes and its state.
+"""What each release has left on a Docker Engine opens whole: its containers, volumes, state and backup.
 
 The data and the expected responses are in `tests/frozen/docker`. No code of an earlier release runs.
 """
@@ -9,6 +9,7 @@ import pytest
 
 from analysis.harness.docker_cli import docker
 from loadbalancer.api.log_codes import LogCode
+from tests.support.frozen.backups import thaw_backup
 from tests.support.frozen.documents import FROZEN, list_releases, read_document, sample_releases
 from tests.support.frozen.engine import build_images, make_anonymous_names, new_run, thaw_objects
 from tests.support.frozen.process import list_values, thaw_files
@@ -56,6 +57,36 @@ def test_a_state_is_adopted_twice_and_rolls_back(tmp_path, release):
                 if "services" in expected["started"]:
                     lb.run("rollback", "--service", f"shop-{run}")
                 assert_shows(lb, expected["rolled_back"])
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("release", sample_releases(list_releases("docker", "backup.json")[::-1]))
+def test_a_backup_is_restored_starts_again_and_rolls_back(tmp_path, release):
+    folder = FROZEN / "docker" / release
+    with new_run() as run:
+        lb = ThawedServer(tmp_path, "--backend", "docker", "--fleet", f"test-{run}", "--empty")
+        values = list_values(tmp_path, lb.port) | build_images(run, tmp_path) | make_anonymous_names()
+        values["RUN"] = run
+        backup = thaw_backup(folder, tmp_path / "backup.tar", values, docker)
+        docker("rmi", "--no-prune", f"frozen-{run}:1", f"frozen-{run}:2")
+
+        expected = read_document(folder / "expected.json", values)
+        has_data = release != "1.2.0"
+        if not has_data:
+            for shown in (shown for view in expected.values() for shown in view["requests"].values()):
+                if isinstance(shown.get("body"), dict):
+                    shown["body"].pop("orders")
+
+        with lb:
+            lb.run("restore", str(backup), *(() if has_data else ("--yes",)))
+            assert_shows(lb, expected["started"])
+            lb.kill()
+
+        with lb:
+            assert_shows(lb, expected["started"])
+            for service in ("default", f"shop-{run}"):
+                lb.run("rollback", "--service", service)
+            assert_shows(lb, expected["rolled_back"])
 
 
 def test_options_that_were_edited_during_the_upgrade_are_deployed(tmp_path):

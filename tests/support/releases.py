@@ -19,9 +19,6 @@ PACKAGES = ("loadbalancer", "server", "analysis")
 WITH_MIDDLEWARE = "dea37d5"
 """1.0.1, the first release with middleware and HTTP/3."""
 
-WITH_PROJECTS = "5d67778d"
-"""1.1.0, the first release with `up` and hot restarts."""
-
 WITH_HEARTBEAT_PORT = "539ac3c0"
 """1.12.0, the first release with `heartbeat-port`."""
 

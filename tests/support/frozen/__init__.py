@@ -12,5 +12,6 @@ To make it:
 
 - `freeze`: the command that adds a release.
 - `released_server`: runs that release.
-- `scenario`, `engine_scenario`, `compose`, `cases`, `option_files`: what the release is made to store.
+- `scenario`, `engine_scenario`, `compose`, `credentials`, `cases`, `option_files`: what the release is made
+  to store.
 """

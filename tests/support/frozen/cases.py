@@ -13,11 +13,12 @@ from tests.support.fake_compose import compose_up
 from tests.support.fake_engine import FakeEngine
 from tests.support.folders import write_files
 from tests.support.frozen.backups import freeze_backup
+from tests.support.frozen.compose import freeze_whole_project
 from tests.support.frozen.documents import FROZEN, write_document
 from tests.support.frozen.engine import DOCUMENT_LABEL, decode_text
 from tests.support.frozen.process import freeze_files, list_values
 from tests.support.frozen.released_server import ReleasedServer, install_release
-from tests.support.frozen.scenario import APP, TIMEOUTS, USERS
+from tests.support.frozen.scenario import APP, TIMEOUTS, USERS, Scenario
 from tests.support.frozen.view import call_admin, run_upstream, visit
 
 _SHOP = f'[service.shop]\nhost = "shop.test"\nfolder = "."\ncommand = "python3 -S app.py"\n{TIMEOUTS}\n'
@@ -96,6 +97,29 @@ policy = "last.py"
         freeze_backup(root / "backup.tar", FROZEN / "cases/policy-file", list_values(root, lb.port))
 
 
+def freeze_moved_server(root: Path) -> None:
+    """Release 1.14.0 has stopped the shop for a move, and `down` has removed the blog.
+
+    The shop has written a line of output, and the server's own service has a ring file.
+    """
+    ring = "SLOTS = 37\n\ndef hash_point(i, j):\n    return 7 * i + 9 * j\n"
+    table = f'command = "python3 -S app.py"\nreplicas = 1\nring = "ring.py"\n{TIMEOUTS}\n'
+    write_files(root / "server", {"lb.toml": table, "ring.py": ring, "app.py": APP.replace("CODE", "0")})
+
+    shop = write_shop(root, 1, 'persist = ["data"]')
+    write_files(shop, {"app.py": f'print("first start", flush=True)\n{APP.replace("CODE", "1")}'})
+    blog = Scenario("1.14.0", root, upstream_port=0).write_blog(is_broken=False)
+
+    with _run_and_freeze("moved-server", "1.14.0", root) as lb:
+        with chdir(blog):
+            lb.run("up")
+            lb.run("down", "--yes")
+        with chdir(shop):
+            lb.run("up")
+        assert lb.call("POST", "/", None, {"Host": "shop.test"}).status == 200
+        lb.run("backup", str(root / "backup.tar"), "--move")
+
+
 def freeze_unprefixed_volume(release: str, root: Path, *, is_power_cut: bool) -> None:
     """A release has mounted `data` in a Compose project, without the project's prefix, on a fake engine."""
     with FakeEngine(root) as engine:
@@ -129,9 +153,11 @@ def freeze_unprefixed_volume(release: str, root: Path, *, is_power_cut: bool) ->
 
 
 CASES = {
+    "compose-project": freeze_whole_project,
     "failed-change": freeze_failed_change,
     "baking-change": freeze_baking_change,
     "upstream-headers": freeze_upstream_headers,
+    "moved-server": freeze_moved_server,
     "policy-file": freeze_policy_file,
     "unprefixed-volume-0.2.0": partial(freeze_unprefixed_volume, "0.2.0", is_power_cut=True),
     "unprefixed-volume-1.0.0": partial(freeze_unprefixed_volume, "1.0.0", is_power_cut=False),

@@ -8,7 +8,7 @@ import re
 import secrets
 import zlib
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -31,6 +31,7 @@ COPY . .
 """
 
 DOCUMENT_LABEL = "loadbalancer.document.text"
+_MOUNTS_LABEL = "loadbalancer.volume.mounts"
 _ANONYMOUS_NAME = re.compile(r"[0-9a-f]{64}")
 
 MAX_ANONYMOUS_VOLUMES = 9
@@ -45,6 +46,7 @@ def new_run() -> Iterator[str]:
     finally:
         containers, volumes = _inspect("container", run), _inspect("volume", run)
         names = {volume["Name"] for volume in volumes} | _list_mounted_volumes(containers)
+        names |= _list_marked_volumes(volume["Labels"] or {} for volume in volumes)
         if containers:
             docker("rm", "--force", *(container["Id"] for container in containers))
         if names:
@@ -86,6 +88,11 @@ def _list_mounted_volumes(containers: list[dict[str, Any]]) -> set[str]:
     return {mount["Name"] for container in containers for mount in container["Mounts"] if "Name" in mount}
 
 
+def _list_marked_volumes(labels: Iterable[Mapping[str, str]]) -> set[str]:
+    """Return the anonymous volumes that markers name. Those that a seeded volume hides are not mounted."""
+    return {name for own in labels for name in json.loads(own.get(_MOUNTS_LABEL, "{}")).values()}
+
+
 def _list_tags(run: str) -> dict[str, str]:
     filters = [f"--filter=reference={pattern}" for pattern in (f"*{run}*", f"*:*{run}*")]
     listing = docker("images", *filters, "--no-trunc", "--format", "{{.Repository}}:{{.Tag}} {{.ID}}")
@@ -96,12 +103,14 @@ def freeze_objects(run: str) -> tuple[dict[str, Any], dict[str, str]]:
     """Describe the objects of a run. Also return the values of the placeholders for its anonymous volumes."""
     containers = sorted(_inspect("container", run), key=lambda container: container["Created"])
     mounted = sorted(_list_mounted_volumes(containers))
-    anonymous = [name for name in mounted if _ANONYMOUS_NAME.fullmatch(name)]
-    assert len(anonymous) <= MAX_ANONYMOUS_VOLUMES
 
     # A leader lock names a process of the machine.
     labels = {volume["Name"]: volume["Labels"] or {} for volume in _inspect("volume", run)}
     labels = {name: own for name, own in labels.items() if "loadbalancer.fleet" not in own}
+
+    anonymous = [name for name in mounted if _ANONYMOUS_NAME.fullmatch(name)]
+    anonymous += sorted(_list_marked_volumes(labels.values()).difference(mounted))
+    assert len(anonymous) <= MAX_ANONYMOUS_VOLUMES
 
     volumes = {name: {"labels": own} for name, own in labels.items()}
     _decode_documents(volumes)
@@ -139,13 +148,14 @@ def _describe_container(details: dict[str, Any]) -> dict[str, Any]:
     [(network, endpoint)] = details["NetworkSettings"]["Networks"].items()
     return {
         "image": config["Image"],
-        "command": config["Cmd"],
+        "entrypoint": config["Entrypoint"] or [],
+        "command": config["Cmd"] or [],
         "is_running": details["State"]["Running"],
         "has_init": bool(details["HostConfig"].get("Init")),
         "hostname": config["Hostname"],
         "network": network,
         "aliases": endpoint["Aliases"] or [],
-        "mounts": [f"{mount['Name']}:{mount['Destination']}" for mount in details["Mounts"]],
+        "mounts": [f"{each['Name']}:{each['Destination']}" for each in details["Mounts"] if "Name" in each],
         "env": [entry for entry in config["Env"] if entry not in image["Config"]["Env"]],
         "labels": config["Labels"],
     }
@@ -172,6 +182,7 @@ def thaw_objects(objects: Mapping[str, Any]) -> None:
             _run_on_volume(name, f"printf '{volume['orders']}' > orders.txt")
 
     for name, container in objects["containers"].items():
+        entrypoint = container.get("entrypoint", [])
         docker(
             *(("run", "--detach") if container["is_running"] else ("create",)),
             *(f"--name={name}", f"--hostname={container['hostname']}", f"--init={container['has_init']}"),
@@ -180,7 +191,9 @@ def thaw_objects(objects: Mapping[str, Any]) -> None:
             *(f"--volume={mount}" for mount in container["mounts"]),
             *(f"--env={entry}" for entry in container["env"]),
             *_format_options("label", container["labels"]),
+            *(f"--entrypoint={program}" for program in entrypoint[:1]),
             container["image"],
+            *entrypoint[1:],
             *container["command"],
         )
 

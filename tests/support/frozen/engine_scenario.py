@@ -2,6 +2,9 @@
 
 default    the unnamed service; it has data in an anonymous volume, and `deploy` has set a variable
 shop-RUN   two images, with a worker, a cron job, static files, a named volume, passwords and routes
+
+From release 1.4.0 on, only the second version of the shop names its volume. The volume is then seeded with
+the data of the first version's containers.
 """
 
 from pathlib import Path
@@ -31,8 +34,9 @@ class EngineScenario(Scenario):
         write_files(self.root / "server", {"lb.toml": text})
 
     def _describe_code(self, number: int) -> str:
+        volume = "" if number == 1 and self.has("1.4.0") else f'volume = ["orders-{self.run}:/app/data"]'
         return self._select(
-            ("1.0.0", f'image = "frozen-{self.run}:{number}"\nvolume = ["orders-{self.run}:/app/data"]'),
+            ("1.0.0", f'image = "frozen-{self.run}:{number}"\n{volume}'),
             ("1.0.0", "stop-timeout = 1"),
             ("1.0.2", 'static = { "/static" = "/app/public" }'),
         )

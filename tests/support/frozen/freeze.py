@@ -3,8 +3,8 @@
 \b
     python -m tests.support.frozen.freeze KIND RELEASE...
 
-KIND is a folder of `tests/frozen`. `docker` and `compose` need a Docker Engine, and `swarm` needs TEST_SWARM.
-For `cases`, name a case in place of a release.
+KIND is a folder of `tests/frozen`. `docker` and `compose` need a Docker Engine, and `swarm` and
+`swarm-backups` need TEST_SWARM. `credentials` needs Pebble. For `cases`, name a case in place of a release.
 
 The release's own responses become the expected ones, in `expected.json`: `started` before it is stopped, and
 `rolled_back` after a restart and a rollback. Read that file before you commit it.
@@ -23,6 +23,7 @@ from analysis.harness.load_balancer import LoadBalancer, eventually
 from tests.support.frozen.backups import freeze_backup
 from tests.support.frozen.cases import CASES
 from tests.support.frozen.compose import freeze_compose_project
+from tests.support.frozen.credentials import freeze_credentials
 from tests.support.frozen.documents import FROZEN, write_document
 from tests.support.frozen.engine import build_images, freeze_objects, new_run
 from tests.support.frozen.engine_scenario import EngineScenario
@@ -30,9 +31,12 @@ from tests.support.frozen.option_files import freeze_option_files
 from tests.support.frozen.process import freeze_files, list_values
 from tests.support.frozen.released_server import ReleasedServer
 from tests.support.frozen.scenario import Scenario
-from tests.support.frozen.swarm import freeze_swarm_backend
+from tests.support.frozen.swarm import freeze_swarm_backend, freeze_swarm_backup
 from tests.support.frozen.view import PASSWORDS, call_admin, observe, run_upstream
 from tests.support.middleware_rig import make_basic_auth_header
+
+_DOCKER_BACKUPS = ("1.2.0", "1.4.0", "1.5.0", "1.14.0")
+"""The first release with each format of a backup, and the last one before 2.0."""
 
 
 def observe_settled(lb: LoadBalancer, outline: dict[str, Any]) -> dict[str, Any]:
@@ -123,15 +127,18 @@ def deploy_containers(lb: ReleasedServer, scenario: EngineScenario) -> None:
         lb.run("deploy", "--env", "APP_MARK=deployed", "--bake", "0")
 
     if scenario.has("1.1.0"):
-        for number in (1, 2):
-            with chdir(scenario.write_shop(number)):
-                lb.run("up")
+        with chdir(scenario.write_shop(1)):
+            lb.run("up")
+        if scenario.has("1.4.0"):
+            place_order(lb, "shop.test")
+        with chdir(scenario.write_shop(2)):
+            lb.run("up", *(["--yes"] if scenario.has("1.4.0") else []))
     elif scenario.has("1.0.0"):
         options = ("--service", scenario.shop, "--env", "APP_KEY=key-2", "--bake", "0")
         lb.run("deploy", f"frozen-{scenario.run}:2", *options)
 
     place_order(lb, "other.test")
-    if scenario.has("1.0.0"):
+    if scenario.has("1.0.0") and not scenario.has("1.4.0"):
         place_order(lb, "shop.test")
 
 
@@ -151,6 +158,9 @@ def freeze_docker_backend(release: str, root: Path) -> None:
             objects, anonymous = freeze_settled_objects(run)
             files = freeze_files(root, "server", "state")
             write_document(folder / "state.json", {"files": files, **objects}, values | anonymous)
+            if release in _DOCKER_BACKUPS:
+                lb.run("backup", str(root / "backup.tar"))
+                freeze_backup(root / "backup.tar", folder, values | anonymous)
 
             if scenario.has("1.0.0"):
                 for service in ("default", scenario.shop):
@@ -183,7 +193,9 @@ def freeze_case(name: str, root: Path) -> None:
 _FREEZERS = {
     "cases": freeze_case,
     "compose": freeze_compose_project,
+    "credentials": freeze_credentials,
     "swarm": freeze_swarm_backend,
+    "swarm-backups": freeze_swarm_backup,
     "options": freeze_option_files,
     "process": freeze_process_backend,
     "docker": freeze_docker_backend,

@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from loadbalancer.config.image_record import compute_content_digest
+from tests.support.deployments import url_of
+from tests.support.frozen.backups import freeze_backup
 from tests.support.frozen.documents import FROZEN, parse_release, write_document
 from tests.support.frozen.engine import decode_text, encode_text
 from tests.support.frozen.released_server import install_release
@@ -107,6 +109,29 @@ def freeze_swarm_backend(release: str, root: Path) -> None:
 
             expected = {"started": observe(lb)}
             write_document(folder / "state.json", _freeze_objects(anchor) | {"rows": rows}, values)
+
+            assert lb.call("DELETE", "/lb/deploy").status == 202
+            expected["rolled_back"] = observe(lb)
+        write_document(folder / "expected.json", expected, values)
+
+
+def freeze_swarm_backup(release: str, root: Path) -> None:
+    """A backup cannot read the volumes of a worker node, so here both replicas run on the manager."""
+    with OverlayNetwork(SwarmCluster.find(os.environ["TEST_SWARM"])) as anchor:
+        installation = install_release(release, root)
+        options = (f"--volume={anchor.name}-data:/data", "--placement=node.role==manager", "--stop-timeout=1")
+        lb = SwarmLoadBalancer(anchor, *options, replicas=2)
+        variables = (f"{name}={value}" for name, value in installation.env.items())
+        lb.wrap("env", "-u", LOG_SOCKET_VARIABLE, *variables)
+        folder, values = FROZEN / "swarm-backups" / release, list_values(anchor)
+
+        with lb:
+            assert lb.call("POST", "/lb/deploy", {"env": {"MARK": "deployed"}, "bake": 0}).status == 202
+            _run_in_replica(lb, min(observe(lb)), "printf row >/data/rows")
+            expected = {"started": observe(lb)}
+
+            lb.run_in_network(lambda: installation.run("backup", f"{root}/backup.tar", "--url", url_of(lb)))
+            freeze_backup(root / "backup.tar", folder, values)
 
             assert lb.call("DELETE", "/lb/deploy").status == 202
             expected["rolled_back"] = observe(lb)

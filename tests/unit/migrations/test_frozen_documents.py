@@ -15,6 +15,7 @@ from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.desired import DesiredFleet
 from tests.support.frozen.backups import thaw_backup
 from tests.support.frozen.documents import EXAMPLE_VALUES, FROZEN, list_releases, read_document
+from tests.support.frozen.engine import make_anonymous_names
 from tests.support.frozen.process import read_stored_documents, thaw_files
 
 RELEASES = list_releases("process")
@@ -50,6 +51,7 @@ def test_no_stored_field_is_ignored(kind):
         "PROJECT": "shop",
         "FLEET": "shop",
     }
+    values |= {f"{name}_IMAGE": "1" * 64 for name in ("NOTES", "JOBS")}
     files = (FROZEN / kind).glob("*/state.json")
     documents = [found for file in files for found in find_documents(read_document(file, values))]
     assert documents
@@ -157,6 +159,22 @@ def test_a_backup_has_all_that_its_release_has_shown(tmp_path, release):
 
     assert len(manifest.data) == (0 if release in ("1.2.0", "1.3.0") else 1)
     assert manifest.skips_databases == (release == "1.4.0")
+
+
+@pytest.mark.parametrize("release", list_releases("docker", "backup.json"))
+def test_a_backup_of_containers_has_their_images_and_volumes(tmp_path, release):
+    values = EXAMPLE_VALUES | make_anonymous_names() | {"IMAGE_1": "1" * 64, "IMAGE_2": "2" * 64}
+    with thaw_backup(FROZEN / "docker" / release, tmp_path / "backup.tar", values).open("rb") as file:
+        reader = BackupReader(file)
+        reader.verify(reader.manifest.segments, lambda size: None)
+    manifest = reader.manifest
+
+    assert_has_services({each.name: each.state for each in manifest.services}, read_view("docker", release))
+    assert len(manifest.images) == 2
+
+    saved = [data for each in manifest.services for data in each.data if data.location in manifest.data]
+    expected = set() if release == "1.2.0" else {("anonymous volume", False), ("volume", True)}
+    assert {(data.kind, data.seeding is not None) for data in saved} == expected
 
 
 @pytest.mark.parametrize("release", list_releases("compose"))
