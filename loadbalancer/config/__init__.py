@@ -13,7 +13,6 @@ The modules, in reading order:
 - `sticky_cookies`: warns of services that overwrite each other's sticky cookie.
 - `raw_options`: gives access to single options in a table that has not been validated.
 - `key_spelling`: writes the flags in a message as the keys of a file.
-- `key_kinds`: sorts the options by what a rollback does to them.
 - `access_controls`: extracts and compares the access controls of a service.
 - `shadowed_routes`: finds the keys of route tables whose requests go to another service.
 - `unsafe_settings`: finds the settings for which a new configuration is refused, but not a stored one.

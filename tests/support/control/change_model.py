@@ -11,8 +11,8 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Any
 
-from loadbalancer.config.key_kinds import KeyKind, get_kind
 from loadbalancer.config.options.requests import RequestOptions
+from tools.key_kinds import KeyKind, get_kind
 
 Table = Mapping[str, Any]
 File = Mapping[str, Table]

@@ -3,13 +3,13 @@
 import pytest
 
 from loadbalancer.config.access_controls import ACCESS_CONTROLS
-from loadbalancer.config.key_kinds import KeyKind, get_kind
 from loadbalancer.config.options.data import DataOptions
 from loadbalancer.config.options.operation import OperationOptions
 from loadbalancer.config.options.program import ProgramOptions
 from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.settings import VERSION_OPTIONS
+from tools.key_kinds import KeyKind, get_kind
 
 
 def test_every_key_belongs_to_one_group() -> None:

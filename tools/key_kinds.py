@@ -1,4 +1,4 @@
-"""Sorts the options of a service by what a rollback does to them."""
+"""Sorts the options of a service by what a rollback does to them, for the reference of keys."""
 
 from enum import StrEnum
 
