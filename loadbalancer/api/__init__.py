@@ -13,6 +13,7 @@ The modules, in reading order:
 - `deployments`: deployments, versions and their variables.
 - `plan`: the plan of a configuration change, and the responses that contain it.
 - `findings`: what a check has found, which becomes a note of the plan.
+- `consent`: what a change can cost, and how a request consents to that.
 - `jobs`: jobs and cron jobs.
 - `uploads`: uploads of images and folders.
 - `backup`: the result of a restore.

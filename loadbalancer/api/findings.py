@@ -19,9 +19,7 @@ class Kind(Enum):
     LOSES_WEB_PROCESS = auto()
 
     DETACHES_DATA = auto()
-    """A volume or a persistent path leaves the site."""
-    LACKS_DATA = auto()
-    """The next version does not get the newest data, or may be unable to read it."""
+    """The next version does not get a volume, a persistent path or the newest data, or may not read it."""
     LEAVES_FILES = auto()
     """Files outside the declared data stay behind with their folder or container."""
     SHARES_DATA = auto()
@@ -37,7 +35,6 @@ class Kind(Enum):
 _CODES: dict[Kind, NoteCode] = {
     Kind.LOSES_WEB_PROCESS: "loses_web_process",
     Kind.DETACHES_DATA: "detaches_data",
-    Kind.LACKS_DATA: "detaches_data",
     Kind.LEAVES_FILES: "leaves_files",
     Kind.SHARES_DATA: "shares_data",
     Kind.SEEDS_DATA: "seeds_data",
@@ -78,8 +75,6 @@ class Finding:
             note["is_warning"] = True
         if self.kind is Kind.LOOSENS_ACCESS:
             note["concerns_access"] = True
-        if self.kind is Kind.DETACHES_DATA:
-            note["is_detachment"] = True
         return note
 
 

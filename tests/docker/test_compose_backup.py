@@ -50,5 +50,6 @@ def test_nightly_backup_restores_the_database_and_the_uploads(project: UserProje
     assert "1234" in project.loadbalancer("exec", "--", "stat", "-c", "%u", "/uploads/1.jpg")
 
     volume = docker("inspect", "-f", "{{range .Mounts}}{{.Name}}{{end}}", f"{project.name}-db-1").strip()
-    assert volume in project.loadbalancer("down").splitlines()[-1]
+    assert volume in project.loadbalancer("down", status=1)
+    project.loadbalancer("down", "--yes")
     docker("volume", "rm", volume)

@@ -290,7 +290,7 @@ def test_fewer_replicas_in_a_new_version_keep_the_data_of_the_first(ours: ProbeP
     assert "web/anonymous/first" in ours.add_files("last")
 
     ours.compose("up", "--detach", "web")
-    assert "Compose still runs web itself" in ours.loadbalancer("down", "web")
+    assert "Compose still runs web itself" in ours.loadbalancer("down", "--yes", "web")
 
 
 def wait_for_problem(project: ProbeProject, container: str) -> None:

@@ -211,9 +211,10 @@ def test_volume_that_precedes_the_first_row_outlasts_a_rollback(notes: Notes) ->
     assert_succeeds(notes.run("rollback"))
     assert notes.add("2") == ["1", "2"]
 
-    # A script may still remove it.
-    assert_succeeds(removed := notes.up("replicas = 1", 'env = ["A=1"]'))
-    assert f"{notes.name}-data:/data" in removed.stderr.splitlines()[-1]
+    refused = notes.up("replicas = 1", 'env = ["A=1"]')
+    assert refused.error_code is ErrorCode.CONFIRMATION_REQUIRED
+    assert f"{notes.name}-data:/data" in refused.stderr
+    assert_succeeds(notes.up("replicas = 1", 'env = ["A=1"]', yes=True))
 
 
 def test_rollback_is_refused_after_a_widening_but_finds_a_replaced_volume(notes):
@@ -227,9 +228,9 @@ def test_rollback_is_refused_after_a_widening_but_finds_a_replaced_volume(notes)
     assert refused.error_code is ErrorCode.VOLUME_OUTDATED
     assert wide in refused.stderr
 
-    assert_succeeds(notes.up("replicas = 1", f'volume = "{renamed}"'))
+    assert_succeeds(notes.up("replicas = 1", f'volume = "{renamed}"', yes=True))
     assert notes.add() == []
-    assert_succeeds(notes.run("rollback"))
+    assert_succeeds(notes.run("rollback", "--yes"))
     assert notes.add() == ["1"]
 
 

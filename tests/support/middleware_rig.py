@@ -65,7 +65,7 @@ class MultiServiceLoadBalancer(LoadBalancer):
 
     def apply(self, services: Mapping[str, Mapping[str, Any]]) -> str:
         (self._folder / "next.toml").write_text(format_config(services))
-        return self.run_cli("apply", str(self._folder / "next.toml"))
+        return self.run_cli("apply", "--yes", str(self._folder / "next.toml"))
 
     def get_service_status(self, service: str) -> Any:
         rows = self.call("GET", "/lb/status").json["message"]["services"]

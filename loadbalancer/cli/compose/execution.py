@@ -47,6 +47,7 @@ from loadbalancer.cli.compose.steps.shared_ports import PORT_LABEL, SharedPorts
 from loadbalancer.cli.compose.steps.transaction import Transaction, UndoRecord
 from loadbalancer.cli.errors import CommandError, DetachedError, raise_together
 from loadbalancer.cli.follow.verdict import RequiredChecks, judge_result
+from loadbalancer.cli.output.consent import Consent
 from loadbalancer.cli.output.hints import set_only_service
 from loadbalancer.cli.output.messages import print_warning
 from loadbalancer.cli.output.steps import print_step_output
@@ -94,15 +95,15 @@ class ProjectChange:
 
 
 class Execution:
-    """Applies one change. `yes` accepts that files are discarded, even those that the plan could not name."""
+    """Applies one change, and asks about any cost that its plan could not name."""
 
-    def __init__(self, change: ProjectChange, shared_ports: SharedPorts, *, yes: bool) -> None:
+    def __init__(self, change: ProjectChange, shared_ports: SharedPorts, consent: Consent) -> None:
         self._change = change
         self._project = change.project
         self._plan = change.plan
         self._observed = change.observed
         self._shared_ports = shared_ports
-        self._is_confirmed = yes
+        self._consent = consent
         self._shared_change = SharedChange(change.project.name)
         self._own_pending: set[str] = set()
         """The names of the load balancers that this `up` has created, until their transactions end."""
@@ -320,19 +321,11 @@ class Execution:
 
     def _add_late_templates(self, change: WebChange) -> None:
         templates.add_new(self._project, self._plan, change.web, change.table, self._observed)
-        if self._is_confirmed:
-            return
 
         # A template that refers to a dependency's container changes when that container is replaced. The
         # plan could not foresee this new version, so nobody has agreed to what it discards.
-        announced = {note["service"] for note in self._change.notes if "cost" in note}
-        for note in templates.list_discarded_files(self._plan, change.web, change.table, self._observed):
-            if "cost" in note and note["service"] not in announced:
-                raise CommandError(
-                    f"{note['service']}: {note['message']}\n"
-                    "nothing was deployed; to continue anyway, pass --yes",
-                    code=ErrorCode.CONFIRMATION_REQUIRED,
-                )
+        notes = templates.list_discarded_files(self._plan, change.web, change.table, self._observed)
+        self._consent.review((note for note in notes if "cost" in note), "nothing was deployed")
 
     def _prepare_fleet(self, change: WebChange) -> None:
         """Keep a new load balancer from starting an old version, and pass the anonymous volumes of Compose's
@@ -423,7 +416,7 @@ class Execution:
 
     def _send_first_version(self, change: WebChange, container: str) -> None:
         self._restart_proxies(update=True)
-        print_version_plan(self._project, container, change.table)
+        print_version_plan(self._project, container, change.table, self._consent)
         with AdminClient(connection.build_container_url(container)) as client:
             if waiting := self._without_dependent_workers(change.web, change.table):
                 self._deploy_alone(waiting, client)
@@ -505,7 +498,7 @@ class Execution:
         """Deploy a web service's table. With several, its version becomes final only in the block."""
         table, shared = change.table, self._shared_change
         if not change.is_announced:
-            print_version_plan(self._project, container, table, self._change.notes)
+            print_version_plan(self._project, container, table, self._consent)
 
         with AdminClient(connection.build_container_url(container)) as client:
             if len(self._plan.webs) > 1 and change.web.fleet in self._observed.saved:
@@ -523,11 +516,16 @@ class Execution:
     ) -> ProjectDeployment:
         has_others = len(self._plan.webs) > 1
         change = next(change for change in self._change.webs if change.table.name == table.name)
+
+        # For its load balancer, the web service and its workers are one service.
+        self._consent.carry_over([process.service for process in change.web.processes], table.name)
+
         deployment = ProjectDeployment(
             self._project.name[:63],
             [table],
             [table.name],
             client,
+            self._consent,
             has_others=has_others,
             required=required,
             is_new_server=change.container is not ContainerChange.KEEP,
@@ -554,16 +552,12 @@ def _warn_about_exits(project: ComposeProject, containers: Sequence[Container]) 
 
 
 def print_version_plan(
-    project: ComposeProject, container: str, table: ServiceTable, printed: Sequence[PlanNote] = ()
+    project: ComposeProject, container: str, table: ServiceTable, consent: Consent
 ) -> list[PlanNote]:
-    """Print what the load balancer in `container` would change for a table, and return its notes. Those in
-    `printed` are not printed again.
-    """
+    """Print what the load balancer in `container` would change for a table, and return its notes."""
     with AdminClient(connection.build_container_url(container)) as client:
-        deployment = ProjectDeployment(project.name[:63], [table], [table.name], client)
-        return deployment.print_plan(
-            builds=True, unchanged=f"{table.name}: needs no new version", printed=printed
-        )
+        deployment = ProjectDeployment(project.name[:63], [table], [table.name], client, consent)
+        return deployment.print_plan(builds=True, unchanged=f"{table.name}: needs no new version")
 
 
 @contextmanager

@@ -1,11 +1,11 @@
 """Asks the user to consent to what a change costs, and sends the change with that answer."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import TypeVar
 
 import click
 
-from loadbalancer.api.consent import FULL_CONSENT, Cost, describe_costs, format_item
+from loadbalancer.api.consent import COSTS, FULL_CONSENT, Cost, describe_costs, format_item
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.plan import PlanNote
 from loadbalancer.api.problems import Problem
@@ -28,7 +28,7 @@ class Consent:
     def __init__(self, *, yes: bool) -> None:
         self._yes = yes
         self._accepted: dict[str, Cost] = {}
-        self._printed: list[PlanNote] = []
+        self._printed: set[tuple[str | None, str]] = set()
 
     @property
     def parameter(self) -> str:
@@ -71,9 +71,15 @@ class Consent:
 
     def show(self, notes: Iterable[PlanNote]) -> None:
         """Print the notes that the user has not seen."""
-        new = [note for note in notes if note not in self._printed]
-        self._printed += new
-        plan_notes.print_notes(new)
+        new = {(note["service"], note["message"]): note for note in notes}
+        plan_notes.print_notes(note for key, note in new.items() if key not in self._printed)
+        self._printed.update(new)
+
+    def carry_over(self, services: Collection[str], name: str) -> None:
+        """Accept for the service `name` what has been accepted for any of `services`."""
+        for cost in COSTS:
+            if any(format_item(service, cost) in self._accepted for service in services):
+                self._accepted[format_item(name, cost)] = cost
 
     def ask(self, notes: Iterable[PlanNote], outcome: str = "nothing changed") -> bool:
         """Ask about the costs of the printed `notes` that are new, and return whether there were any.

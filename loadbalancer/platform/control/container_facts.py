@@ -38,8 +38,8 @@ def list_inspections(
         if edit.change is not None and edit.name in services and not edit.entry.options.container_template:
             yield _inspect_edit(services[edit.name], edit)
 
-    # The client of `down` has asked `/lb/discarded-files`.
-    for name in () if plan.request.trigger.edits_configuration else plan.request.removed:
+    removed = {removal.entry.name for removal in plan.removals if removal.was_wanted}
+    for name in sorted({*removed, *plan.request.removed}):
         if (service := services.get(name)) is not None:
             yield _inspect_replicas(service, service.fleet.replica_set.all_replicas)
 

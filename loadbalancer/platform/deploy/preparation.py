@@ -18,13 +18,14 @@ import structlog
 from loadbalancer.api.deployments import PreDeployState
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.config.image_record import ImageRecord
-from loadbalancer.config.procfile import describe_lost_web_line, describe_postdeploy
+from loadbalancer.config.procfile import describe_postdeploy, lacks_web_line
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.services import is_sample
 from loadbalancer.config.static_data import UPLOADS_ADVICE, is_persistent
 from loadbalancer.config.values.types import parse_weights
-from loadbalancer.errors import BackendError
+from loadbalancer.errors import BackendError, BadRequestError
 from loadbalancer.fleet.model.backend import FullBackend, resolve_version
 from loadbalancer.fleet.model.container_data import RestartGuard
 from loadbalancer.fleet.model.dependencies import ListDependencies, wait_for_dependencies
@@ -177,6 +178,7 @@ class VersionPreparation:
 
         await wait_for_first(self.cancelled, work=self._resolve(carried.version, base))
         new = self.resolved or carried.version
+        _reject_lost_web_line(new, desired)
         await self._obtain_certificates(new, desired)
 
         # A version that keeps the running replicas has nothing to build and nothing to migrate.
@@ -194,7 +196,6 @@ class VersionPreparation:
 
         self._warn_about_skipped_commands(new, carried.rebuild_note)
         self._warn_about_moved_weights(new, desired)
-        self._warn_about_lost_web_line(new.spec, desired)
         await self._warn_about_entry_point(new.spec, get_spec(base))
         await self._seed_volumes(new)
         await self._run_build_and_release(new, desired, config, before, timeout)
@@ -290,15 +291,6 @@ class VersionPreparation:
         if note := describe_moved_weights(
             old, new.spec, get_weights(desired.current), get_weights(new.number)
         ):
-            self._warn(note)
-
-    def _warn_about_lost_web_line(self, new: ServiceSpec, desired: DesiredFleet) -> None:
-        running = get_spec(desired.expected_version)
-        if not desired.served or is_sample(running):
-            return
-
-        # The plan cannot say this, because it is made before the new Procfile is uploaded.
-        if note := describe_lost_web_line(running, new):
             self._warn(note)
 
     async def _warn_about_entry_point(self, new: ServiceSpec, running: ServiceSpec) -> None:
@@ -415,6 +407,23 @@ class VersionPreparation:
         if result.status is JobStatus.TIMED_OUT:
             reason = reason.advise(*advise_on_timeout(version.spec, await self._find_image(version.spec)))
         raise BackendError(reason, code=ErrorCode.PRE_DEPLOY_FAILED)
+
+
+def _reject_lost_web_line(new: ServiceVersion, desired: DesiredFleet) -> None:
+    """Raise `BadRequestError` if the Procfile of a new version would end the site's web process.
+
+    No plan can ask about that, because only the upload or the pull brings the Procfile.
+    """
+    running = get_spec(desired.expected_version)
+    is_site = running.has_web and not is_sample(running) and (desired.served or desired.running)
+
+    if is_site and new.number not in desired.served and lacks_web_line(new.spec):
+        problem = Problem(
+            "the Procfile has no web line, so the site would lose its web process",
+            "to keep the site, add that line, or set `command`",
+            Remedy("if the service needs no web process, set", "web = false"),
+        )
+        raise BadRequestError(problem, code=ErrorCode.WEB_PROCESS_AT_RISK)
 
 
 def _reject_persistent_static(spec: ServiceSpec, persist: Sequence[str]) -> None:

@@ -30,7 +30,7 @@ class ServiceState:
     Args:
         entry: Its routes and options.
         spec: What it runs, or None if it has no version.
-        is_stopped: Whether it has no web replica or has never served, and no request would start one.
+        is_stopped: Whether it has no web replica or has failed to start, and no request would start one.
         declines_web: Whether its table says `web = false`. The entry has that value also if it was inferred.
         is_built: Whether `up` builds its image. The spec names that image only after the upload.
     """
@@ -47,7 +47,9 @@ class ServiceState:
         if desired is None or desired.is_removed or (version := desired.expected_version) is None:
             return cls(entry)
 
-        has_visitors = (desired.members and desired.served) or entry.options.target_concurrency
+        # A first version has visitors during its bake time, although it does not count as served yet.
+        is_live = desired.members if desired.served else desired.running
+        has_visitors = is_live or entry.options.target_concurrency
         return cls(entry, version.spec, is_stopped=version.spec.has_web and not has_visitors)
 
     @property
@@ -81,7 +83,7 @@ class WebLoss(Enum):
     """Why the program that has served a service's requests no longer does."""
 
     ORDERED = auto()
-    """The file says `web = false`, or the key that named the program is gone."""
+    """The file says `web = false`."""
     INFERRED = auto()
     """The file has workers, cron jobs or static files, and nothing else in it asks for a web process."""
     SAMPLE = auto()
@@ -152,16 +154,7 @@ def _find_web_loss(old: ServiceState, new: ServiceState) -> WebLoss | None:
     if new.spec.has_web or not old.spec.has_web:
         return None
 
-    is_ordered = new.declines_web or _has_deleted_program(strip_procfile(old.spec), new.spec)
-    return WebLoss.ORDERED if is_ordered else WebLoss.INFERRED
-
-
-def _has_deleted_program(old: ServiceSpec, new: ServiceSpec) -> bool:
-    """Return whether the user has deleted the key that named the web process."""
-    if old.command or old.upstream:
-        return not (new.command or new.upstream)
-
-    return bool(old.procfile and not new.procfile and not may_imply_procfile(old))
+    return WebLoss.ORDERED if new.declines_web else WebLoss.INFERRED
 
 
 def may_imply_procfile(spec: ServiceSpec) -> bool:

@@ -17,6 +17,8 @@ class ConfigFailureCause(StrEnum):
 
     INVALID_CONFIG = "invalid_config"
     INVALID_USERS_FILE = "invalid_users_file"
+    CONSENT_REQUIRED = "consent_required"
+    """A start or SIGHUP has found an edit that has a cost."""
     SHUTDOWN = "shutdown"
     SERVICE_FAILED = "service_failed"
     """A service could not start, or could not apply its new options."""

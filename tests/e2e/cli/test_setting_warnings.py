@@ -37,7 +37,7 @@ def test_warnings_about_access_come_last_and_refuse_nothing(tmp_path, monkeypatc
 
         assert "removes" not in "".join(run('private = ["/shop/a", "/shop/b"]', dry_run))
         run('private = "/shop/a"')
-        assert "/shop/a" in run("")[-1]
+        assert "/shop/a" in run("", "--yes")[-1]
         assert "private" not in "".join(run('private = "/shop/a/*"', dry_run))
 
 
@@ -49,7 +49,7 @@ def change(tmp_path, monkeypatch):
 
     with LoadBalancer(replicas=0) as lb:
 
-        def run(command, project="shop", **services):
+        def run(command, project="shop", status=0, **services):
             folder = tmp_path / project
             folder.mkdir(exist_ok=True)
             monkeypatch.chdir(folder)
@@ -59,19 +59,21 @@ def change(tmp_path, monkeypatch):
             (folder / "lb.toml").write_text("".join(tables))
 
             result = loadbalancer(*command.split(), env={"LB_URL": f"http://127.0.0.1:{lb.port}"})
-            assert result.returncode == 0, result.stderr
+            assert result.returncode == status, result.stderr
             return result.stderr.splitlines()
 
         yield run
 
 
 @pytest.mark.parametrize("command", ["up", "apply lb.toml"])
-def test_a_new_service_that_opens_a_path_is_named_in_the_last_line(change, command):
+def test_a_new_service_that_opens_a_path_needs_consent(change, command):
     shop = "host = 'shop.test'\nallow = '192.0.2.1'"
     reports = "host = 'shop.test'\npath = '/reports'"
     change(command, shop=shop)
 
-    last = change(command, shop=shop, reports=reports)[-1]
+    assert "--yes" in change(command, status=1, shop=shop, reports=reports)[-1]
+
+    last = change(f"{command} --yes", shop=shop, reports=reports)[-1]
     assert last.startswith("warning: reports:")
     assert "shop.test/reports" in last
     assert "allow" in last
@@ -85,17 +87,18 @@ def test_the_controls_of_a_route_table_count(change):
 
     key = 'route."/admin".allow'
     assert key in change("up --dry-run", shop=shop, users="host = 'shop.test'\npath = '/admin/users'")[-1]
-    assert key in change("up", shop="host = 'shop.test'")[-1]
+    assert key in change("up --yes", shop="host = 'shop.test'")[-1]
 
 
-def test_down_warns_of_a_path_that_falls_to_an_open_service(change):
+def test_down_asks_about_a_path_that_falls_to_an_open_service(change):
     services = {
         "shop": "host = 'shop.test'",
         "admin": "host = 'shop.test'\npath = '/admin'\nallow = '192.0.2.1'",
     }
     change("up", **services)
 
-    assert "shop.test/admin" in change("down admin", **services)[-1]
+    assert "shop.test/admin" in "".join(change("down admin", status=1, **services))
+    assert "shop.test/admin" in change("down admin --yes", **services)[-1]
 
 
 @pytest.mark.parametrize("command", ["up", "apply lb.toml"])

@@ -12,6 +12,7 @@ from loadbalancer.cli.compose.reading.plan import Plan, build_plan
 from loadbalancer.cli.compose.steps import shared_ports
 from loadbalancer.cli.compose.steps.shared_ports import PORT_LABEL, Server, SharedPorts, choose_port
 from loadbalancer.cli.errors import CommandError
+from loadbalancer.cli.output.consent import Consent
 from loadbalancer.cli.server.plan import ServerFacts
 from tests.support.harness import LoadBalancer, eventually, free_port, request
 
@@ -39,7 +40,7 @@ def make_plan(project: str, *other_services: str, **settings: Any) -> Plan:
 
 
 def register(project: str, **settings: Any) -> None:
-    shared = SharedPorts(project)
+    shared = SharedPorts(project, Consent(yes=False))
     shared.update(shared.adapt(make_plan(project, **settings)).webs[0])
 
 
@@ -53,8 +54,8 @@ def test_a_host_belongs_to_one_project_at_a_time(lb: LoadBalancer, monkeypatch: 
         register("blog", host=HOST)
         register("blog", host=HOST)
         with pytest.raises(CommandError, match="blog-web"):
-            SharedPorts("wiki").adapt(make_plan("wiki", host=HOST))
-        SharedPorts("wiki").remove(["wiki-web", "blog-web"])
+            SharedPorts("wiki", Consent(yes=False)).adapt(make_plan("wiki", host=HOST))
+        SharedPorts("wiki", Consent(yes=False)).remove(["wiki-web", "blog-web"])
         assert get_status() == 200
 
         register("blog")
@@ -68,8 +69,8 @@ def test_a_host_belongs_to_one_project_at_a_time(lb: LoadBalancer, monkeypatch: 
         {"host_ip": "127.0.0.1", "published": inner.port, "target": 80}
     ]
     with pytest.raises(CommandError, match="wiki-web"):
-        SharedPorts("blog").adapt(plan)
-    SharedPorts("wiki").remove(["wiki-web"])
+        SharedPorts("blog", Consent(yes=False)).adapt(plan)
+    SharedPorts("wiki", Consent(yes=False)).remove(["wiki-web"])
     assert request(lb.port, "GET", "/lb/services").json["message"]["owners"] == {}
 
 
@@ -77,11 +78,11 @@ def test_the_server_takes_over_https(lb: LoadBalancer, monkeypatch: pytest.Monke
     given = make_plan("blog", host=HOST, acme_email="me@example.org", trusted_proxies="192.0.2.1")
     use_server(monkeypatch, lb.port)
     with pytest.raises(CommandError, match="--acme-email"):
-        SharedPorts("blog").adapt(given)
+        SharedPorts("blog", Consent(yes=False)).adapt(given)
 
     taken = choose_port("blog-web", ())
     use_server(monkeypatch, lb.port, f"stopped-web:{taken}", https=True)
-    plan = SharedPorts("blog").adapt(given)
+    plan = SharedPorts("blog", Consent(yes=False)).adapt(given)
     own = definitions.build_own_model(plan, plan.webs[0], "image", "/docker.sock")["services"]["web"]
     assert [(port["host_ip"], port["published"]) for port in own["ports"]] == [("127.0.0.1", str(taken + 1))]
     assert own["labels"][PORT_LABEL] == f"blog-web:{taken + 1}"
@@ -106,7 +107,7 @@ def test_the_upstream_of_a_project_with_a_proxy_is_that_proxy(
     given.model["services"]["nginx"]["ports"] = [
         {"host_ip": address, "published": str(port), "target": target} for address, port, target in published
     ]
-    shared = SharedPorts("blog")
+    shared = SharedPorts("blog", Consent(yes=False))
     plan = shared.adapt(given)
     if upstream is None:
         assert plan == given
@@ -117,7 +118,7 @@ def test_the_upstream_of_a_project_with_a_proxy_is_that_proxy(
 
 def test_a_stopped_server_blocks_only_projects_that_need_it(monkeypatch: pytest.MonkeyPatch) -> None:
     use_server(monkeypatch, free_port())
-    shared = SharedPorts("blog")
+    shared = SharedPorts("blog", Consent(yes=False))
     for plan in (
         make_plan("blog"),
         make_plan("blog", "nginx", host=HOST),

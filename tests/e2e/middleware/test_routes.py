@@ -115,7 +115,7 @@ def test_no_file_of_an_old_version_loses_the_password_of_its_route(tmp_path: Pat
     def up(lines: str) -> None:
         table = '[service.shop]\nstatic = "public"\nasset-path = "/admin"\nbake = 0\n'
         write_files(tmp_path, {"lb.toml": table + lines})
-        assert_succeeds(run_cli(lb, "up", "--config", str(tmp_path / "lb.toml")))
+        assert_succeeds(run_cli(lb, "up", "--yes", "--config", str(tmp_path / "lb.toml")))
 
     write_files(tmp_path, {"public/index.html": "", "public/admin/old.js": "secret", ".htpasswd": ANN_ENTRY})
     with start_server() as lb:

@@ -13,6 +13,7 @@ from itertools import count
 from typing import Any
 
 from loadbalancer.api.advice import explain_skip_at_start
+from loadbalancer.api.consent import FULL_CONSENT
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.loader.option_origins import SettingsError
 from tests.support.control import change_model as model
@@ -159,6 +160,8 @@ class ChangeMachine:
         command = command or ("up" if self.writer.is_project else "apply")
         if command != "up" and not self._can_merge():
             command = "force"
+        if command in ("sighup", *RESTARTS) and await self._has_costs():
+            command = "apply"
         force = command in ("up", "force")
         self._print_change(command, name, stage, fails, by)
 
@@ -205,6 +208,11 @@ class ChangeMachine:
         await self._expect(model.fail(before, self.file, force=force, staying=staying))
         for other, versions in (await self._read_histories()).items():
             assert other in staying or versions == history[other], f"the history of {other} has changed"
+
+    async def _has_costs(self) -> bool:
+        """Return whether only a request can apply the file."""
+        planned = await self.world.apply(self.writer.format_file(self.file), "?check=true")
+        return bool(planned["plan"]["costs"])
 
     def _list_possible_writers(self) -> set[str]:
         """Return the services whose new code may have written data that the old version cannot use."""
@@ -298,12 +306,12 @@ class ChangeMachine:
     def _prepare_request(self, command: str) -> tuple[str, Any] | None:
         """Write the file, and return the path and the body of the command's request, if it has one."""
         if command == "up":
-            return "/lb/projects/shop", self.writer.make_request(self.file)
+            return f"/lb/projects/shop?consent={FULL_CONSENT}", self.writer.make_request(self.file)
 
         text = self.writer.format_file(self.file)
         self.world.file.write_text(text)
         if command in ("apply", "force"):
-            return f"/lb/services?force={command == 'force'}", tomllib.loads(text)
+            return f"/lb/services?force={command == 'force'}&consent={FULL_CONSENT}", tomllib.loads(text)
         return None
 
     async def _interrupt(self, command: str, stage: Stage | None, how: str) -> None:

@@ -9,6 +9,7 @@ from loadbalancer.cli.client import containers
 from loadbalancer.cli.compose.checks.side_effects import check_side_effects
 from loadbalancer.cli.compose.reading import tables
 from loadbalancer.cli.compose.reading.plan import build_plan
+from loadbalancer.cli.output.consent import Consent
 from loadbalancer.cli.project.deployment import ProjectDeployment
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceVersion
@@ -109,7 +110,7 @@ def test_plan_omits_a_key_that_only_follows_from_another(
     def format_line(names):
         return f"web: {', '.join(f'{name} (changed)' for name in names)}\n" if names else ""
 
-    deployment = ProjectDeployment("shop", [table], ["web"], mock.MagicMock())
+    deployment = ProjectDeployment("shop", [table], ["web"], mock.MagicMock(), Consent(yes=False))
     with mock.patch.object(deployment, "_send", return_value=result):
         deployment.print_plan(builds=False)
         assert capsys.readouterr().out == format_line(planned)

@@ -15,7 +15,7 @@ from loadbalancer.cli.compose.checks import discarded_files
 from loadbalancer.cli.errors import CommandError
 from tests.support.cli.responses import make_rollback
 
-NOTE = make_data_note("notes", "leaves_files", "/rows.db would be left behind", is_edited=False)
+NOTE = make_data_note("notes", "leaves_files", "/rows.db would be left behind")
 
 
 def run(name: str, *arguments: str, plan: dict[str, Any]) -> tuple[bool, str]:

@@ -74,16 +74,17 @@ def test_a_web_process_that_is_lost_unasked_is_a_question(source, before, after,
 @pytest.mark.parametrize(
     ("source", "before", "after"),
     [
-        (None, IMAGE, IMAGE + "web = false\n" + CRON),
+        (None, IMAGE, IMAGE + CRON),
         (None, IMAGE + COMMAND + CRON, IMAGE + CRON),
         ("folder", COMMAND + WORKER, WORKER),
-        ("folder", COMMAND + STATIC, STATIC),
         ("folder", PROCFILE + CRON, CRON),
         (None, 'upstream = "http://shop.test"\n', CRON),
     ],
 )
-def test_a_web_process_that_the_user_removes_is_a_note(source, before, after):
-    outcome = edit(before, after, source)
+def test_a_web_process_that_the_user_declines_is_a_note(source, before, after):
+    assert "question" in label(edit(before, after, source).notes)
+
+    outcome = edit(before, "web = false\n" + after, source)
 
     assert set(label(outcome.notes)) == {"note"}
     assert sum("404" in note["message"] for note in outcome.notes) == 1
@@ -397,25 +398,6 @@ def test_the_question_names_its_cause(after, cause):
     assert any(cause in note["message"] for note in notes if note["code"] == "loses_web_process")
 
 
-@pytest.mark.parametrize(
-    ("before", "after", "expected"),
-    [
-        (IMAGE, PROCFILE, ["warning"]),
-        (IMAGE, PROCFILE + COMMAND, []),
-        (IMAGE, PROCFILE + "web = false", []),
-        (IMAGE, "compress = true", []),
-        (IMAGE + COMMAND, PROCFILE, ["note"]),
-        (IMAGE + COMMAND + PROCFILE, PROCFILE, ["note"]),
-        (IMAGE + PROCFILE, PROCFILE + "compress = true", []),
-        (IMAGE + WORKER, PROCFILE, []),
-        ('upstream = "http://shop.test"', PROCFILE, ["note"]),
-    ],
-)
-def test_a_procfile_that_takes_over_the_web_process_is_announced(before, after, expected):
-    notes = up(up(PlannedServer("docker"), shop=before).server, shop=IMAGE + after).notes
-    assert label(note for note in notes if "web line" in note["message"]) == expected
-
-
 @pytest.mark.parametrize(("after", "expected"), [(PROCFILE, []), (WORKER, ["warning"])])
 def test_an_image_that_has_never_served_has_no_site_to_lose(after, expected):
     server = up(PlannedServer("docker"), shop=IMAGE).server
@@ -436,7 +418,7 @@ def test_a_procfile_that_takes_over_from_the_sample_does_not_warn():
 
 
 def test_a_procfile_that_replaces_a_command_is_not_the_sample():
-    assert label(edit(COMMAND, PROCFILE, "folder").notes) == ["note"]
+    assert label(edit(COMMAND, PROCFILE, "folder").notes) == []
 
 
 def test_an_edited_path_is_shown_beside_a_removed_web_process():

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import PurePosixPath
 
-from loadbalancer.api.plan import PlanNote, make_data_note, make_detachment_note
+from loadbalancer.api.plan import PlanNote, make_data_note
 from loadbalancer.api.problems import Problem
 from loadbalancer.backends.docker.containers.config import LABEL_NUMBER, get_labels
 from loadbalancer.backends.docker.volumes.anonymous import find_unnamed_mounts
@@ -97,7 +97,7 @@ def _compare_hostname(plan: Plan, web: WebPlan, observed: ObservedProject) -> It
         if old := find_former_hostname(hostname, own, replica):
             message = f"gets its hostname {hostname}, and no longer finds data that it has stored under {old}"
             has_data = any(mount.is_writable for mount in mounts.list_container_mounts([replica]))
-            yield make_data_note(name, "detaches_data", message, is_edited=not has_data)
+            yield make_data_note(name, "detaches_data", message, is_cost=has_data)
 
 
 def _compare_former_worker(
@@ -112,7 +112,7 @@ def _compare_former_worker(
                 f"would start without its data at {target}, which is in the volume {name}; to keep it, first "
                 f"run: {project.format_command('up', '--detach', '--no-deps', '--force-recreate', service)}"
             )
-            yield make_data_note(service, "detaches_data", message, is_edited=False)
+            yield make_data_note(service, "detaches_data", message)
 
 
 def _list_abandoned_volumes(web: WebPlan, observed: ObservedProject) -> Iterator[PlanNote]:
@@ -129,7 +129,7 @@ def _list_abandoned_volumes(web: WebPlan, observed: ObservedProject) -> Iterator
                     f"{name}; to return to that data, and to discard what the container has written, first "
                     f"run: docker rm --force {get_name(plain[0])}"
                 )
-                yield make_data_note(web.web.service, "detaches_data", message, is_edited=False)
+                yield make_data_note(web.web.service, "detaches_data", message)
 
 
 def _list_undeleted_volumes(web: WebPlan, observed: ObservedProject) -> Iterator[PlanNote]:
@@ -151,7 +151,6 @@ def _compare_mounts(
 ) -> Iterator[PlanNote]:
     planned = {mount.target: mount for mount in mounts.list_planned_mounts(plan.model, name)}
     kept = {mount.source for mount in planned.values() if mount.source}
-    is_same_directory = project.stored.directory in (None, project.directory)
 
     for mount in _list_current_mounts(project, plan, observed, name):
         new = planned.get(mount.target)
@@ -163,12 +162,11 @@ def _compare_mounts(
             message = f"would find {mounts.describe_source(new)} at {mount.target}, but its data is in {old}"
             if new.source.startswith("/") and mount.source.startswith("/"):
                 message += "; to keep it, deploy from the same directory as before, or mount that path"
-            yield make_data_note(name, "detaches_data", message, is_edited=False)
+            yield make_data_note(name, "detaches_data", message)
         elif mount.source:  # An anonymous volume may come from the image, and then it stays.
-            is_edited = is_same_directory and project.options == project.stored.options
             message = f"no longer mounts {old}; its data stays on the server"
             problem = Problem(message, f"to get the data back, mount it at {mount.target} again")
-            yield make_detachment_note(name, problem, is_edited=is_edited)
+            yield make_data_note(name, "detaches_data", problem)
 
 
 def _list_current_mounts(
@@ -219,7 +217,7 @@ def _compare_replicas(process: ProcessPlan, containers: list[Container]) -> Iter
     )
     if targets and process.count > existing:
         message = f"an added replica does not see the data at {targets}; to share it, use a named volume"
-        yield make_data_note(process.service, "detaches_data", message, is_edited=True)
+        yield make_data_note(process.service, "detaches_data", message, is_cost=False)
 
     running = sum(map(is_running, containers))
     if process.count < running and LABEL_NUMBER not in get_labels(containers[0]):
@@ -232,7 +230,7 @@ def _compare_replicas(process: ProcessPlan, containers: list[Container]) -> Iter
             f"its {process.count} replicas are replaced in turn, so two versions write to {min(written)} "
             "during a deployment; if they must not, first scale it to 1"
         )
-        yield make_data_note(process.service, "shares_data", message, is_edited=True)
+        yield make_data_note(process.service, "shares_data", message, is_cost=False)
 
 
 def _compare_writers(
@@ -259,7 +257,7 @@ def _compare_writers(
             f"one replica ran alone with stop-first, but {process.count} will now write to {min(written)}",
             f"{IF_SINGLE_WRITER}, set replicas to 1",
         )
-        yield make_data_note(process.service, "shares_data", problem, is_edited=True)
+        yield make_data_note(process.service, "shares_data", problem, is_cost=False)
 
 
 def replaces_replicas(web: WebPlan, observed: ObservedProject, spec: ServiceSpec) -> bool:

@@ -132,9 +132,9 @@ def list_notes(
                 f"these files already run as the project {name}, and {project.name} would start beside it "
                 f"with volumes of its own; to update {name}, pass --project-name {name}"
             )
-            yield make_data_note(None, "detaches_data", message, is_edited=False)
+            yield make_data_note(None, "detaches_data", message)
 
         written = mounts.collect_written_sources(mounts.list_container_mounts(filter(is_running, containers)))
         if shared := planned & written:
             message = f"the project {name} also writes to {', '.join(sorted(shared))}"
-            yield make_data_note(None, "shares_data", message, is_edited=False)
+            yield make_data_note(None, "shares_data", message)

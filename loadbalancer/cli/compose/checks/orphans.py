@@ -88,7 +88,7 @@ def list_notes(orphan: Orphan, plan: Plan, observed: ObservedProject, *, removes
 
     for name, volume in orphan.volumes.items():
         message = f"{prefix}, but still runs, and {name} would write to {volume} too; {_REMEDY}"
-        yield make_data_note(orphan.service, "shares_data", message, is_edited=False)
+        yield make_data_note(orphan.service, "shares_data", message)
 
     if not orphan.volumes and not is_variable_on("COMPOSE_IGNORE_ORPHANS"):
         message = f"{prefix}, but still has a container; {_REMEDY}"
@@ -102,4 +102,4 @@ def _list_lost_volumes(orphan: Orphan, plan: Plan, observed: ObservedProject) ->
     for name in plan.services:
         if targets and get_image(plan.model, name) == image and not observed.list_containers(plan, name):
             message = f"starts without the anonymous volume that {orphan.service} has at {', '.join(targets)}"
-            yield make_data_note(name, "detaches_data", message, is_edited=False)
+            yield make_data_note(name, "detaches_data", message)

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.api.plan import PlanNote, make_detachment_note
+from loadbalancer.api.plan import PlanNote, make_data_note
 from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.backends.docker import compose_labels
 from loadbalancer.backends.docker.containers.config import LABEL_FLEET
@@ -24,8 +24,8 @@ from loadbalancer.cli.compose.reading.project import ComposeProject, load_projec
 from loadbalancer.cli.compose.reading.settings import read_settings
 from loadbalancer.cli.compose.steps.builds import remove_previous_tags
 from loadbalancer.cli.compose.steps.shared_ports import SharedPorts
+from loadbalancer.cli.output.consent import Consent
 from loadbalancer.cli.output.messages import print_warning
-from loadbalancer.cli.output.plan_notes import confirm_notes, print_notes
 from loadbalancer.fleet.rules.exit_reasons import SIGKILL_EXIT_CODE
 
 
@@ -34,7 +34,7 @@ def take_down(
 ) -> None:
     """Remove a project's containers, or only those of the named web services, which are then forgotten.
 
-    The named volumes stay in use. Data that a replica has outside them needs a confirmation, or `yes`.
+    The named volumes stay in use. Data outside them needs consent.
     """
     project = load_project(given)
     containers = list_load_balancers(project.name)
@@ -54,12 +54,12 @@ def take_down(
         for note in _list_discarded_files(project, balancer)
     ]
     notes += _list_anonymous_volumes(project, names)
-    print_notes(notes)
-    confirm_notes(notes, yes=yes)
+    consent = Consent(yes=yes)
+    consent.review(notes)
 
     # After `docker compose down` and a prune, only the server remembers which service had a host.
     removed = map(project.stored.get_original_name, names or (*known, *project.model["services"]))
-    SharedPorts(project.name).remove({get_fleet(project.name, name) for name in removed})
+    SharedPorts(project.name, consent).remove({get_fleet(project.name, name) for name in removed})
     for web in names or reversed(known):
         image = None
         # They stop first, each within its own grace period, because they may need the web service.
@@ -138,7 +138,7 @@ def _list_anonymous_volumes(project: ComposeProject, names: Sequence[str]) -> It
                         f"kept: {{external: true, name: {volume}}}",
                     ),
                 )
-                yield make_detachment_note(get_name(container), problem)
+                yield make_data_note(get_name(container), "detaches_data", problem)
 
 
 def list_replicas(fleet: str) -> list[str]:

@@ -14,7 +14,7 @@ import zlib
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
 from urllib.parse import urlsplit
 
 from loadbalancer.api.commands import Command
@@ -34,6 +34,7 @@ from loadbalancer.cli.errors import CommandError, DetachedError
 from loadbalancer.cli.follow.certificates import order_again
 from loadbalancer.cli.follow.change_progress import follow_changes
 from loadbalancer.cli.follow.verdict import judge_result
+from loadbalancer.cli.output.consent import Consent
 from loadbalancer.cli.server.plan import ServerFacts
 from loadbalancer.cli.server.shell import ServerShell
 from loadbalancer.config.raw_options import RawOptions
@@ -107,7 +108,8 @@ def find_server() -> Server | None:
 class SharedPorts:
     """The services that one Compose project has on the server. Without a server, nothing happens."""
 
-    def __init__(self, project: str) -> None:
+    def __init__(self, project: str, consent: Consent) -> None:
+        self._consent = consent
         self._owner = f"{COMPOSE_PROJECT_PREFIX}{project}"[:63]
         self._ports: dict[str, int] = {}
         """The loopback port of each fleet that `adapt` has put behind the server."""
@@ -164,7 +166,11 @@ class SharedPorts:
             self.remove([web.fleet])
             return
         with self._server.connect(f"the server does not serve the host of {web.web.service}") as client:
-            applied = client.update_project(self._owner, _build_request(web, port), check=False)
+            update = partial(client.update_project, self._owner, _build_request(web, port))
+            applied = self._consent.send(
+                lambda: update(check=True)["plan"]["notes"],
+                lambda consent: update(check=False, consent=consent),
+            )
             try:
                 failures = follow_changes(applied, client, {})
             except KeyboardInterrupt:
@@ -197,10 +203,17 @@ class SharedPorts:
     def _remove_services(self, client: AdminClient, names: Collection[str]) -> None:
         for name, owner in client.list_services()["owners"].items():
             if owner["project"] == self._owner and name in names:
-                if failures := client.remove_services(self._owner, [name])["failures"]:
-                    raise CommandError("\n".join(failures))
+                self._remove_service(client, name)
                 client.forget_service(name)
                 print(f"{name}: removed from the server's load balancer", flush=True)
+
+    def _remove_service(self, client: AdminClient, name: str) -> None:
+        remove = partial(client.remove_services, self._owner, [name])
+        removed = self._consent.send(
+            lambda: remove(check=True)["plan"]["notes"], lambda consent: remove(consent=consent)
+        )
+        if removed["failures"]:
+            raise CommandError("\n".join(removed["failures"]))
 
     def _find_port(self, server: Server, fleet: str) -> int:
         reserved = _read_reserved_ports()

@@ -4,6 +4,7 @@ A check is a function that yields `Finding`s. To add one, write it in the module
 `checklist.CHECKS`. What it needs to know about folders, volumes or containers comes from `plan.facts`.
 
 - `checklist`: the list of all checks, and the function that runs them.
+- `consent`: refuses a change whose findings have a cost, unless its request consents.
 - `sites`: the processes that go, and the requests that go elsewhere.
 - `access`: the requests that leave an access control.
 - `route_tables`: a route table whose requests go to another service.

@@ -1,4 +1,4 @@
-"""Warns of a change that takes requests out of an access control. No I/O.
+"""Finds the changes that take requests out of an access control. No I/O.
 
 That happens in two ways, and both are easy to miss. A service loses a key, because a lost line looks like a
 deleted one. Or a path moves to another service, which inherits nothing from the first.
@@ -6,6 +6,7 @@ deleted one. Or a path moves to another service, which inherits nothing from the
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.config.access_controls import (
@@ -32,7 +33,9 @@ def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     if edit.change is not None and edit.name in plan.before:
         old = plan.before[edit.name].entry
         prefixes = () if old.strip_path else old.paths
-        yield from check_removed_access(edit.name, old.access, edit.entry.access, prefixes)
+        yield from _excuse_samples(
+            plan, check_removed_access(edit.name, old.access, edit.entry.access, prefixes)
+        )
 
 
 def check_removed_access(
@@ -52,11 +55,18 @@ def check_removed_access(
             f"this change removes the access control {control}; unless that is intended, put it back into "
             "the file"
         )
-        yield Finding(Kind.LOOSENS_ACCESS, service, text)
+        yield Finding(Kind.LOOSENS_ACCESS, service, text, cost="access")
 
 
 def check_moved_paths(plan: ChangePlan) -> Iterator[Finding]:
-    return check_moves(plan.effects.moves)
+    return _excuse_samples(plan, check_moves(plan.effects.moves))
+
+
+def _excuse_samples(plan: ChangePlan, findings: Iterable[Finding]) -> Iterator[Finding]:
+    """Leave only a warning where the open service runs a sample, which has nothing to protect."""
+    for finding in findings:
+        service = plan.after.get(finding.service or "")
+        yield replace(finding, cost=None) if service and service.is_sample else finding
 
 
 def check_moves(moves: Iterable[Move]) -> Iterator[Finding]:
@@ -71,7 +81,7 @@ def check_moves(moves: Iterable[Move]) -> Iterator[Finding]:
             f"this change takes {', '.join(routes)} from {old_name}, so these access controls no longer "
             f"protect it: {lost}; unless that is intended, give them to {new_name} too"
         )
-        yield Finding(Kind.LOOSENS_ACCESS, new_name, text)
+        yield Finding(Kind.LOOSENS_ACCESS, new_name, text, cost="access")
 
 
 def _select_lost_access(path: str, old: ServiceEntry, new: ServiceEntry) -> Controls:

@@ -37,7 +37,7 @@ def advise_on_written_data(
     ]
 
 
-def advise_on_replaced_link(service: str, path: PurePath) -> Remedy:
+def advise_on_replaced_link(service: str, path: PurePath, *, is_persistent: bool = False) -> Remedy:
     """Return how to move a persistent path into a directory, in which the program may replace it.
 
     Only a JSON file gets exact steps, because another database may have journals elsewhere.
@@ -58,10 +58,11 @@ def advise_on_replaced_link(service: str, path: PurePath) -> Remedy:
         f'{directory / path.name}, name "{directory}/" in persist instead of the file',
         service,
         script,
+        needs_consent=is_persistent,  # The file leaves `persist`.
     )
 
 
-def advise_on_move(advice: str, service: str, script: str) -> Remedy:
+def advise_on_move(advice: str, service: str, script: str, *, needs_consent: bool = False) -> Remedy:
     """Return the commands that run a script of `format_move` and deploy. Maintenance mode keeps visitors from
     writing to the old place meanwhile.
     """
@@ -69,7 +70,7 @@ def advise_on_move(advice: str, service: str, script: str) -> Remedy:
         f"{advice} (a rollback returns to the old place), and run",
         Command("pause", ["--maintenance"], service),
         Command("exec", ["--", "sh", "-c", script], service),
-        Command("up"),
+        Command("up", ["--yes"] if needs_consent else []),
         Command("resume", service=service),
     )
 

@@ -49,9 +49,9 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     # What an edit does to declared data
     (_each_edit(volumes.check_sharing), _FILE),
     (_each_edit(volumes.check_seeding), _FILE),
-    (_each_edit(persistent_paths.check_edit), _FILE),
+    (_each_edit(persistent_paths.check_edit), _ALL),
     (_each_edit(renaming.check_edit), _ALL),
-    (_each_edit(volumes.check_edit), _FILE),
+    (_each_edit(volumes.check_edit), _ALL),
     # How it takes effect
     (_each_edit(versions.check_replica_switch), _FILE),
     (_each_edit(options.check_weights), _FILE),
@@ -66,7 +66,7 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_once(access.check_moved_paths), _ALL),
     (_once(route_tables.check_plan), _AFTER_START),
     (_once(options.check_file), _SENT_FILE),
-    (_each_edit(access.check_edit), _SENT_FILE),
+    (_each_edit(access.check_edit), _ALL),
     # The replicas that a change replaces, removes or adds
     (_once(replicas.check_written_files), _ALL),
     (_each_edit(writers.check_edit), _ALL),

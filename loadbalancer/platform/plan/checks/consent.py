@@ -5,11 +5,12 @@ from typing import Annotated
 
 from pydantic import Field
 
+from loadbalancer.api.commands import Command
 from loadbalancer.api.consent import COSTS, describe_costs, format_item
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.findings import Finding
 from loadbalancer.api.plan import format_note
-from loadbalancer.api.problems import Problem
+from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.errors import ConflictError
 
 _ITEM = rf"([^:,]+:)?({'|'.join(COSTS)})"
@@ -42,3 +43,12 @@ def require_consent(findings: Iterable[Finding], consent: str) -> None:
         f"to continue anyway, add {items} to the parameter `consent`",
     )
     raise ConflictError(problem, code=ErrorCode.CONFIRMATION_REQUIRED)
+
+
+def describe_refusal(finding: Finding) -> Problem:
+    """Return why a start or SIGHUP has not applied its configuration, and the ways out."""
+    return Problem(
+        f"the edit of {finding.service} is refused, and the previous configuration stays: {finding.text}",
+        *finding.remedies,
+        Remedy("to accept it as it is, run", Command("apply", ["--yes", "FILE"])),
+    )

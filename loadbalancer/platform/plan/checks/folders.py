@@ -68,8 +68,8 @@ def _describe_divergence(name: str, text: str, data: FolderData) -> Finding:
     )
     remedy = "if they are the newer ones, copy them back afterwards with `exec`"
     if text not in data.unattached:
-        remedy = advise_on_replaced_link(name, PersistentPath.parse(text).path)
-    return Finding(Kind.DETACHES_DATA, name, summary, [remedy])
+        remedy = advise_on_replaced_link(name, PersistentPath.parse(text).path, is_persistent=True)
+    return Finding(Kind.DETACHES_DATA, name, summary, [remedy], cost="data")
 
 
 def _check_earlier_folder(
@@ -82,7 +82,7 @@ def _check_earlier_folder(
             "data, so it lacks what later versions have written there"
         )
         remedy = Remedy("to avoid that, check out the earlier code, and run", Command("up"))
-        yield Finding(Kind.LACKS_DATA, name, summary, [remedy], cost="data")
+        yield Finding(Kind.DETACHES_DATA, name, summary, [remedy], cost="data")
 
     shadowed = [text for text in data.shadowed if text not in data.next_own_copies]
     yield from check_new_folder(name, persist, disposable, replace(data, shadowed=shadowed))
@@ -121,7 +121,7 @@ def check_new_folder(
         yield Finding(Kind.LEAVES_FILES, name, message)
 
     for text in data.diverged:
-        yield replace(_describe_divergence(name, text, data), kind=Kind.LACKS_DATA, cost="data")
+        yield _describe_divergence(name, text, data)
 
     yield from _check_earlier_code(name, data)
 

@@ -1,8 +1,4 @@
-"""Finds what changing or removing a service does to the data of its process replicas. No I/O.
-
-Whatever takes declared data off the site is a question on a terminal. If the user has edited the mount, a
-script continues. If the step is a side effect of something else, a script needs a confirmation too.
-"""
+"""Finds what changing or removing a service does to the data of its process replicas. No I/O."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -36,33 +32,24 @@ def check_persistent_paths(
     Args:
         planned: The spec of the new version, or None if the request creates none.
     """
-    previous = data.active
-    before = previous.options.persist if previous else []
+    before = data.active.options.persist if data.active else []
     persist = entry.options.persist
     yield from _check_added_paths(entry, before, data.own)
 
-    # If the service comes from another file, the user has not removed the path, but has never named it.
-    is_edited = not entry.project or (previous or entry).project == entry.project
     removed = [
         text for text in before if not is_covered(PersistentPath.parse(text).path, parse_paths(persist))
     ]
     for text in removed:
         remedy = f'to use that data, deploy with "{text}" in persist'
-        yield Finding(
-            Kind.DETACHES_DATA,
-            entry.name,
-            _describe_removal(text, persist),
-            [remedy],
-            cost=None if is_edited else "data",
-        )
+        yield Finding(Kind.DETACHES_DATA, entry.name, _describe_removal(text, persist), [remedy], cost="data")
 
     yield from _check_merged_files(entry.name, data.own)
     disposable = entry.options.disposable
     if planned is None or not _changes_folder(entry, data.running, planned):
         yield from check_same_folder(entry.name, persist, disposable, data.own)
     elif entry.project:
-        # A path that this change removes has its warning above. The files that a narrowed path leaves out
-        # still get a question, because that warning does not name them.
+        # A path that this change removes has its note above, which does not name the files that a narrowed
+        # path leaves out.
         reported = parse_paths(removed)
         unlinked = [text for text in data.own.unlinked if PersistentPath.parse(text).path not in reported]
         yield from check_new_folder(entry.name, persist, disposable, replace(data.own, unlinked=unlinked))

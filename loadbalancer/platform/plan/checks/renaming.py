@@ -76,7 +76,7 @@ def _check_takeover(
             f"the last version of the service {name} had other contents in `{text}` than its persistent "
             f"data; they stay in {data.running_folder}"
         )
-        yield Finding(Kind.LACKS_DATA, entry.name, message, cost="data")
+        yield Finding(Kind.DETACHES_DATA, entry.name, message, cost="data")
 
     if left := [*data.unlinked, *data.written]:
         persist = json.dumps([*entry.options.persist, *left], ensure_ascii=False)
@@ -84,7 +84,7 @@ def _check_takeover(
             f"starts without {', '.join(left)} of the service {name}; to take that over too, set "
             f"persist = {persist}"
         )
-        yield Finding(Kind.LACKS_DATA, entry.name, message, cost="data")
+        yield Finding(Kind.DETACHES_DATA, entry.name, message, cost="data")
 
 
 def _check_candidate(
@@ -118,7 +118,9 @@ def _check_candidate(
         "if you have renamed that service or its project, ",
         remedy,
     )
-    yield Finding(Kind.LACKS_DATA, entry.name, message, cost="data" if bool(common) and is_related else None)
+    yield Finding(
+        Kind.DETACHES_DATA, entry.name, message, cost="data" if bool(common) and is_related else None
+    )
 
 
 def _is_related(state: DesiredServices, entry: ServiceEntry, name: str) -> bool:

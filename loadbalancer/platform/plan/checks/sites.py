@@ -36,7 +36,6 @@ def check_effects(effects: Effects) -> Iterator[Finding]:
             yield _describe_web_loss(effects, name, old.spec, new.spec)
         else:
             yield from _check_static_site(effects, name, old.spec, new.spec)
-        yield from _check_new_procfile(old, old.spec, new.spec)
         yield from _check_lost_procfile(effects, name, old.spec, new.spec)
 
     yield from _check_addresses(effects)
@@ -64,9 +63,12 @@ def _describe_web_loss(effects: Effects, name: str, old: ServiceSpec, new: Servi
     if loss is WebLoss.ORDERED:
         return Finding(Kind.NOTICE, name, summary)
 
-    # A site that is stopped has no visitors to lose, so `up` does not ask about it.
     remedies = [_advise_on_web_process(name, old, new)]
-    if before.is_stopped:
+    if loss is WebLoss.INFERRED and not new.static:
+        remedies.append(Remedy("if the service needs no web process, set", "web = false"))
+
+    # Neither a stopped site nor a sample has visitors to lose.
+    if before.is_stopped or before.is_sample:
         return Finding(Kind.WARNING, name, summary, remedies)
     return Finding(Kind.LOSES_WEB_PROCESS, name, summary, remedies, cost="web_process")
 
@@ -123,21 +125,6 @@ def _check_static_site(effects: Effects, name: str, old: ServiceSpec, new: Servi
     kept = tuple(f"{prefix}/" for prefix, _ in new.static)
     if not all(f"{prefix}/".startswith(kept) for prefix, _ in old.static):
         yield Finding(Kind.NOTICE, name, _describe_404(effects, effects.after[name].entry.routes, kept))
-
-
-def _check_new_procfile(state: ServiceState, old: ServiceSpec, new: ServiceSpec) -> Iterator[Finding]:
-    """Yield a note if a site gets its web process from a Procfile, because a plan does not read that."""
-    if not old.has_web or state.is_stopped or state.serves_sample or WEB in dict(old.procfile_commands):
-        return
-    if not (new.procfile and new.has_web) or new.command:
-        return
-
-    summary = "the Procfile's web line now runs the site, and without that line it will have no web process"
-    if old.command or old.upstream:
-        yield Finding(Kind.NOTICE, state.entry.name, summary)
-    else:
-        remedy = "if the Procfile has only workers, set `command` to the image's own command"
-        yield Finding(Kind.WARNING, state.entry.name, summary, [remedy])
 
 
 def _check_lost_procfile(

@@ -99,7 +99,7 @@ def check_database_downgrade(switch: Switch) -> Iterator[Finding]:
             f"version {running.number} may have upgraded its data, which version {target.number} may then "
             "refuse or damage; make a backup first"
         )
-        yield Finding(Kind.LACKS_DATA, switch.name, text, cost="data")
+        yield Finding(Kind.DETACHES_DATA, switch.name, text, cost="data")
 
 
 def _list_programs(spec: ServiceSpec) -> set[str]:

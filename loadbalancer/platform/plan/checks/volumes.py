@@ -32,40 +32,29 @@ def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     if desired is None or planned is None or (running := desired.expected_version) is None:
         return
 
-    has_same_owner = (edit.previous or edit.entry).project == edit.entry.project
-    configured = desired.expected_spec if has_same_owner else None
-
-    # `apply` changes only what was edited, or what --force asks for. A Compose project gets this plan after
-    # its other services have changed, which is too late for a question.
-    if not plan.request.project or edit.spec.container_template is not None:
-        configured = running.spec
+    # Only `up` restores what a rollback has left out of the file.
+    is_own_file = plan.request.project and (edit.previous or edit.entry).project == edit.entry.project
+    configured = desired.expected_spec if is_own_file and edit.spec.container_template is None else None
     yield from check_detached_volumes(edit.name, running.spec, planned, configured)
 
 
 def check_switch(switch: Switch) -> Iterator[Finding]:
-    # Detaching a volume that is not configured stops a script. As in `up`, that should hold only for a seeded
-    # volume, so an image's anonymous volumes count as configured.
-    spec = switch.running.spec
-    anonymous = [volume for volume in switch.mounts.volumes if not parse_mount(volume).source]
-    configured = spec.model_copy(update={"volumes": (*spec.volumes, *anonymous)})
-
-    yield from check_detached_volumes(switch.name, switch.mounts, switch.next_mounts, configured)
+    yield from check_detached_volumes(switch.name, switch.mounts, switch.next_mounts)
     if switch.is_rollback:
         yield from check_hidden_volumes(switch.name, switch.mounts, switch.next_mounts)
 
 
 def check_detached_volumes(
-    name: str, running: ServiceSpec, planned: ServiceSpec, configured: ServiceSpec | None
+    name: str, running: ServiceSpec, planned: ServiceSpec, configured: ServiceSpec | None = None
 ) -> Iterator[Finding]:
     """Yield a note for each writable volume of the running version or of the file that `planned` lacks.
 
     Args:
-        configured: What the same file asked for last time, or None if the service came from another file.
+        configured: What the same file asked for last time.
     """
     planned_mounts = list_data_mounts(planned.all_volumes)
     places = {(mount.source, mount.target) for mount in planned_mounts}
     in_file = list_data_mounts(configured.all_volumes if configured else ())
-    known = {mount.data_key for mount in in_file}
 
     # After a rollback, a volume of the file may have data although the running version does not mount it.
     mounted = list_data_mounts(running.all_volumes)
@@ -81,12 +70,11 @@ def check_detached_volumes(
         else:
             continue
 
-        is_edited = mount not in detached or mount.data_key in known
         if mount in mounted:
             remedy = _advise_on_mount(mount, _find_wider_mount(mount, running, planned))
-            yield Finding(Kind.DETACHES_DATA, name, summary, [remedy], cost=None if is_edited else "data")
+            yield Finding(Kind.DETACHES_DATA, name, summary, [remedy], cost="data")
         else:
-            yield Finding(Kind.LACKS_DATA, name, summary, cost=None if is_edited else "data")
+            yield Finding(Kind.DETACHES_DATA, name, summary)
 
 
 def check_seeding(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
@@ -155,7 +143,8 @@ def check_hidden_volumes(name: str, running: ServiceSpec, earlier: ServiceSpec) 
             f"the earlier version mounts {inner.describe()} at {inner.target}, which hides what "
             f"{outer.describe()} has there"
         )
-        yield Finding(Kind.DETACHES_DATA, name, message, ["to get the data back, deploy without that mount"])
+        remedy = "to get the data back, deploy without that mount"
+        yield Finding(Kind.DETACHES_DATA, name, message, [remedy], cost="data")
 
 
 def check_sharing(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:

@@ -235,14 +235,15 @@ async def test_up_asks_when_the_count_falls_to_its_default(world, containers, be
     ],
 )
 @pytest.mark.virtual_time
-async def test_reload_logs_the_warnings_of_apply(world, containers, before, after, words):
+async def test_reload_logs_the_warnings_and_costs_of_apply(world, containers, before, after, words):
     await world.start(shop(**before))
     containers.files["shop-1"] = [UPLOAD]
 
     world.file.write_text(shop(**after))
     world.lb.signal(signal.SIGHUP)
     await advance_time(2)
-    warnings = [line["reason"] for line in world.logged(LogCode.CONFIG_WARNING)]
+    code = LogCode.CONFIG_APPLY_FAILED if words == "/app/uploads/" else LogCode.CONFIG_WARNING
+    warnings = [line["reason"] for line in world.logged(code)]
     assert [words in warning for warning in warnings] == [True] * bool(words)
 
 

@@ -59,7 +59,9 @@ async def test_up_warns_of_a_service_without_code_only_when_it_becomes_one(world
 
     async def is_warned(shop):
         services = {"blog": {"options": {"command": "serve", "host": "blog.test"}}, "shop": {"options": shop}}
-        result = await world.admin_request("PUT", "/lb/projects/shop", {"services": services})
+        result = await world.admin_request(
+            "PUT", "/lb/projects/shop?consent=web_process", {"services": services}
+        )
         await world.settle()
         return bool(find_notes(result[1], "without the code"))
 

@@ -71,33 +71,38 @@ async def test_deploy_warns_about_postdeploy(world: ControlPlaneRig, monkeypatch
 
 
 @pytest.mark.virtual_time
-@pytest.mark.parametrize(("before", "is_warned"), [("web: serve", True), ("worker: work", False)])
-async def test_deploy_warns_if_the_procfile_loses_its_web_line(
-    world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch, before: str, is_warned: bool
+@pytest.mark.parametrize(("before", "is_refused"), [("web: serve", True), ("worker: work", False)])
+async def test_deploy_fails_if_the_procfile_loses_its_web_line(
+    world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch, before: str, is_refused: bool
 ) -> None:
     use_procfile(monkeypatch, before)
     await world.start(service_table("shop", procfile="Procfile"))
     use_procfile(monkeypatch, "worker: work")
-    deployment = await world.call("POST", "/shop/deploy", {"image": "shop:2"})
+    await world.admin_request("POST", "/lb/services/shop/deploy", {"image": "shop:2"})
+    assert (world.last_error_code is ErrorCode.WEB_PROCESS_AT_RISK) is is_refused
 
-    assert ("no web line" in (deployment.get("note") or "")) is is_warned
-    assert bool(world.logged(LogCode.CONFIG_WARNING)) is is_warned
+    await world.settle()
+    assert world.running_images() == {"shop": ["shop:1" if is_refused else "shop:2"]}
+
+    await world.apply('[service.shop]\nimage = "shop:3"\nprocfile = "Procfile"\nweb = false\n')
+    await world.settle()
+    assert world.running_images() == {"shop": ["shop:3"]}
 
 
 @pytest.mark.virtual_time
-@pytest.mark.parametrize(("image", "is_warned"), [('image = "shop:1"\n', True), ("", False)])
-async def test_procfile_with_only_workers_warns_unless_it_ends_the_sample(
-    world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch, image: str, is_warned: bool
+@pytest.mark.parametrize(("image", "is_refused"), [('image = "shop:1"\n', True), ("", False)])
+async def test_procfile_with_only_workers_fails_unless_it_ends_the_sample(
+    world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch, image: str, is_refused: bool
 ) -> None:
     use_procfile(monkeypatch, "worker: work")
     await world.start(f"replicas = 1\n{image}")
     await world.apply('replicas = 1\nimage = "shop:1"\nprocfile = "Procfile"\n')
     await world.settle()
-    assert ("no web line" in str(world.logged(LogCode.CONFIG_WARNING))) is is_warned
+    assert ("no web line" in await world.get_config_errors()) is is_refused
 
 
 @pytest.mark.virtual_time
-async def test_procfile_with_only_workers_does_not_warn_if_the_image_has_never_served(
+async def test_procfile_with_only_workers_is_accepted_if_the_image_has_never_served(
     world: ControlPlaneRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     use_procfile(monkeypatch, "worker: work")
@@ -107,7 +112,6 @@ async def test_procfile_with_only_workers_does_not_warn_if_the_image_has_never_s
     await world.apply(service_table("blog") + service_table("shop", procfile="Procfile"))
     await world.settle()
     assert world.controllers["shop"].fleet.running_spec.get_process("worker")
-    assert "web line" not in str(world.logged(LogCode.CONFIG_WARNING))
 
 
 @pytest.mark.virtual_time

@@ -62,10 +62,10 @@ def test_files_of_unknown_kind_only_cause_a_warning() -> None:
     assert list_marks(DesiredServices(), entry, EDITED, data) == ["leaves_files"]
 
 
-@pytest.mark.parametrize(("before", "mark"), [(["media"], "detaches_data"), ([], "asks")])
-def test_detaching_a_path_asks_unless_this_change_removes_it(before: list[str], mark: str) -> None:
+@pytest.mark.parametrize("before", [["media"], []])
+def test_detaching_a_path_asks_once(before: list[str]) -> None:
     data = ServiceData(RUNNING, FolderData(unlinked=["media/"]), active=make_entry(persist=before))
-    assert list_marks(DesiredServices(), make_entry(), EDITED, data) == [mark]
+    assert list_marks(DesiredServices(), make_entry(), EDITED, data) == ["asks"]
 
 
 @pytest.mark.parametrize("planned", [None, WITH_VARIABLE])

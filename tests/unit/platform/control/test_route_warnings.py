@@ -21,7 +21,7 @@ async def up(world, project, **tables):
         for name, options in tables.items()
     }
     body = {"services": services, "names": [*services]}
-    status, result = await world.admin_request("PUT", f"/lb/projects/{project}", body)
+    status, result = await world.admin_request("PUT", f"/lb/projects/{project}?consent=access", body)
     assert (status, result["failures"]) == (200, [])
     await world.settle()
 
@@ -53,7 +53,9 @@ async def test_down_warns_if_the_requests_fall_to_a_service_without_the_key(worl
     await up(world, "chat", chat=CHAT)
     await up(world, removed, **{removed: {"path": f"/chat/{removed}", "basic_auth": [ANN_ENTRY]}})
 
-    status, result = await world.admin_request("DELETE", f"/lb/projects/{removed}?services={removed}")
+    status, result = await world.admin_request(
+        "DELETE", f"/lb/projects/{removed}?services={removed}&consent=access"
+    )
     assert (status, list_warnings(result["plan"])) == (200, expected)
 
 

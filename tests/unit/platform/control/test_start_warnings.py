@@ -1,12 +1,17 @@
 """What a start says about the options that differ from those of the last run."""
 
+from unittest import mock
+
 import pytest
 from structlog.testing import capture_logs
 
 from loadbalancer.api.findings import to_notes
 from loadbalancer.config.settings import Settings
-from loadbalancer.platform.control.planner import log_warnings, plan_start
+from loadbalancer.fleet.model.backend import complete_backend
+from loadbalancer.platform.control.planner import log_warnings
+from loadbalancer.platform.control.start_plan import StartPlanner
 from loadbalancer.platform.plan.desired_state import DesiredServices
+from tests.support.fleet.fakes import FakeBackend
 from tests.support.planned_server import PlannedServer
 
 SHOP = {"command": "serve", "host": "shop.test"}
@@ -29,7 +34,10 @@ async def start(before, after, fleets=None):
         return (before.fleets if fleets is None else fleets).get(name)
 
     settings = Settings.model_validate({"backend": "process"})
-    plan = await plan_start(stored, merged, settings, (), load_fleet)
+    context = mock.Mock(settings=settings, declining_web=())
+    plan = await StartPlanner(context, load_fleet, lambda _: complete_backend(FakeBackend())).plan(
+        stored, merged
+    )
     if plan is None:
         return [], loaded
 
@@ -43,12 +51,12 @@ async def test_a_first_start_gets_no_note():
     assert await start(PlannedServer("process"), configure({"service": services})) == ([], [])
 
 
-async def test_only_an_edited_service_that_may_lose_its_web_process_is_read():
+async def test_only_the_edited_services_are_read():
     before = {"shop": SHOP, "jobs": JOBS, "api": SHOP | {"path": "/api"}}
     after = before | {"shop": SHOP | {"replicas": 1}, "api": JOBS, "new": JOBS}
 
     _, loaded = await start(configure({"service": before}), configure({"service": after}))
-    assert loaded == ["api"]
+    assert loaded == ["shop", "api"]
 
 
 async def test_an_unreadable_state_gives_no_warning():

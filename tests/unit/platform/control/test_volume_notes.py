@@ -93,7 +93,7 @@ def make_backend(seeded: Sequence[str] = (), declared: Sequence[Sequence[str]] =
     [
         (["first:/uploads"], [], "second:/uploads", [True]),
         (["first:/uploads"], [], "first:/uploads", []),
-        ([], ["/uploads"], "other:/data", [False]),
+        ([], ["/uploads"], "other:/data", [True]),
     ],
 )
 async def test_rollback_names_the_volumes_that_the_running_spec_lacks(

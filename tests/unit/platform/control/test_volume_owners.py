@@ -7,9 +7,6 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.findings import to_notes
-from loadbalancer.api.plan import make_data_note
-from loadbalancer.cli.errors import CommandError
-from loadbalancer.cli.output.plan_notes import confirm_notes
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan.checks.volumes import check_shared_volumes
 from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry
@@ -20,13 +17,14 @@ from tests.support.control.rig import ControlPlaneRig
 async def up(world: ControlPlaneRig, project: str, name: str, **options: Any) -> Any:
     options = {"image": f"{name}:1", "host": name, "replicas": 1, **options}
     body = {"services": {name: {"options": options}}, "names": [name]}
-    _, message = await world.admin_request("PUT", f"/lb/projects/{project}", body)
+    _, message = await world.admin_request("PUT", f"/lb/projects/{project}?consent=data", body)
     await world.settle()
     return message
 
 
 def list_marks(result: Any) -> list[tuple[str, bool]]:
-    notes = result["plan"]["notes"]
+    """Return the notes about data, except the one that every single replica with a volume gets."""
+    notes = [note for note in result["plan"]["notes"] if "update-order" not in note["message"]]
     return [(note["code"], "cost" in note) for note in notes if note["code"].endswith(("_data", "_files"))]
 
 
@@ -120,10 +118,10 @@ def test_making_a_read_only_volume_writable_counts_as_new_sharing() -> None:
 
 
 @pytest.mark.virtual_time
-async def test_only_side_effects_need_a_confirmation(world: ControlPlaneRig) -> None:
+async def test_a_detached_volume_and_a_second_writer_are_costs(world: ControlPlaneRig) -> None:
     await world.start("")
     await up(world, "shop", "one", volume="old:/db")
-    assert list_marks(await up(world, "shop", "one", volume="new:/db")) == [("detaches_data", False)]
+    assert list_marks(await up(world, "shop", "one", volume="new:/db")) == [("detaches_data", True)]
     await world.call("DELETE", "/one/deploy")
     await world.settle()
     assert list_marks(await up(world, "shop", "one", volume="new:/db")) == [("detaches_data", True)]
@@ -148,12 +146,3 @@ async def test_failed_deployment_names_the_volume_that_leaves_the_site(
     await up(world, "shop", "one", volume=volume, image=image)
 
     assert ("the volume new" in (await world.call("GET", "/one/deploy")).get("note", "")) == is_named
-
-
-def test_side_effect_needs_yes_without_a_terminal() -> None:
-    confirm_notes([make_data_note("db", "shares_data", "", is_edited=True)], yes=False)
-    side_effect = [make_data_note("db", "shares_data", "", is_edited=False)]
-    confirm_notes(side_effect, yes=True)
-    with pytest.raises(CommandError) as raised:
-        confirm_notes(side_effect, yes=False)
-    assert raised.value.code is ErrorCode.CONFIRMATION_REQUIRED

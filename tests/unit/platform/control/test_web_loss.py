@@ -1,4 +1,4 @@
-"""`apply`, SIGHUP and a start warn when an edit takes a web process or its requests away."""
+"""`apply`, SIGHUP and a start advise when an edit takes a web process or its requests away."""
 
 import signal
 
@@ -11,11 +11,10 @@ SHOP = '[service.shop]\nimage = "shop:1"\nreplicas = 1\nbake = 0\n'
 CRON = 'cron.nightly = { schedule = "@daily", command = "1" }\n'
 
 
-async def list_warnings(world: ControlPlaneRig, how: str, text: str) -> list[str]:
+async def list_costs(world: ControlPlaneRig, how: str, text: str) -> list[str]:
     if how == "apply":
         notes = (await world.apply(text))["plan"]["notes"]
-        assert not any("cost" in note for note in notes)
-        return [note["message"] for note in notes if note.get("is_warning")]
+        return [note["message"] for note in notes if "cost" in note]
 
     world.log.clear()
     if how == "reload":
@@ -24,7 +23,7 @@ async def list_warnings(world: ControlPlaneRig, how: str, text: str) -> list[str
     else:
         await world.restart(how, text)
     await world.settle()
-    return [line["reason"] for line in world.logged(LogCode.CONFIG_WARNING)]
+    return [line["reason"] for line in world.logged(LogCode.CONFIG_APPLY_FAILED)]
 
 
 @pytest.mark.smoke
@@ -42,11 +41,8 @@ async def list_warnings(world: ControlPlaneRig, how: str, text: str) -> list[str
 async def test_a_lost_web_process(world: ControlPlaneRig, how: str, edited: str, advice: str | None) -> None:
     await world.start(SHOP)
 
-    warnings = await list_warnings(world, how, edited)
-    assert [advice in warning for warning in warnings] == [True] * bool(advice)
-
-    await world.settle()
-    assert await list_warnings(world, how, edited) == []
+    costs = await list_costs(world, how, edited)
+    assert [advice in cost for cost in costs] == [True] * bool(advice)
 
 
 @pytest.mark.virtual_time
@@ -55,7 +51,7 @@ async def test_a_deployed_image_is_not_taken_for_the_sample(world: ControlPlaneR
     await world.call("POST", "/default/deploy", {"image": "shop:2", "bake": 0})
     await world.settle()
 
-    assert await list_warnings(world, "stop", "replicas = 1\n") == []
+    assert await list_costs(world, "stop", "replicas = 1\n") == []
 
 
 @pytest.mark.virtual_time
