@@ -57,8 +57,8 @@ class ArtifactOptions:
             raise click.UsageError(
                 "--folder is for process replicas, and cannot be combined with an image, --push or --build"
             )
-        if self.folder is None and (self.include or self.exclude or self.dry_run):
-            raise click.UsageError("--include, --exclude and --dry-run apply only to --folder")
+        if self.folder is None and (self.include or self.exclude):
+            raise click.UsageError("--include and --exclude apply only to --folder")
         if self.build is None and (self.dockerfile or self.target or self.build_args):
             raise click.UsageError("--dockerfile, --target and --build-arg apply only to --build")
         if self.push and not (self.image or self.build):

@@ -9,7 +9,6 @@ from typing import NamedTuple
 from loadbalancer.api.commands import Command
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.findings import Finding, Kind
-from loadbalancer.api.plan import PlanNote
 from loadbalancer.api.problems import Remedy
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.fleet.model.replica_set import ReplicaSet
@@ -68,14 +67,14 @@ def add_limits(replica_set: ReplicaSet, process: str, count: int) -> Writers:
     return Writers(count, scaling.min_replicas, scaling.max_replicas) if scaling else Writers(count)
 
 
-def check_scaled_writers(replica_set: ReplicaSet, process: str, count: int) -> list[PlanNote]:
+def check_scaled_writers(replica_set: ReplicaSet, process: str, count: int) -> list[Finding]:
     """Return a warning if scaling a process type to `count` multiplies its only `stop-first` replica."""
     if not is_multiplied(observe_writers(replica_set, process), Writers(count)):
         return []
 
-    text = f"one {process} replica ran alone with stop-first, but {count} now run at once"
+    text = f"one {process} replica ran alone with stop-first, but this makes {count} run at once"
     remedy = advise_on_writers(replica_set.name, process, Writers(count))
-    return [Finding(Kind.SHARES_DATA, "", text, [remedy]).to_note()]
+    return [Finding(Kind.SHARES_DATA, "", text, [remedy])]
 
 
 def advise_on_writers(service: str, process: str, writers: Writers) -> Remedy:

@@ -104,7 +104,12 @@ async def test_a_guest_who_deploys_is_asked_for_the_token_and_can_cancel(page, s
     assert len(sample.call("GET", "/lb/versions").json["message"]["versions"]) == 1
 
     await deploy()
-    await confirm_dialog(page, token=await read_token(page))
+    await dialog.locator("[name=token]").fill(await read_token(page))
+    await dialog.locator("button[type=submit]").click()
+
+    # The plan has needed the token, so the dialog returns with it.
+    await expect(dialog.locator("[name=env]")).to_have_value("A=1")
+    await confirm_dialog(page)
     await expect(replica_row(page, "Server-1").locator("td.version")).to_contain_text("2")
 
     await page.reload()

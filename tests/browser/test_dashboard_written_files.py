@@ -1,10 +1,12 @@
 """The dashboard's dialogs name the data that their actions would delete with a container."""
 
+import asyncio
+
 import pytest
 from playwright.async_api import expect
 
 from analysis.harness.docker_cli import docker
-from tests.support.browser.dashboard import action_button, open_dashboard, replica_row
+from tests.support.browser.dashboard import action_button, expect_success, open_dashboard
 from tests.support.browser.pages import check_layout_and_accessibility
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.docker.engine import list_containers, new_fleet, skip_without_engine
@@ -27,19 +29,29 @@ health-command = "true"
 """
 
 
+def write_file(fleet, hostname, path):
+    (container,) = (name for name in list_containers(fleet) if hostname in name)
+    docker("exec", container, "sh", "-c", f"mkdir $(dirname {path}) && echo 1 >{path}")
+
+
 @pytest.fixture(scope="module")
-def lb(chromium, tmp_path_factory):
-    """Two versions of a site, in which `Server-1` has an upload, and the worker has a database."""
+def fleet(chromium):
     skip_without_engine()
+    with new_fleet() as fleet:
+        yield fleet
+
+
+@pytest.fixture(scope="module")
+def lb(fleet, tmp_path_factory):
+    """Two versions of a site. `Server-1` has an upload, `Server-2` a file, and the worker a database."""
     config = tmp_path_factory.mktemp("site") / "lb.toml"
     config.write_text(CONFIG)
 
-    with new_fleet() as fleet, LoadBalancer("--config", str(config), "--fleet", fleet, replicas=2) as lb:
+    with LoadBalancer("--config", str(config), "--fleet", fleet, replicas=3) as lb:
         assert_succeeds(loadbalancer("deploy", "--url", url_of(lb), "--env", "A=1"))
-        for container in list_containers(fleet):
-            if "Server-1" in container or "mail" in container:
-                file = "/data/jobs.db" if "mail" in container else "/uploads/a.jpg"
-                docker("exec", container, "sh", "-c", f"mkdir $(dirname {file}) && echo 1 >{file}")
+        write_file(fleet, "Server-1", "/uploads/a.jpg")
+        write_file(fleet, "Server-2", "/data/todos.json")
+        write_file(fleet, "mail", "/data/jobs.db")
         yield lb
 
 
@@ -51,42 +63,74 @@ def lb(chromium, tmp_path_factory):
         ("header [data-action=remove]", "/uploads/", "jobs.db"),
         ("[data-act=restart-worker]", "jobs.db", "/uploads/"),
         ("[data-act=scale]", "jobs.db", "/uploads/"),
-        ("header [data-action=deploy]", "/uploads/", "Server-2"),
-        ("header [data-action=roll-back]", "/uploads/", "Server-2"),
+        ("header [data-action=deploy]", "/uploads/", "Server-3"),
+        ("header [data-action=roll-back]", "/uploads/", "Server-3"),
     ],
 )
 async def test_dialog_names_the_data_of_its_replicas(page, lb, button, named, unnamed):
     await page.set_viewport_size({"width": 1366, "height": 650})
     await open_dashboard(page, lb)
     await page.locator(button).click()
+    if "scale" in button:
+        await page.locator("[name=replicas]").fill("0")
 
     warning = page.get_by_role("dialog").get_by_role("alert")
     await expect(warning).to_contain_text(named)
     await expect(warning).to_contain_text("disposable")
     await expect(warning).not_to_contain_text(unnamed)
     await expect(warning).to_be_in_viewport(ratio=1)
+    await expect(page.get_by_role("dialog").locator("button[type=submit]")).to_contain_text("and delete data")
     await check_layout_and_accessibility(page)
 
 
 async def test_replica_without_data_gets_no_warning(page, lb):
     await open_dashboard(page, lb)
-    async with page.expect_response("**/discarded-files?*") as response:
-        await replica_row(page, "Server-2").locator("[data-act=restart]").click()
+    await page.locator('tr[data-hostname="Server-3"] [data-act=restart]').click()
 
-    assert (await (await response.value).json())["message"] == {"notes": []}
-    await expect(page.locator(".written-files")).to_be_empty()
+    await expect(page.get_by_role("dialog").get_by_role("button", name="Restart", exact=True)).to_be_enabled()
+    await expect(page.locator(".plan")).to_be_empty()
 
 
-async def test_slow_or_failed_check_is_shown_and_blocks_nothing(page, lb, complaints):
-    routes = []
-    await page.route("**/discarded-files?*", lambda route: routes.append(route), times=1)
+async def test_dialog_names_files_of_every_kind(page, lb):
+    await open_dashboard(page, lb)
+    await action_button(page, "remove").click()
+
+    warning = page.get_by_role("dialog").get_by_role("alert")
+    await expect(warning).to_contain_text("deleted: /uploads/")
+    await expect(warning).to_contain_text("deleted: /data/todos.json")
+
+
+async def test_button_works_only_with_the_plan(page, lb, complaints):
+    routes = asyncio.Queue()
+    await page.route("**/remove?check=true", routes.put, times=1)
     await open_dashboard(page, lb)
     await action_button(page, "remove").click()
 
     dialog = page.get_by_role("dialog")
-    await expect(dialog.get_by_role("alert")).to_contain_text("Looking for files")
-    await expect(dialog.locator("button[type=submit]")).to_be_enabled()
+    button = dialog.locator("button[type=submit]")
+    await expect(button).to_be_disabled()
+    await page.keyboard.press("Enter")
 
-    await routes[0].fulfill(status=503, json={"message": "the engine is down"})
+    await (await routes.get()).fulfill(status=503, json={"message": "the engine is down"})
     await expect(dialog.get_by_role("alert")).to_contain_text("the engine is down")
+
+    await dialog.get_by_role("button", name="Check again").click()
+    await expect(button).to_have_text("Remove 1 and delete data")
+    assert lb.call("GET", "/rep").json["message"]["N"] == 3
+    complaints.clear()
+
+
+async def test_data_that_is_new_since_the_plan_brings_the_dialog_back(page, fleet, lb, complaints):
+    await open_dashboard(page, lb)
+    await page.locator('tr[data-hostname="Server-3"] [data-act=restart]').click()
+
+    button = page.get_by_role("dialog").locator("button[type=submit]")
+    await expect(button).to_have_text("Restart")
+    write_file(fleet, "Server-3", "/uploads/b.jpg")
+    await button.click()
+
+    await expect(button).to_have_text("Restart and delete data")
+    await button.click()
+    await expect_success(page, "Server-3")
+    assert ["409" in complaint for complaint in complaints] == [True]
     complaints.clear()

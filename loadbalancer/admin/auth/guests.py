@@ -47,6 +47,7 @@ _SAMPLE_ROUTES = {
     "/lb/pause": ("POST",),
     "/lb/processes/<name>/scale": ("POST",),
     "/lb/replicas/<hostname>/restart": ("POST",),
+    "/lb/replicas/remove": ("POST",),
     "/lb/resume": ("POST",),
     # The playground
     "/lb/playground": ("GET", "POST", "DELETE"),

@@ -3,7 +3,7 @@
 import { call } from "./api.js";
 import { ask } from "./dialog.js";
 import { count, element, time } from "./format.js";
-import { checkRemoval, checkReplacement, checkRollback } from "./written-files.js";
+import { callWith } from "./plan.js";
 
 const outcomes = document.getElementById("outcomes");
 
@@ -19,7 +19,10 @@ function toMembershipRequest({ n, hostnames }) {
   return { n: Math.max(Number(n), list.length), hostnames: list };
 }
 
-/** For each action: its confirmation dialog, progress label, request and result message. */
+/**
+ * For each action: its confirmation dialog, progress label, request and result message. One that may cost something has a
+ * `request` instead of `send`, and its dialog shows the plan of that.
+ */
 export const ACTIONS = {
   add: () => ({
     question: {
@@ -38,11 +41,10 @@ export const ACTIONS = {
       text: "Removed replicas drain their requests and stop. Their keys move to the remaining replicas.",
       confirm: (values) => (hostname ? "Remove" : `Remove ${toMembershipRequest(values).n || ""}`.trim()),
       danger: true,
-      warning: checkRemoval(hostname ? { hostnames: hostname } : { process: "web" }),
       fields: hostname ? [] : [amount, names("Optional, separated by commas. After these, replicas that are down are removed first, then the newest.")],
     },
     progress: (values) => `Removing ${hostname ?? count(toMembershipRequest(values).n, "replica")}`,
-    send: (values) => call("DELETE", "/lb/replicas", hostname ? { n: 1, hostnames: [hostname] } : toMembershipRequest(values)),
+    request: (values) => ["POST", "/lb/replicas/remove", hostname ? { n: 1, hostnames: [hostname] } : toMembershipRequest(values)],
     done: (members) => `done. The service now has ${count(members.N, "replica")}.`,
   }),
   restart: (hostname) => ({
@@ -50,10 +52,9 @@ export const ACTIONS = {
       title: `Restart ${hostname}`,
       text: "A new replica of the same version starts and takes over when it is ready. No requests are dropped.",
       confirm: "Restart",
-      warning: checkReplacement({ hostnames: hostname }),
     },
     progress: () => `Restarting ${hostname}`,
-    send: () => call("POST", `/lb/replicas/${encodeURIComponent(hostname)}/restart`),
+    request: () => ["POST", `/lb/replicas/${encodeURIComponent(hostname)}/restart`],
     done: () => `${hostname} was restarted`,
   }),
   scale: ({ name, desired }) => ({
@@ -61,11 +62,10 @@ export const ACTIONS = {
       title: `Scale ${name}`,
       text: "New workers start in parallel. Removed workers get SIGTERM, and may finish their jobs.",
       confirm: ({ replicas }) => `Scale to ${replicas}`,
-      warning: checkRemoval({ process: name }),
       fields: [{ name: "replicas", label: "Workers", type: "number", min: 0, max: 1000, step: 1, value: desired, required: true }],
     },
     progress: ({ replicas }) => `Scaling ${name} to ${replicas}`,
-    send: ({ replicas }) => call("POST", `/lb/processes/${encodeURIComponent(name)}/scale`, { replicas: Number(replicas) }),
+    request: ({ replicas }) => ["POST", `/lb/processes/${encodeURIComponent(name)}/scale`, { replicas: Number(replicas) }],
     done: () => "done",
   }),
   "restart-worker": (hostname) => {
@@ -83,7 +83,8 @@ export const ACTIONS = {
       title: "Deploy a version",
       text: "The new version is rolled out to all replicas. Leave the fields unchanged for a rolling restart.",
       confirm: "Deploy",
-      warning: checkReplacement({}),
+      // No field changes which replicas go, so typing does not repeat the inspection.
+      plan: () => ["POST", "/lb/deploy"],
       fields: [
         ...(hasImage ? [{ name: "image", label: "Image", hint: "Leave empty to keep the current image." }] : []),
         { name: "command", label: "Command", hint: "Leave empty to keep the current command." },
@@ -94,7 +95,7 @@ export const ACTIONS = {
       ],
     },
     progress: () => "Deploying",
-    send: (values) => call("POST", "/lb/deploy", deployment(values)),
+    request: (values) => ["POST", "/lb/deploy", deployment(values)],
     done: (state) => `the deployment of version ${state.to.version} has started`,
   }),
   "roll-back": (version) => ({
@@ -103,10 +104,9 @@ export const ACTIONS = {
       text: version ? `All replicas are rolled back to version ${version}.` : "The deployment stops, and its replicas are removed.",
       confirm: "Roll back",
       danger: true,
-      warning: version ? checkRollback(Number(version)) : checkReplacement({}),
     },
     progress: () => "Rolling back",
-    send: () => call("DELETE", version ? `/lb/deploy?version=${version}` : "/lb/deploy"),
+    request: () => ["DELETE", version ? `/lb/deploy?version=${version}` : "/lb/deploy"],
     done: () => "the rollback has started",
   }),
   pause: () => ({
@@ -160,19 +160,30 @@ function deployment({ image = "", command, env, batch, canary, bake }) {
 }
 
 /** Confirm and run an action, then show its outcome. The subject is what the entry in `ACTIONS` takes. */
-export async function act(name, subject) {
+export async function act(name, subject, entered) {
   const action = ACTIONS[name](subject);
-  const values = await ask(action.question);
+  const values = await ask({ plan: action.request, ...action.question }, entered);
   if (values === null) return;
   const line = element("li", { class: "doing", text: `${time(new Date())} ${action.progress(values)}…` });
   clearOutcomes();
   outcomes.prepend(line);
+
+  function askAgain() {
+    line.remove();
+    act(name, subject, values);
+  }
   try {
-    const message = await action.send(values);
+    const request = action.request?.(values);
+    if (request && values.consent === undefined) {
+      await callWith(request, "check=true"); // This prompts for the token if the plan needs it.
+      return askAgain();
+    }
+    const message = await (request ? callWith(request, `consent=${values.consent}`) : action.send(values));
     finish(line, "good", `${action.progress(values)}: ${action.done(message)}`);
     setTimeout(() => line.remove(), SUCCESS_MS);
     action.after?.();
   } catch (error) {
+    if (error.code === "confirmation_required") return askAgain(); // A cost is new since the plan.
     finish(line, "bad", `${action.progress(values)} failed: ${error.message}`);
   }
 }

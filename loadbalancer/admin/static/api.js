@@ -1,10 +1,11 @@
 // The client for the admin API, including session handling.
 
-/** A failed request. `status` is the HTTP status, or 0 if there was no response. */
+/** A failed request. `status` is the HTTP status, or 0 if there was no response. `code` is the error code. */
 export class RequestError extends Error {
-  constructor(status, message) {
+  constructor(status, message, code) {
     super(message);
     this.status = status;
+    this.code = code;
   }
 }
 
@@ -33,15 +34,15 @@ export function onSignIn(ask) {
  * Send a request and return the `message` of its response. Prompts for the token if the session has expired.
  * @throws {RequestError}
  */
-export async function call(method, path, body) {
+export async function call(method, path, body, maySignIn = path !== "/lb/session") {
   for (;;) {
     const response = await send(method, path, body);
-    if (response.status === 401 && path !== "/lb/session") {
+    if (response.status === 401 && maySignIn) {
       await signIn();
       continue;
     }
     const { message } = await response.json().catch(() => ({ message: `the load balancer returned ${response.status}` }));
-    if (!response.ok) throw new RequestError(response.status, String(message).replace(/^<Error> /, ""));
+    if (!response.ok) throw new RequestError(response.status, String(message).replace(/^<Error> /, ""), response.headers.get("X-LB-Error-Code"));
     return message;
   }
 }

@@ -1,11 +1,13 @@
 // The shared confirmation dialog, with optional input fields.
 
 import { element, setText } from "./format.js";
+import { fetchPlan } from "./plan.js";
 
 const dialog = document.getElementById("dialog");
 
 /**
- * Show the dialog. Resolves to the field values by name, or to null if the user cancels.
+ * Show the dialog. Resolves to the field values by name, or to null if the user cancels. With `plan`, they include
+ * the `consent` to its costs, unless the plan could not be fetched.
  * @param {Object} question
  * @param {string} question.title
  * @param {string} question.text - describes what will happen
@@ -15,23 +17,50 @@ const dialog = document.getElementById("dialog");
  * @param {Element} [question.warning] - shown above the fields, where a long form cannot push it out of view
  * @param {boolean} [question.mandatory] - whether the dialog cannot be cancelled
  * @param {Object[]} [question.fields] - each has a name, a label, and optionally a hint and input attributes
+ * @param {function(Object): Array} [question.plan] - builds the request whose plan is shown from the field values
+ * @param {Object} [entered] - replaces the initial values of the fields
  */
-export function ask({ title, text, confirm, danger = false, warning = "", mandatory = false, fields = [] }) {
+export function ask({ title, text, confirm, danger = false, warning = "", mandatory = false, fields = [], plan }, entered) {
   return new Promise((resolve) => {
     const form = element("form", { method: "dialog" }, element("h2", { id: "dialog-title", text: title }));
     if (text) form.append(element("p", { text }));
-    form.append(warning, ...fields.map(makeField));
+    const notes = plan ? element("div", { class: "plan", role: "alert" }) : warning;
+    form.append(notes, ...fields.map(makeField));
+    if (entered) for (const { name } of fields) form.elements[name].value = entered[name];
     const buttons = element("div", { class: "buttons" });
     if (!mandatory) buttons.append(element("button", { type: "button", value: "no", text: "Cancel" }));
-    const confirmButton = element("button", { type: "submit", class: danger ? "danger" : "primary" });
+    const confirmButton = element("button", { type: "submit" });
     buttons.append(confirmButton);
     form.append(buttons);
-    const updateLabel = () => setText(confirmButton, typeof confirm === "function" ? confirm(getValues(form)) : confirm);
-    form.addEventListener("input", updateLabel);
-    updateLabel();
+
+    let planned;
+    let verdict = {};
+    function updateButton() {
+      const label = typeof confirm === "function" ? confirm(getValues(form)) : confirm;
+      setText(confirmButton, verdict ? (verdict.retry ?? [label, ...new Set(verdict.consequences)].join(" and ")) : "Checking…");
+      confirmButton.className = danger || verdict?.consent ? "danger" : "primary";
+      confirmButton.disabled = !verdict;
+    }
+    async function update() {
+      const request = plan?.(getValues(form));
+      const key = JSON.stringify(request);
+      if (key !== planned && form.checkValidity()) {
+        planned = key;
+        verdict = null;
+        updateButton();
+        const arrived = await fetchPlan(request);
+        if (key !== planned) return; // The user has edited a field meanwhile.
+        verdict = arrived;
+        notes.replaceChildren(...verdict.children);
+      }
+      updateButton();
+    }
+    form.addEventListener("input", update);
+    update();
+
     let result = null;
     form.addEventListener("submit", () => {
-      result = getValues(form);
+      result = { ...getValues(form), consent: verdict.consent };
     });
     form.querySelector("button[value=no]")?.addEventListener("click", () => dialog.close());
     dialog.oncancel = (event) => {

@@ -5,13 +5,12 @@ that, because only the plan says which of them the change would leave.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 
 import structlog
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE
-from loadbalancer.api.deployments import DeploymentSchema
 from loadbalancer.api.findings import to_notes
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.api.plan import DATA_NOTE_CODES, format_note
@@ -89,15 +88,6 @@ class Planner:
             ChangeRequest(Trigger.RELOAD, wanted, specs, declining_web=context.declining_web)
         )
 
-    async def add_data_notes(
-        self, request: ChangeRequest, deployments: Mapping[str, DeploymentSchema]
-    ) -> None:
-        """Add the findings to the `deployments` that `request` has started, which are given by service."""
-        for finding in (await self.plan(request, inspects_replicas=False)).findings:
-            if finding.service and finding.service in deployments:
-                note = replace(finding, service="", cost=None).to_note()  # It is too late for a question.
-                deployments[finding.service].setdefault("data_notes", []).append(note)
-
     async def _inspect_data(self, plan: ChangePlan) -> Facts:
         request = plan.request
         services = {name: controller.service for name, controller in self._manager.controllers.items()}
@@ -120,7 +110,10 @@ class Planner:
         services = {name: controller.service for name, controller in self._manager.controllers.items()}
         containers = await asyncio.gather(*container_facts.list_inspections(plan, services))
 
-        settings, running = {}, {}
+        settings = {}
+        running = {
+            name: observe_running(services[name]) for name in plan.request.replicas if name in services
+        }
         for edit in plan.edits:
             if edit.change is not None:
                 settings[edit.name] = edit.entry.build_settings(self._context.settings).settings

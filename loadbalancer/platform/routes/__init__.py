@@ -4,13 +4,14 @@ The modules, in reading order:
 
 - `app`: registers all routes.
 - `context`: the service that the current request addresses.
+- `consent`: the parameters `check` and `consent`.
 - `services`: `/lb/services` and the per-service paths under it.
 - `projects`: `up`, `down` and `env`.
 - `apply`: `PUT /lb/services`, which applies a configuration file.
 - `deployments`: `/lb/deploy` and `/lb/versions`.
 - `rollback`: undoes the last change in all its services.
 - `uploads`: receives images and folders.
-- `processes`: `/lb/processes`, which lists and scales process types.
+- `processes`: `/lb/processes`, and the commands that scale, restart and remove replicas.
 - `discarded_files`: `/lb/discarded-files`, the data that would be lost with the containers.
 - `ended_work`: `/lb/ended-work`, the workers and jobs that a change has ended.
 - `jobs`: `/lb/run` and `/lb/jobs`.

@@ -46,7 +46,7 @@ def add_platform_routes(app: Quart, control: Control, auth: AdminAuth, role: str
     add_deployment_routes(app, control)
     add_rollback_route(app, control)
     add_upload_routes(app)
-    add_process_routes(app)
+    add_process_routes(app, control)
     add_discarded_files_route(app)
     add_job_routes(app, auth)
     add_cron_routes(app)

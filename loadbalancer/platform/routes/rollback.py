@@ -1,7 +1,7 @@
 """The endpoint of `loadbalancer rollback`, which undoes the last change in all its services."""
 
 from quart import Quart, Response, request
-from quart_schema import document_request, document_response
+from quart_schema import document_querystring, document_request, document_response
 
 from loadbalancer.admin.common.json_parsing import parse_json_object
 from loadbalancer.admin.common.response_schemas import document_errors, make_response_type
@@ -10,6 +10,7 @@ from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.api.deployments import RollbackResult
 from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.plan.rollback_plan import RollbackOptions
+from loadbalancer.platform.routes.consent import ConsentQuery, read_query
 from loadbalancer.platform.routes.context import current_controller
 from loadbalancer.platform.routes.deployments import read_idempotency_key
 
@@ -23,6 +24,7 @@ RollbackResponse = make_response_type(
 def add_rollback_route(app: Quart, control: Control) -> None:
 
     @app.post("/lb/rollback")
+    @document_querystring(ConsentQuery)
     @document_request(RollbackOptions)
     @document_response(RollbackResponse)
     @document_errors(403, 409)
@@ -33,7 +35,8 @@ def add_rollback_route(app: Quart, control: Control) -> None:
         body = await request.body
         fields = parse_json_object(body, example='{"version": 3}') if body.strip() else {}
         options = validate_fields(RollbackOptions, fields)
+        consent = read_query(ConsentQuery).consent
 
         name = current_controller().published.name
         key = await read_idempotency_key()
-        return success_response(await control.run(control.rollbacks.roll_back(name, options, key)))
+        return success_response(await control.run(control.rollbacks.roll_back(name, options, key, consent)))

@@ -198,7 +198,9 @@ def test_every_command_names_the_files_that_it_leaves_behind(tmp_path: Path) -> 
         warnings = up(lb, tmp_path, 2, options, "--yes").stderr
         assert f"{find_folder(lb)}/.replaced-by-persist" in warnings
         target = ("--service", "shop", "--url", url_of(lb))
-        deployed = loadbalancer("deploy", "--folder", str(tmp_path), "--bake", "0", *target)
+        deploy = ("deploy", "--folder", str(tmp_path), "--bake", "0", *target)
+        assert loadbalancer(*deploy).error_code is ErrorCode.CONFIRMATION_REQUIRED
+        deployed = loadbalancer(*deploy, "--yes")
         assert loadbalancer("rollback", *target).error_code is ErrorCode.CONFIRMATION_REQUIRED
         for result in (deployed, loadbalancer("rollback", "--yes", *target), run_in(tmp_path, lb, "down")):
             assert_succeeds(result)

@@ -77,7 +77,10 @@ def create_admin(
         startup_problems=[],
         upgrade=SimpleNamespace(obstacle="", wait_for_commit=mock.AsyncMock()),
         list_config_errors=list,
-        rollbacks=SimpleNamespace(make_request=lambda _, to, key: RollbackRequest(to, key)),
+        rollbacks=SimpleNamespace(
+            make_request=lambda _, to, key: RollbackRequest(to, key),
+            check_alone=mock.AsyncMock(return_value=()),
+        ),
     )
 
     auth = AdminAuth(AdminAccess(token), identify)

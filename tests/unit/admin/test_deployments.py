@@ -140,7 +140,6 @@ async def test_openapi_uses_wire_field_names() -> None:
         "baked",
         "evidence",
         "keeps_replicas",
-        "data_notes",
         "lacks_route",
         "is_external",
         "failure",

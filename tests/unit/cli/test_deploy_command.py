@@ -237,7 +237,7 @@ def test_interrupt_suggests_a_rollback_only_for_a_running_deployment(
     monkeypatch.chdir(tmp_path)
     (tmp_path / "serve.toml").write_text("replicas = 2")
     plan = [make_rollback()] if command == "rollback" else []
-    monkeypatch.setattr(AdminClient, "list_discarded_files", lambda *_: {"notes": []})
+    monkeypatch.setattr(AdminClient, "_fetch_notes", lambda *_: [])
     monkeypatch.setattr(AdminClient, "send", mock.Mock(side_effect=[*plan, KeyboardInterrupt(), later]))
 
     with pytest.raises(DetachedError, match="continues") as interrupted:

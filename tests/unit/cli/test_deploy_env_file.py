@@ -15,12 +15,12 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     """Record the bodies of deployment requests, and reject each."""
     bodies: list[Any] = []
 
-    def reject(client: AdminClient, payload: Any) -> None:
+    def reject(client: AdminClient, payload: Any, consent: str) -> None:
         bodies.append(payload)
         raise CommandError("rejected")
 
     monkeypatch.setattr(AdminClient, "deploy", reject)
-    monkeypatch.setattr(AdminClient, "list_discarded_files", lambda *_: {"notes": []})
+    monkeypatch.setattr(AdminClient, "_fetch_notes", lambda *_: [])
     return bodies
 
 

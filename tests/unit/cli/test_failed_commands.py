@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from loadbalancer.cli.client import server_clock
 from loadbalancer.cli.client.admin_client import AdminClient
-from loadbalancer.cli.commands import deploy, rollback
+from loadbalancer.cli.commands import rollback
 from loadbalancer.cli.commands.compose_changes import list_compose_changes_since, remember_compose_change
 from loadbalancer.cli.commands.failed_commands import get_record_folder, locate_record
 from loadbalancer.cli.commands.root import commands
@@ -57,7 +57,7 @@ class Server:
         self.wait(0.01)
         return (self.client_time + self.skew) // 1
 
-    def undo_change(self, request: Any) -> Any:
+    def undo_change(self, request: Any, consent: str = "") -> Any:
         if not request.get("check"):
             self.rollbacks.append(request)
         return make_rollback() | {"changed_at": self.changed_at, "is_deploying": self.is_deploying}
@@ -252,7 +252,7 @@ def test_change_that_began_during_a_failed_build_is_a_teammates(
         server.change()
         raise CommandError("the image does not build")
 
-    monkeypatch.setattr(deploy, "confirm_discarded_files", build)
+    monkeypatch.setattr(AdminClient, "plan_deploy", build)
     assert run("deploy") == 1
     assert (run("rollback"), server.rollbacks) == (0, [])
 
@@ -272,7 +272,7 @@ def test_change_that_began_during_a_failed_build_is_a_teammates(
 def test_command_for_one_service_hides_no_failure_of_another(
     rollbacks: list[Any], monkeypatch: pytest.MonkeyPatch, history: str, status: int, is_undone: bool
 ) -> None:
-    monkeypatch.setattr(deploy, "confirm_discarded_files", lambda *arguments, **options: None)
+    monkeypatch.setattr(AdminClient, "plan_deploy", lambda *arguments: [])
     monkeypatch.setattr(
         "loadbalancer.cli.follow.deploy_progress.wait_for_deployment", lambda *arguments: None
     )
@@ -290,7 +290,7 @@ def test_command_for_one_service_hides_no_failure_of_another(
 def test_nothing_to_undo_is_a_success_only_while_the_service_serves(
     monkeypatch: pytest.MonkeyPatch, state: str, exit_code: int
 ) -> None:
-    def undo_change(client: AdminClient, request: Any) -> Any:
+    def undo_change(client: AdminClient, request: Any, consent: str = "") -> Any:
         assert request["check"]
         return make_rollback() | {"has_failed": not request.get("last_successful")}
 

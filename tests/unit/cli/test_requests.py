@@ -86,7 +86,7 @@ def call(monkeypatch: pytest.MonkeyPatch) -> Iterator[mock.Mock]:
         return {"service": client.service or "default", "services": rows, "problems": []}
 
     monkeypatch.setattr(AdminClient, "get_status", get_status)
-    monkeypatch.setattr(AdminClient, "list_discarded_files", lambda *_: {"notes": []})
+    monkeypatch.setattr(AdminClient, "_fetch_notes", lambda *_: [])
     monkeypatch.setattr(AdminClient, "check_pages", lambda client: {"checks": []})
 
     def respond(client, method, path, *_, **__):

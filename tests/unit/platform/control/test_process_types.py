@@ -147,7 +147,7 @@ async def test_web_process_comes_and_goes_with_a_version(world: ControlPlaneRig)
     await world.settle()
     assert running(world) == {("web", 2): 2, ("worker", 2): 1}
     assert await world.request("shop") == "shop"
-    await world.call("DELETE", "/shop/deploy")
+    await world.call("DELETE", "/shop/deploy?consent=web_process")
     await world.settle()
     assert running(world) == {("worker", 1): 1}
     await world.call("DELETE", "/shop/deploy?version=2")

@@ -1,0 +1,56 @@
+"""When `deploy` and `rollback` ask before they send their request."""
+
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from click.testing import CliRunner
+
+from loadbalancer.api.plan import make_data_note
+from loadbalancer.cli.client.admin_client import AdminClient
+from loadbalancer.cli.commands.deploy import deploy
+from loadbalancer.cli.commands.rollback import rollback
+from tests.support.cli.responses import make_rollback
+
+NOTE = make_data_note("notes", "leaves_files", "/rows.db would be left behind", is_edited=False)
+
+
+def run(name: str, *arguments: str, plan: dict[str, Any]) -> tuple[bool, str]:
+    """Return whether a command has sent its request, and its warnings up to that point."""
+    send = Mock(side_effect=SystemExit)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(AdminClient, "deploy", send)
+        patch.setattr(AdminClient, "plan_deploy", Mock(side_effect=[plan["notes"]]))
+        patch.setattr(
+            AdminClient,
+            "undo_change",
+            lambda _, request, consent="": plan if request.get("check") else send(),
+        )
+        command = {"deploy": deploy, "rollback": rollback}[name]
+        result = CliRunner().invoke(
+            command, ["--url=docker://shop-notes-1", *arguments], catch_exceptions=False
+        )
+    return send.called, result.stderr
+
+
+@pytest.mark.parametrize("command", ["deploy", "rollback"])
+@pytest.mark.parametrize("arguments", [[], ["--yes"]])
+def test_data_needs_confirmation(command: str, arguments: list[str]) -> None:
+    is_sent, output = run(command, *arguments, plan={**make_rollback(), "notes": [NOTE]})
+    assert is_sent == bool(arguments)
+    assert "/rows.db" in output
+
+
+@pytest.mark.parametrize("command", ["deploy", "rollback"])
+def test_a_dry_run_names_the_data_and_sends_nothing(command: str) -> None:
+    is_sent, output = run(command, "--dry-run", "--yes", plan={**make_rollback(), "notes": [NOTE]})
+    assert not is_sent
+    assert "/rows.db" in output
+
+
+def test_yes_does_not_let_a_rollback_open_a_path() -> None:
+    is_sent, output = run(
+        "rollback", "--yes", plan={**make_rollback(), "notes": [{**NOTE, "cost": "access"}]}
+    )
+    assert not is_sent
+    assert "--restore-access" in output
