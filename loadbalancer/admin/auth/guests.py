@@ -33,7 +33,6 @@ _APPLICATION_ROUTES = {
 _SAMPLE_ROUTES = {
     # What the dashboard shows
     "/lb/deploy": ("GET",),
-    "/lb/discarded-files": ("GET",),
     "/lb/events": ("GET",),
     "/lb/logs": ("GET",),
     "/lb/openapi.json": ("GET",),

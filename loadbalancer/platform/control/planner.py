@@ -5,7 +5,7 @@ that, because only the plan says which of them the change would leave.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 
 import structlog
@@ -14,8 +14,6 @@ from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.findings import to_notes
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.api.plan import DATA_NOTE_CODES, format_note
-from loadbalancer.artifacts.folders.data_comparison import FolderData
-from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.fleet.model.backend import FullBackend
@@ -26,13 +24,12 @@ from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.control.service_manager import ServiceManager
 from loadbalancer.platform.plan import projects
 from loadbalancer.platform.plan.change import ChangePlan, ChangeRequest, ObservedService, Trigger
-from loadbalancer.platform.plan.change_plan import list_edits, plan_change
+from loadbalancer.platform.plan.change_plan import plan_change
 from loadbalancer.platform.plan.checks.checklist import check_plan
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
+from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.plan.effects import ServiceState
-from loadbalancer.platform.plan.facts import Facts, ServiceData
+from loadbalancer.platform.plan.facts import Facts
 from loadbalancer.platform.state.changes import ChangeStage
-from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.util.time_slicing import run_in_steps, yield_if_needed
 
 log = structlog.get_logger(__name__)
@@ -67,7 +64,7 @@ class Planner:
 
         serving = {
             name: ServiceState.from_fleet(
-                controller.published_entry, controller.service.desired if controller.has_version else None
+                controller.published_entry, controller.service.desired if controller.is_open else None
             )
             for name, controller in self._manager.controllers.items()
         }
@@ -121,56 +118,6 @@ class Planner:
                     running[edit.name] = observe_running(services[edit.name])
                 await yield_if_needed()
         return replace(facts, containers=containers, settings=settings, running=running)
-
-
-async def plan_start(
-    stored: DesiredServices,
-    merged: DesiredServices,
-    settings: GlobalOptions,
-    declining_web: Collection[str],
-    load_fleet: Callable[[str], Awaitable[DesiredFleet | None]],
-) -> ChangePlan | None:
-    """Return the plan for the options that differ from those of the last run, if there was one and any do.
-    No service is open yet, so all that it knows comes from the saved state.
-
-    Args:
-        merged: The `stored` state with these options.
-        declining_web: As in `ChangeRequest`.
-        load_fleet: Returns the saved state of the named service, or None if it cannot be read.
-    """
-    actions = {edit["service"]: edit["action"] for edit in list_edits(stored.wanted, merged.wanted)}
-    if not (actions and stored.services):
-        return None
-
-    edited = index_by_name(entry for entry in merged.wanted if entry.name in actions)
-    specs = await build_specs(entry.build_settings(settings) for entry in edited.values())
-
-    # Reading a saved state takes a while, and is needless for a service that keeps a program of its own. Only
-    # the version of the default service tells whether it still runs the sample.
-    observed, serving = {}, {}
-    for name, entry in index_by_name(stored.services).items():
-        spec = specs.get(name)
-        may_lose_web = spec is not None and (not spec.has_web or ServiceState(entry, spec).serves_sample)
-        fleet = await load_fleet(name) if may_lose_web or name == DEFAULT_SERVICE else None
-
-        serving[name] = ServiceState.from_fleet(entry, fleet)
-        if serving[name].spec is not None:
-            observed[name] = ObservedService(fleet)
-
-    request = ChangeRequest(Trigger.START, merged.wanted, specs, declining_web=declining_web)
-    plan = await run_in_steps(plan_change(stored, request, observed, serving))
-
-    # A new name starts without the data of a removed one.
-    removed = {
-        entry.name: FolderData(linked=entry.options.persist)
-        for entry in stored.wanted
-        if actions.get(entry.name) == "remove" and entry.options.persist
-    }
-    data = {}
-    for name, entry in edited.items():
-        may_be_renamed = actions[name] == "add" and entry.options.renamed_from is None
-        data[name] = ServiceData(others=removed if may_be_renamed else {})
-    return await run_in_steps(check_plan(plan, Facts(data)))
 
 
 def log_warnings(plan: ChangePlan) -> None:

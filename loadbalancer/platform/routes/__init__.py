@@ -12,7 +12,6 @@ The modules, in reading order:
 - `rollback`: undoes the last change in all its services.
 - `uploads`: receives images and folders.
 - `processes`: `/lb/processes`, and the commands that scale, restart and remove replicas.
-- `discarded_files`: `/lb/discarded-files`, the data that would be lost with the containers.
 - `ended_work`: `/lb/ended-work`, the workers and jobs that a change has ended.
 - `jobs`: `/lb/run` and `/lb/jobs`.
 - `run_session`: relays a command's output to its client.

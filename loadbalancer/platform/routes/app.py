@@ -8,7 +8,6 @@ from loadbalancer.platform.routes.apply import add_apply_routes
 from loadbalancer.platform.routes.certificates import add_certificate_routes
 from loadbalancer.platform.routes.cron import add_cron_routes
 from loadbalancer.platform.routes.deployments import add_deployment_routes
-from loadbalancer.platform.routes.discarded_files import add_discarded_files_route
 from loadbalancer.platform.routes.ended_work import add_ended_work_route
 from loadbalancer.platform.routes.events import add_event_routes
 from loadbalancer.platform.routes.health import add_leader_health_route
@@ -47,7 +46,6 @@ def add_platform_routes(app: Quart, control: Control, auth: AdminAuth, role: str
     add_rollback_route(app, control)
     add_upload_routes(app)
     add_process_routes(app, control)
-    add_discarded_files_route(app)
     add_job_routes(app, auth)
     add_cron_routes(app)
     add_log_routes(app)

@@ -41,7 +41,7 @@ ROUTES = {
         GET /lb/replicas | POST /lb/replicas | DELETE /lb/replicas | GET /lb/ring | GET /lb/metrics
     """,
     SAMPLES: """
-        GET /lb/deploy | GET /lb/discarded-files | GET /lb/events | GET /lb/logs | GET /lb/openapi.json
+        GET /lb/deploy | GET /lb/events | GET /lb/logs | GET /lb/openapi.json
         GET /lb/processes | GET /lb/scaling | GET /lb/services | GET /lb/status | GET /lb/usage
         GET /lb/versions | POST /lb/pause | POST /lb/resume | POST /lb/processes/<name>/scale
         POST /lb/replicas/<hostname>/restart | POST /lb/replicas/remove

@@ -12,7 +12,7 @@ from loadbalancer.cli.commands.deploy import deploy
 from loadbalancer.cli.commands.rollback import rollback
 from tests.support.cli.responses import make_rollback
 
-NOTE = make_data_note("notes", "leaves_files", "/rows.db would be left behind", is_edited=False)
+NOTE = make_data_note("notes", "leaves_files", "/rows.db would be deleted")
 
 
 def run(name: str, *arguments: str, plan: dict[str, Any]) -> tuple[bool, str]:

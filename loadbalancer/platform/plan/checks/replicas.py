@@ -1,8 +1,11 @@
 """Finds the files and the work that are lost with the replicas that a change replaces. No I/O."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 
+from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.findings import Finding, Kind
+from loadbalancer.config.services import runs_only_sample_code
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.platform.plan.change import ChangePlan, Edit
 from loadbalancer.platform.plan.checks.containers import check_containers
@@ -11,7 +14,12 @@ from loadbalancer.platform.plan.facts import Switch
 
 def check_written_files(plan: ChangePlan) -> Iterator[Finding]:
     for inspected in plan.facts.containers:
-        yield from check_containers(*inspected)
+        # A sample's files are of no value, and a guest may replace its containers.
+        service = plan.before.get(inspected.service or DEFAULT_SERVICE)
+        is_sample = service is not None and service.spec is not None and runs_only_sample_code(service.spec)
+
+        for finding in check_containers(*inspected):
+            yield replace(finding, cost=None) if is_sample else finding
 
 
 def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:

@@ -102,6 +102,28 @@ async def test_a_rollback_that_removes_the_web_process_needs_consent(world, file
     await assert_needs_consent(world, command, "web_process")
 
 
+@pytest.mark.parametrize("command", ROLLBACKS.values(), ids=ROLLBACKS)
+async def test_a_rollback_that_detaches_a_volume_needs_consent(world, files, command):
+    await deploy_twice(world, shop(), shop(volume="rows:/data"))
+    await assert_needs_consent(world, command, "data")
+
+
+@pytest.mark.parametrize("answer", ["consent", "restore_access"])
+async def test_a_rollback_that_opens_a_path_needs_consent(world, files, answer):
+    host = "shop.test"
+    admin = f'[service.admin]\nimage = "admin:1"\nhost = "{host}"\npath = "/admin"\nallow = "10.0.0.0/8"\n'
+    await deploy_twice(world, shop(host=host), shop(host=host, image="shop:2") + admin)
+
+    assert (await fetch_plan(world, ROLLBACKS["rollback"]))["costs"] == ["shop:access"]
+    assert (await send(world, ROLLBACKS["rollback"], "consent=data,web_process"))[0] == 409
+    assert "admin" in world.running_images()
+
+    command = ("POST", "rollback?", {"restore_access": answer == "restore_access"})
+    assert (await send(world, command, "consent=shop:access" if answer == "consent" else ""))[0] == 200
+    await world.settle()
+    assert "admin" not in world.running_images()
+
+
 @pytest.mark.parametrize("command", COMMANDS.values(), ids=COMMANDS)
 async def test_a_command_needs_no_consent_without_data(world, files, command):
     await deploy_twice(world, shop(), shop(image="shop:2"))
@@ -141,6 +163,15 @@ async def test_an_abort_names_the_data_but_is_not_refused(world, files, command)
     assert (await send(world, command))[0] in (200, 202)
     await world.settle()
     assert set(world.running_images()["shop"]) == {"shop:1"}
+
+
+async def test_a_sample_needs_no_consent(world, files):
+    await world.start("replicas = 1")
+    files["Server-1"] = [UPLOAD]
+
+    plan = await world.call("POST", "/default/replicas/Server-1/restart?check=true")
+    assert (plan["costs"], len(plan["notes"])) == ([], 1)
+    await world.call("POST", "/default/replicas/Server-1/restart")
 
 
 async def test_a_plan_names_the_files_of_every_kind(world, files):
