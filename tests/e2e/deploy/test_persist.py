@@ -226,7 +226,9 @@ def test_failed_up_removes_no_path(tmp_path: Path) -> None:
         assert_succeeds(up(lb, tmp_path, 1, "", "--yes"))
         assert_succeeds(up(lb, tmp_path, 1, PERSIST))
         get(lb, "/7")
-        assert up(lb, tmp_path, 2, "", mode="invalid syntax").error_code is ErrorCode.DEPLOYMENT_FAILED
+        assert (
+            up(lb, tmp_path, 2, "", "--yes", mode="invalid syntax").error_code is ErrorCode.DEPLOYMENT_FAILED
+        )
         assert get(lb, "/").json == [7]
         assert_succeeds(loadbalancer("rollback", "1", "--service", "shop", "--url", url_of(lb)))
         assert get(lb, "/").json == [7]
@@ -239,7 +241,7 @@ def test_failed_up_removes_no_path(tmp_path: Path) -> None:
         assert "db.sqlite3" not in result.stderr.replace(two_writers, "")
         assert get(lb, "/").json == [7]
 
-        assert_succeeds(up(lb, tmp_path, 3, ""))
+        assert_succeeds(up(lb, tmp_path, 3, "", "--yes"))
         assert get(lb, "/").json == []
 
 

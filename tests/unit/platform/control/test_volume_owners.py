@@ -122,7 +122,7 @@ async def test_a_detached_volume_and_a_second_writer_are_costs(world: ControlPla
     await world.start("")
     await up(world, "shop", "one", volume="old:/db")
     assert list_marks(await up(world, "shop", "one", volume="new:/db")) == [("detaches_data", True)]
-    await world.call("DELETE", "/one/deploy")
+    await world.call("DELETE", "/one/deploy?consent=data")
     await world.settle()
     assert list_marks(await up(world, "shop", "one", volume="new:/db")) == [("detaches_data", True)]
     assert list_marks(await up(world, "shop", "renamed", volume="new:/db")) == [("shares_data", True)]
