@@ -48,14 +48,14 @@ def check_growing_project(site: ProjectSite, directory: Path, python: str, **ima
         return site.run("up", status=status)
 
     def find_advice(output: str) -> str:
-        (line,) = set(re.findall(r"\b(?:web|procfile|host) = \S+", output))
+        (line,) = set(re.findall(r"\b(?:web|procfile|host) = (?!false)\S+", output))
         return str(line)
 
     up(make_table("shop"))
     cron = f'[service.shop.cron.nightly]\nschedule = "0 3 * * *"\ncommand = {task}\n'
     output = up(make_table("shop"), cron, status=1)
     assert_mentions(output, "web process (removed)", "cron.nightly (added)", "404", "--yes")
-    assert "discard" not in output
+    assert "take data" not in output
     assert site.get("/").body == b"shop"
 
     web = find_advice(output)

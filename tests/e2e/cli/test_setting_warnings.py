@@ -73,10 +73,10 @@ def test_a_new_service_that_opens_a_path_needs_consent(change, command):
 
     assert "--yes" in change(command, status=1, shop=shop, reports=reports)[-1]
 
-    last = change(f"{command} --yes", shop=shop, reports=reports)[-1]
-    assert last.startswith("warning: reports:")
-    assert "shop.test/reports" in last
-    assert "allow" in last
+    lines = change(f"{command} --yes", shop=shop, reports=reports)
+    (warning,) = (line for line in lines if line.startswith("warning: reports:"))
+    assert "shop.test/reports" in warning
+    assert "allow" in warning
 
     assert "allow" not in "".join(change(command, shop=shop, reports=reports))
 

@@ -42,12 +42,9 @@ def test_top_level_keys_that_move_into_a_table_can_take_their_data(tmp_path: Pat
         else:
             stack.close()
             lb = stack.enter_context(LoadBalancer(*options, replicas=None, env=state))
-            output = "".join(record["reason"] for record in lb.logged(LogCode.CONFIG_WARNING))
-
-            # This waits until the former service has stopped.
-            assert_succeeds(loadbalancer("apply", str(file), "--url", url_of(lb)))
+            output = "".join(record["reason"] for record in lb.logged(LogCode.CONFIG_APPLY_FAILED))
         assert_mentions(output, "media/", 'renamed-from = "default"')
-        assert "needs confirmation" not in output
+        assert_succeeds(loadbalancer("apply", "--yes", str(file), "--url", url_of(lb)))
 
         file.write_text(f'[service.shop]\n{text}renamed-from = "default"\n')
         assert_succeeds(loadbalancer("apply", str(file), "--url", url_of(lb)))

@@ -209,7 +209,8 @@ async def test_versions_of_an_earlier_release_remember_the_enforced_controls(wor
     del stored["change"], stored["config"], stored["settings"]
     world.engines["shop"].saved_state = json.dumps(stored)
     assert "is_new" not in world.engines[STATE_SERVICE_NAME].saved_state
-    await world.start(service_table("shop", image="shop:2"))
+    await world.start()
+    await world.apply(service_table("shop", image="shop:2"))
     await world.settle()
     assert not get_active_settings(world).private
     await roll_back(world)
