@@ -6,6 +6,8 @@ recognizes the age of a state by what is missing.
 
 from functools import partial
 
+from pydantic_core import from_json, to_json
+
 from loadbalancer.migrations.before_1_3 import Surroundings, add_missing_facts
 from loadbalancer.migrations.formats import Json, migrate
 from loadbalancer.migrations.route_disguise import reveal_routes
@@ -29,6 +31,11 @@ def migrate_service_state(document: Json, surroundings: Surroundings | None = No
             facts, so the result may be inspected, but must not be saved.
     """
     return migrate(document, {1: _convert_1_to_2, 2: partial(_convert_2_to_3, surroundings=surroundings)})
+
+
+def replace_cron_records(text: str, records: Json) -> str:
+    """Return an earlier release's stored text with other records of cron runs. Their format is the same."""
+    return to_json(from_json(text) | {"cron": records}).decode()
 
 
 def _convert_1_to_2(state: Json) -> None:

@@ -25,7 +25,7 @@ def revert_upgrade(yes: bool, client: AdminClient) -> None:
     """
     if not (yes or (has_terminal() and click.confirm(_QUESTION, err=True))):
         raise CommandError(
-            "nothing was changed; to undo the changes since the upgrade, pass --yes",
+            "nothing was changed; to undo every change to the services since the upgrade, pass --yes",
             code=ErrorCode.CONFIRMATION_REQUIRED,
         )
     print(client.revert_upgrade())

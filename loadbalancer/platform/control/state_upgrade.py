@@ -18,6 +18,7 @@ from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.errors import BackendError, ConflictError
+from loadbalancer.migrations.service_state import replace_cron_records
 from loadbalancer.platform.control.earlier_state import EarlierState, Texts
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
@@ -106,7 +107,7 @@ class StateUpgrade:
 
         if self.obstacle:
             raise ConflictError(
-                f"changes are refused while the state has the earlier release's format: {self.obstacle}",
+                f"this is not possible while the state has the earlier release's format; {self.obstacle}",
                 code=ErrorCode.UPGRADE_PENDING,
             )
 
@@ -179,6 +180,11 @@ class StateUpgrade:
         await self._manager.store.flush()
         await self._flush_services()
 
+        # A job that has run since the upgrade must not run again, or count as missed.
+        for name, controller in self._manager.controllers.items():
+            if name in self._texts and (records := controller.service.desired.to_document().get("cron")):
+                self._texts[name] = replace_cron_records(self._texts[name], records)
+
         await self._earlier.restore(self._texts)
         self._texts = {}
         self._context.is_upgrade_reverted = True
@@ -209,8 +215,10 @@ class StateUpgrade:
             if desired.in_progress:
                 raise _make_refusal(f"the service {name} is being deployed; wait until that has ended")
 
-            version = DesiredFleet.parse(texts[name]).current if name in texts else None
-            if desired.current != version:
+            # The earlier release resumes a deployment that it has left unfinished.
+            stored = DesiredFleet.parse(texts[name]) if name in texts else DesiredFleet()
+            version, expected = stored.current, stored.expected_version
+            if desired.current not in (version, expected.number if expected else version):
                 problem = f"the service {name} has had another version since the upgrade; "
                 if version is None:
                     raise _make_refusal(problem + "restore a backup instead")

@@ -191,6 +191,35 @@ async def test_a_revert_is_refused_during_a_deployment_and_outlasts_the_stop(wor
     assert read_states(world) == earlier
 
 
+async def test_a_revert_keeps_the_records_of_cron_runs(world: ControlPlaneRig) -> None:
+    await leave_earlier_state(world, SHOP + CRON)
+    await world.start()
+    await advance_time(300)
+    assert (await world.admin_request("POST", "/lb/revert-upgrade"))[0] == 200
+
+    saved = json.loads(world.engines["shop"].saved_state)
+    assert (saved["format"], saved["cron"]["mail"]["last_run"]["status"]) == (2, "succeeded")
+
+    await world.restart("kill")
+    await advance_time(120)
+    assert not world.logged(LogCode.CRON_FAILED)
+
+
+async def test_a_revert_accepts_the_version_of_a_resumed_deployment(world: ControlPlaneRig) -> None:
+    await world.start(SHOP)
+    await world.call("POST", "/shop/deploy", {"image": "shop:2", "bake": 60})
+    await advance_time(10)
+    await kill_as_earlier_release(world)
+
+    await world.start()
+    await advance_time(120)
+    assert (await world.admin_request("POST", "/lb/revert-upgrade"))[0] == 200
+
+    await world.restart("kill")
+    await advance_time(120)
+    assert world.running_images() == {"shop": ["shop:2"]}
+
+
 async def test_a_standby_that_knows_of_a_revert_does_not_upgrade_again(world: ControlPlaneRig) -> None:
     earlier = await leave_earlier_state(world, SHOP)
     await world.start()
