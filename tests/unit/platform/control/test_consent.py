@@ -12,6 +12,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.folders.file_kinds import FileKind
 from loadbalancer.fleet.model.container_data import ContainerData, WrittenFile
 from tests.support.control.rig import ServiceBackend, service_table
+from tests.support.fleet.fakes import advance_time
 
 pytestmark = pytest.mark.virtual_time
 
@@ -196,6 +197,18 @@ async def test_ordinary_edits_need_no_consent(world, uploads, how):
 async def test_a_sample_needs_no_consent(world, edited):
     await world.start("replicas = 1\n" + ALLOW)
     assert (await apply(world, edited))[0] == 200
+
+
+async def test_a_first_version_keeps_its_web_process_during_its_bake_time(world):
+    worker = 'process.mail = { command = "work" }\n'
+    baking = SHOP.replace("bake = 0", "bake = 60") + worker
+    await world.start("")
+    request = world.lb.spawn(up(world, baking + "web = true\n"))
+    await advance_time(10)
+    assert await world.request("shop") == "shop"
+
+    assert (await up(world, baking))[0] == 409
+    await request
 
 
 async def test_an_unknown_kind_of_cost_is_an_error(world):

@@ -66,6 +66,13 @@ async def test_an_unreadable_state_gives_no_warning():
     assert (await start(before, after, fleets={}))[0] == []
 
 
+async def test_a_path_that_leaves_persist_is_a_cost(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+    notes, _ = await start(configure(DATA), configure({"command": "serve", "folder": "."}))
+    assert [(note["code"], note["cost"]) for note in notes] == [("detaches_data", "data")]
+
+
 async def test_the_sample_makes_way_without_a_note():
     notes, _ = await start(configure({"replicas": 1}), configure({"service": {"shop": {"command": "serve"}}}))
 
