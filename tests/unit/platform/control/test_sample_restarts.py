@@ -25,7 +25,11 @@ async def test_added_replica_contradicts_only_a_count_that_is_set(world, options
 async def test_log_is_json_only_while_an_application_runs(world, how):
     with mock.patch("loadbalancer.platform.service.core.switch_sample_log_to_json") as switch:
         await world.start("")
-        await world.restart(how, image="shop:1")
+        await world.restart(how, 'image = "shop:1"')
+        await world.settle()
+
+        world.file.write_text("")
+        await world.apply("")
         await world.settle()
 
         switch.reset_mock()
