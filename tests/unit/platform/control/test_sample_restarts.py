@@ -28,8 +28,8 @@ async def test_log_is_json_only_while_an_application_runs(world, how):
         await world.restart(how, 'image = "shop:1"')
         await world.settle()
 
-        world.file.write_text("")
-        await world.apply("")
+        world.file.write_text("replicas = 3")
+        await world.apply(world.file.read_text())
         await world.settle()
 
         switch.reset_mock()
