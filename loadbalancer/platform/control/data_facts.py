@@ -89,11 +89,9 @@ class DataInspector:
         added = ServiceSpec(volumes=tuple(text for text in volumes if text not in running.spec.volumes))
         try:
             seeded = await seeder.list_seeded_volumes(running)
-            seedings = await seeder.list_seedings() if seeded else {}
             to_seed = await seeder.list_volumes_to_seed(added)
             return ServiceData(
                 seeded=seeded,
-                seeded_empty=[name for name, seeding in seedings.items() if seeding.was_empty],
                 to_seed=[volume.mount.source for volume in to_seed if volume.replicas],
             )
         except BackendError:  # A deployment needs the same calls, and reports their failure.

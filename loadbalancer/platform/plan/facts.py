@@ -26,7 +26,6 @@ class ServiceData:
             wanted ones.
         seeded: The volumes, each as `NAME:TARGET`, that the running version mounts although its spec lacks
             them.
-        seeded_empty: The names of those for which the replicas had no files.
         to_seed: The new volumes that are to start with the files of the running replicas.
     """
 
@@ -36,7 +35,6 @@ class ServiceData:
     active: ServiceEntry | None = None
     seeded: Sequence[str] = ()
     to_seed: Sequence[str] = ()
-    seeded_empty: Sequence[str] = ()
 
 
 class RunningService(NamedTuple):

@@ -89,10 +89,7 @@ def check_seeding(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
             summary = (
                 f"the new version does not mount {mount.describe()}, which has the files in {mount.target}"
             )
-            remedy, has_files = _advise_on_mount(mount), mount.source not in data.seeded_empty
-            yield Finding(
-                Kind.DETACHES_DATA, edit.name, summary, [remedy], cost="data" if has_files else None
-            )
+            yield Finding(Kind.DETACHES_DATA, edit.name, summary, [_advise_on_mount(mount)], cost="data")
 
 
 def _find_wider_mount(mount: Mount, running: ServiceSpec, planned: ServiceSpec) -> Mount | None:
