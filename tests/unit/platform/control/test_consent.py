@@ -193,10 +193,11 @@ async def test_ordinary_edits_need_no_consent(world, uploads, how):
         assert observe(world) != before
 
 
-@pytest.mark.parametrize("edited", ["replicas = 1\n", "replicas = 1\n" + ALLOW + CRON])
-async def test_a_sample_needs_no_consent(world, edited):
-    await world.start("replicas = 1\n" + ALLOW)
-    assert (await apply(world, edited))[0] == 200
+@pytest.mark.parametrize(("before", "after"), [(ALLOW, ""), ("", CRON)])
+async def test_a_sample_needs_no_consent(world, before, after):
+    sample = "[service.demo]\nreplicas = 1\n"
+    await world.start(sample + before)
+    assert (await apply(world, sample + after))[0] == 200
 
 
 async def test_a_first_version_keeps_its_web_process_during_its_bake_time(world):
