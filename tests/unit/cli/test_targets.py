@@ -68,7 +68,7 @@ def test_dry_run_lists_files_and_refuses_a_missing_submodule(tmp_path: Path, cal
     assert (result.error_code, "theme" in result.stderr) == (ErrorCode.SUBMODULE_MISSING, True)
     result = loadbalancer(*command, "--exclude", "/theme", "--include", "dist")
     assert (result.returncode, result.stdout.split()) == (0, [".gitignore", "a", "dist/b"])
-    assert loadbalancer("deploy", "shop", "--dry-run").returncode == 2
+    assert loadbalancer("deploy", "shop", "--include", "dist").returncode == 2
     assert not call.called
 
 
