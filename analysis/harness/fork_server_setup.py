@@ -17,7 +17,7 @@ MODULES = (
 
 def _fill_caches() -> None:
     """Compute the dashboard's compressed files, the ring's slot table and the options of `serve`."""
-    from loadbalancer.admin.routes.dashboard import load_assets
+    from loadbalancer.admin.endpoints.dashboard import load_assets
     from loadbalancer.cli.commands.root import serve
     from loadbalancer.routing.placement import Unshared
 

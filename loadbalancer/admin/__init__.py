@@ -2,7 +2,7 @@
 
 The modules, in reading order:
 
-- `app`: creates the application with the core's routes. `platform.routes` adds the others.
+- `app`: creates the application with the core's routes. `platform.endpoints` adds the others.
 - `error_handlers`: converts errors into responses.
 - `idempotency`: deduplicates retried requests by their `Idempotency-Key`.
 - `openapi`: generates `/lb/openapi.json`.

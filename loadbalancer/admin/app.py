@@ -14,13 +14,13 @@ from quart import Quart, Response
 from quart_schema import hide
 
 from loadbalancer.admin.auth.token_auth import AdminAuth, add_auth
+from loadbalancer.admin.endpoints.dashboard import add_dashboard_endpoints
+from loadbalancer.admin.endpoints.pause import add_pause_endpoints
+from loadbalancer.admin.endpoints.replicas import replica_routes
+from loadbalancer.admin.endpoints.ring import add_ring_endpoints
 from loadbalancer.admin.error_handlers import add_error_handlers
 from loadbalancer.admin.idempotency import add_idempotency
-from loadbalancer.admin.openapi import add_openapi_route
-from loadbalancer.admin.routes.dashboard import add_dashboard_routes
-from loadbalancer.admin.routes.pause import add_pause_routes
-from loadbalancer.admin.routes.replicas import replica_routes
-from loadbalancer.admin.routes.ring import add_ring_routes
+from loadbalancer.admin.openapi import add_openapi_endpoint
 from loadbalancer.telemetry.metrics import METRICS_CONTENT_TYPE, MetricFamilies, render_metrics
 from loadbalancer.util.tasks import collect_gradually
 
@@ -36,19 +36,19 @@ def create_admin_app(auth: AdminAuth, collect_metrics: Callable[[], MetricFamili
     app.json.sort_keys = False  # type: ignore[attr-defined]
 
     app.register_blueprint(replica_routes)  # /rep, /add and /rm
-    add_ring_routes(app)
-    add_pause_routes(app)
-    add_metrics_route(app, collect_metrics)
-    add_dashboard_routes(app)
+    add_ring_endpoints(app)
+    add_pause_endpoints(app)
+    add_metrics_endpoint(app, collect_metrics)
+    add_dashboard_endpoints(app)
 
-    add_openapi_route(app, needs_token=auth.is_required)
+    add_openapi_endpoint(app, needs_token=auth.is_required)
     add_auth(app, auth)
     add_idempotency(app)
     add_error_handlers(app)
     return app
 
 
-def add_metrics_route(app: Quart, collect: Callable[[], MetricFamilies]) -> None:
+def add_metrics_endpoint(app: Quart, collect: Callable[[], MetricFamilies]) -> None:
 
     @app.get("/lb/metrics")
     @hide

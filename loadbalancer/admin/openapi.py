@@ -29,7 +29,7 @@ _Fragment = tuple[dict[str, Any], dict[str, Any]]
 """A part of the OpenAPI document, and the schemas that it references."""
 
 
-def add_openapi_route(app: Quart, *, needs_token: bool) -> None:
+def add_openapi_endpoint(app: Quart, *, needs_token: bool) -> None:
     """Register `/lb/openapi.json`. It also describes the routes that are added later."""
     QuartSchema(
         app,

@@ -2,7 +2,7 @@
 
 The core never imports this package. Each subpackage imports only those that follow it:
 
-- `routes`: the endpoints that the platform adds to the admin API.
+- `endpoints`: the endpoints that the platform adds to the admin API.
 - `backup`: creates and restores backups.
 - `playground`: lets the dashboard send traffic to the default sample, and break its replicas.
 - `control`: carries out `up`, `apply`, `down` and `rollback`.

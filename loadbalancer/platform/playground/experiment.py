@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-from loadbalancer.admin.routes.ring import MAX_LISTED_ARCS
+from loadbalancer.admin.endpoints.ring import MAX_LISTED_ARCS
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.playground.choices import get_choice_name
 from loadbalancer.platform.playground.faults import Fault

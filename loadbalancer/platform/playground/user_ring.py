@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from loadbalancer.admin.routes.ring import MAX_LISTED_ARCS
+from loadbalancer.admin.endpoints.ring import MAX_LISTED_ARCS
 from loadbalancer.fleet.ring_history import MembershipChange
 from loadbalancer.platform.playground.stretch import Magnifier, Stretch
 from loadbalancer.platform.playground.traffic import USERS

@@ -18,7 +18,7 @@ The modules, in reading order:
 - `auth_connections`: the connection pool for subrequests.
 - `header_patterns`: header names with wildcards.
 - `headers`: sets and removes headers.
-- `routes`: the controls, redirects and headers of single paths.
+- `route_tables`: the controls, redirects and headers of single paths.
 - `private_cache`: keeps authentication cookies out of shared caches.
 - `compression`: response compression.
 - `etags`: ETags of compressed responses.

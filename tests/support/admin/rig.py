@@ -18,9 +18,9 @@ from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.platform.certificates.manager import CertificateManager
 from loadbalancer.platform.control.memory_restarts import MemoryRestarter
+from loadbalancer.platform.endpoints.app import add_platform_endpoints
+from loadbalancer.platform.endpoints.context import bind_controller
 from loadbalancer.platform.plan.desired_state import DesiredServices
-from loadbalancer.platform.routes.app import add_platform_routes
-from loadbalancer.platform.routes.context import bind_controller
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.rollback import RollbackRequest
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler
@@ -85,7 +85,7 @@ def create_admin(
 
     auth = AdminAuth(AdminAccess(token), identify)
     app = create_admin_app(auth, metrics.collect_with_process)
-    add_platform_routes(app, control, auth, "")
+    add_platform_endpoints(app, control, auth, "")
     inner = app.asgi_app
 
     async def with_current_service(*request: Any) -> None:

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from loadbalancer.admin.routes.dashboard import CONTENT_SECURITY_POLICY, load_assets, strip_comments
+from loadbalancer.admin.endpoints.dashboard import CONTENT_SECURITY_POLICY, load_assets, strip_comments
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin

@@ -6,7 +6,7 @@ from pydantic import SecretStr
 from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.errors import BadRequestError
 from loadbalancer.platform.deploy.request import DeploymentRequest
-from loadbalancer.platform.routes.deployments import parse_deploy_request
+from loadbalancer.platform.endpoints.deployments import parse_deploy_request
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from tests.support.admin.rig import create_admin

@@ -7,7 +7,7 @@ from typing import IO, Any
 
 import pytest
 
-from loadbalancer.admin.routes.health import get_readiness
+from loadbalancer.admin.endpoints.health import get_readiness
 from loadbalancer.artifacts.static.manager import StaticCache
 from loadbalancer.artifacts.static.store import StaticStore
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion

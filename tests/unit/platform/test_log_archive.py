@@ -15,12 +15,12 @@ from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.model.options import FleetOptions
 from loadbalancer.fleet.model.output_feed import TimedLine
 from loadbalancer.fleet.model.replica_set import ReplicaSet
+from loadbalancer.platform.endpoints.logs import parse_since
 from loadbalancer.platform.logs import archive as archive_module
 from loadbalancer.platform.logs.archive import LogArchive
 from loadbalancer.platform.logs.chunks import Chunk, OutputFilter, OutputKind, OutputOrigin
 from loadbalancer.platform.logs.database import FILE_NAME, JOURNAL_RESERVE_BYTES, LogDatabase
 from loadbalancer.platform.logs.reader import ReplicaLogReader
-from loadbalancer.platform.routes.logs import parse_since
 from tests.support.fleet.fakes import FakeEventRecorder, make_snapshot
 from tests.support.messages import find_numbers
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadbalancer.platform.routes import serializers
+from loadbalancer.platform.endpoints import serializers
 from loadbalancer.platform.status.diagnosis import ServiceStatus
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.metrics import ServiceMetrics

@@ -14,7 +14,7 @@ from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
 from loadbalancer.proxy.message.raw_head import get_header_values
 from loadbalancer.proxy.middleware.chain import build_middleware_chain
-from loadbalancer.proxy.middleware.routes import RouteScope
+from loadbalancer.proxy.middleware.route_tables import RouteScope
 from loadbalancer.proxy.services.registry import RegisteredService
 from loadbalancer.proxy.services.router import Router, ServiceRoute
 from loadbalancer.telemetry.metrics import ServiceMetrics

@@ -29,10 +29,10 @@ from loadbalancer.config.values.validators import is_valid_text
 from loadbalancer.errors import BadRequestError, UnknownJobError
 from loadbalancer.fleet.model.job_streams import Attachment, TerminalSize
 from loadbalancer.platform.deploy.request import parse_env
+from loadbalancer.platform.endpoints.context import current_service
+from loadbalancer.platform.endpoints.run_session import RunSession
+from loadbalancer.platform.endpoints.serializers import serialize_started_job
 from loadbalancer.platform.jobs.runner import Job, JobKind, JobRequest
-from loadbalancer.platform.routes.context import current_service
-from loadbalancer.platform.routes.run_session import RunSession
-from loadbalancer.platform.routes.serializers import serialize_started_job
 from loadbalancer.util.tasks import BackgroundTasks
 from loadbalancer.util.waiting import wait_for_first
 
@@ -102,7 +102,7 @@ JobsResponse = make_response_type(
 )
 
 
-def add_job_routes(app: Quart, auth: AdminAuth) -> None:
+def add_job_endpoints(app: Quart, auth: AdminAuth) -> None:
 
     @app.post("/lb/jobs")
     @document_request(StartJobRequest)
@@ -146,10 +146,10 @@ def add_job_routes(app: Quart, auth: AdminAuth) -> None:
             raise _make_unknown_job_error(id)
         return success_response(state)
 
-    _add_run_routes(app, auth)
+    _add_run_endpoints(app, auth)
 
 
-def _add_run_routes(app: Quart, auth: AdminAuth) -> None:
+def _add_run_endpoints(app: Quart, auth: AdminAuth) -> None:
     """Register the routes that `loadbalancer run` uses (see `fleet.model.job_streams`)."""
     sessions: dict[Job, RunSession] = {}
     relays = BackgroundTasks()

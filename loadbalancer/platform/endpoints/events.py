@@ -17,7 +17,7 @@ from quart_schema import hide
 from loadbalancer.admin.common.query_parsing import QueryInt, parse_query
 from loadbalancer.admin.common.responses import dataclass_to_dict
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.platform.routes.context import current_controller
+from loadbalancer.platform.endpoints.context import current_controller
 from loadbalancer.telemetry.event_stream import MAX_EVENT_HISTORY, NumberedEvent
 
 KEEP_ALIVE_SECONDS = 15.0
@@ -49,7 +49,7 @@ _ERROR_MESSAGES = {
 }
 
 
-def add_event_routes(app: Quart) -> None:
+def add_event_endpoints(app: Quart) -> None:
 
     @app.get("/lb/events")
     @hide

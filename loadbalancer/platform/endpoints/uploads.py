@@ -30,8 +30,8 @@ from loadbalancer.artifacts.image import ImageReuse, ImageUpload
 from loadbalancer.artifacts.uploads import Blob, UploadStore
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.model.external import check_own_replicas
-from loadbalancer.platform.routes.context import current_service
-from loadbalancer.platform.routes.serializers import serialize_folder_upload, serialize_image_upload
+from loadbalancer.platform.endpoints.context import current_service
+from loadbalancer.platform.endpoints.serializers import serialize_folder_upload, serialize_image_upload
 from loadbalancer.platform.service.core import Service
 
 
@@ -68,7 +68,7 @@ FolderImportResponse = make_response_type(
 )
 
 
-def add_upload_routes(app: Quart) -> None:
+def add_upload_endpoints(app: Quart) -> None:
 
     @app.put("/lb/uploads/<digest>")
     @document_querystring(UploadChunkQuery)

@@ -82,7 +82,7 @@ _ERROR_MESSAGES = {
 }
 
 
-def add_ring_routes(app: Quart) -> None:
+def add_ring_endpoints(app: Quart) -> None:
     shares: _Cache[dict[int, float]] = _Cache()
     changes: _Cache[RingChange] = _Cache()
 

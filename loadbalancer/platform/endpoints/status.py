@@ -33,15 +33,15 @@ from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.control.unsafe_entries import check_running_service
 from loadbalancer.platform.deploy.page_checker import check_serving_pages
-from loadbalancer.platform.playground.clicked_faults import ClickedFaults
-from loadbalancer.platform.routes.context import current_service, find_current_controller
-from loadbalancer.platform.routes.serializers import (
+from loadbalancer.platform.endpoints.context import current_service, find_current_controller
+from loadbalancer.platform.endpoints.serializers import (
     serialize_certificate,
     serialize_problem,
     serialize_service,
     serialize_traffic,
 )
-from loadbalancer.platform.routes.services import has_service_prefix
+from loadbalancer.platform.endpoints.services import has_service_prefix
+from loadbalancer.platform.playground.clicked_faults import ClickedFaults
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.deployment import Deployment
 from loadbalancer.platform.state.rollback import list_unconfirmed_controls
@@ -115,7 +115,7 @@ PageChecksResponse = make_response_type(
 )
 
 
-def add_status_route(app: Quart, control: Control) -> None:
+def add_status_endpoint(app: Quart, control: Control) -> None:
 
     @app.get("/lb/usage")
     @document_response(UsageResponse)

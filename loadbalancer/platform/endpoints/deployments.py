@@ -31,10 +31,10 @@ from loadbalancer.platform.control.unsafe_entries import refuse_unsafe_deploymen
 from loadbalancer.platform.deploy.history import serialize_deployment
 from loadbalancer.platform.deploy.request import MAX_BAKE_SECONDS, DeploymentRequest
 from loadbalancer.platform.deploy.verdict.decision import Promote, Wait
+from loadbalancer.platform.endpoints.consent import PlanQuery, PlanResponse, read_query, respond_with_plan
+from loadbalancer.platform.endpoints.context import current_controller, current_service
 from loadbalancer.platform.plan.change import ChangeRequest, Target, Trigger
 from loadbalancer.platform.plan.checks.consent import require_consent
-from loadbalancer.platform.routes.consent import PlanQuery, PlanResponse, read_query, respond_with_plan
-from loadbalancer.platform.routes.context import current_controller, current_service
 from loadbalancer.platform.state.rollback import (
     ChangeResult,
     LastChange,
@@ -196,7 +196,7 @@ async def _check_deployment(control: Control, parsed: DeploymentRequest) -> Sequ
     return (await control.planner.plan(change)).findings
 
 
-def add_deployment_routes(app: Quart, control: Control) -> None:
+def add_deployment_endpoints(app: Quart, control: Control) -> None:
 
     async def start_rollback(to: int | None, query: PlanQuery) -> Response:
         name, service = current_controller().published.name, current_service()

@@ -33,8 +33,8 @@ from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.platform.backup.export import BackupExporter
 from loadbalancer.platform.backup.restore import BackupImporter, RestoreRequest
 from loadbalancer.platform.control.control import Control
-from loadbalancer.platform.routes.context import current_controller
-from loadbalancer.platform.routes.uploads import UploadChunkQuery, get_upload_store
+from loadbalancer.platform.endpoints.context import current_controller
+from loadbalancer.platform.endpoints.uploads import UploadChunkQuery, get_upload_store
 
 log = structlog.get_logger(__name__)
 
@@ -99,7 +99,7 @@ def _extend_resume_route(app: Quart, control: Control, exporter: BackupExporter)
     app.view_functions["resume"] = resume
 
 
-def add_backup_routes(
+def add_backup_endpoints(
     app: Quart, control: Control, exporter: BackupExporter, importer: BackupImporter
 ) -> None:
     _extend_resume_route(app, control, exporter)

@@ -83,7 +83,7 @@ def load_assets() -> dict[str, StaticAsset]:
     return assets
 
 
-def add_dashboard_routes(app: Quart) -> None:
+def add_dashboard_endpoints(app: Quart) -> None:
     assets = load_assets()
 
     @app.get("/lb")

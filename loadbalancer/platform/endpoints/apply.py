@@ -18,7 +18,7 @@ from loadbalancer.api.plan import (
 )
 from loadbalancer.platform.control.config_commands import ApplyQuery
 from loadbalancer.platform.control.control import Control
-from loadbalancer.platform.routes.context import current_controller
+from loadbalancer.platform.endpoints.context import current_controller
 
 ChangeResponse = make_response_type(
     "ChangeResponse",
@@ -41,7 +41,7 @@ _ERROR_MESSAGES = {
 }
 
 
-def add_apply_routes(app: Quart, control: Control) -> None:
+def add_apply_endpoints(app: Quart, control: Control) -> None:
 
     @app.put("/lb/services")
     @document_querystring(ApplyQuery)

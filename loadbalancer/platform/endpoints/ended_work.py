@@ -16,7 +16,7 @@ from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.api.jobs import ENDED_WORK_HEADER, EndedWorkList
 from loadbalancer.platform.control.control import Control
-from loadbalancer.platform.routes.context import find_current_controller
+from loadbalancer.platform.endpoints.context import find_current_controller
 from loadbalancer.util.clock_and_random import wall_time
 
 EndedWorkResponse = make_response_type(
@@ -33,7 +33,7 @@ class EndedWorkQuery(BaseModel):
     project: str | None = Field(None, description="only this project; empty for the services without one")
 
 
-def add_ended_work_route(app: Quart, control: Control) -> None:
+def add_ended_work_endpoint(app: Quart, control: Control) -> None:
 
     @app.before_request
     async def remember_start() -> None:

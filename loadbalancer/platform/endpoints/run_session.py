@@ -17,8 +17,8 @@ from loadbalancer.fleet.model.job_streams import (
     STATE,
     WINDOW_BYTES,
 )
+from loadbalancer.platform.endpoints.serializers import serialize_started_job
 from loadbalancer.platform.jobs.runner import Job
-from loadbalancer.platform.routes.serializers import serialize_started_job
 from loadbalancer.util.waiting import WakeupEvent, wait_for_first
 
 

@@ -16,8 +16,8 @@ from loadbalancer.errors import BadRequestError, UnknownReplicaError
 from loadbalancer.fleet.model.external import check_own_replicas
 from loadbalancer.fleet.model.inspector import Lines
 from loadbalancer.fleet.model.output_feed import NANOSECONDS_PER_SECOND
+from loadbalancer.platform.endpoints.context import current_service
 from loadbalancer.platform.logs.chunks import OutputFilter, OutputKind
-from loadbalancer.platform.routes.context import current_service
 from loadbalancer.platform.service.core import Service
 from loadbalancer.util.clock_and_random import wall_time
 
@@ -63,7 +63,7 @@ _ERROR_MESSAGES = {
 }
 
 
-def add_log_routes(app: Quart) -> None:
+def add_log_endpoints(app: Quart) -> None:
 
     @app.get("/lb/logs")
     @document_querystring(LogsQuery)

@@ -1,19 +1,24 @@
-"""Tells `/lb/health` which of the leader's services are ready. `admin.routes.health` has the rules."""
+"""Tells `/lb/health` which of the leader's services are ready. `admin.endpoints.health` has the rules."""
 
 from collections.abc import Mapping
 
 from quart import Quart
 
 from loadbalancer.admin.common.service_context import NO_SERVICE_MESSAGE
-from loadbalancer.admin.routes.health import Readiness, add_health_route, get_readiness, get_worker_readiness
+from loadbalancer.admin.endpoints.health import (
+    Readiness,
+    add_health_endpoint,
+    get_readiness,
+    get_worker_readiness,
+)
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.platform.routes.context import find_current_controller
-from loadbalancer.platform.routes.services import has_service_prefix
+from loadbalancer.platform.endpoints.context import find_current_controller
+from loadbalancer.platform.endpoints.services import has_service_prefix
 from loadbalancer.platform.status.diagnosis import Diagnosis
 
 
-def add_leader_health_route(app: Quart, controllers: Mapping[str, ServiceController], role: str) -> None:
-    add_health_route(app, lambda: _collect_readiness(controllers), role, _find_diagnosis)
+def add_leader_health_endpoint(app: Quart, controllers: Mapping[str, ServiceController], role: str) -> None:
+    add_health_endpoint(app, lambda: _collect_readiness(controllers), role, _find_diagnosis)
 
 
 def _collect_readiness(controllers: Mapping[str, ServiceController]) -> list[Readiness]:

@@ -18,17 +18,17 @@ from loadbalancer.admin.common.service_context import (
     current_fleet,
 )
 from loadbalancer.admin.common.validation import code_for, format_validation_error
-from loadbalancer.admin.routes.replicas import TOO_MANY_TO_REMOVE_MESSAGE
+from loadbalancer.admin.endpoints.replicas import TOO_MANY_TO_REMOVE_MESSAGE
 from loadbalancer.api.findings import Finding, to_notes
 from loadbalancer.api.replicas import MemberList, ProcessList
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.errors import BadRequestError
 from loadbalancer.fleet.command_queue import CommandKind, FleetCommand
 from loadbalancer.platform.control.control import Control
+from loadbalancer.platform.endpoints.consent import PlanQuery, read_query, respond_with_plan
+from loadbalancer.platform.endpoints.context import current_controller
 from loadbalancer.platform.plan.change import ChangeRequest, ReplicaChange, Trigger
 from loadbalancer.platform.plan.checks.consent import require_consent
-from loadbalancer.platform.routes.consent import PlanQuery, read_query, respond_with_plan
-from loadbalancer.platform.routes.context import current_controller
 
 MAX_REPLICAS = 1000
 
@@ -60,7 +60,7 @@ def _list_hostnames(process: str) -> list[str]:
     return [replica.hostname for replica in current_fleet().replica_set.select(process) if replica.is_member]
 
 
-def add_process_routes(app: Quart, control: Control) -> None:
+def add_process_endpoints(app: Quart, control: Control) -> None:
 
     async def plan_and_run(
         trigger: Trigger,

@@ -7,14 +7,14 @@ from loadbalancer.admin.common.response_schemas import document_errors, make_res
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.api.status import CertificateList
 from loadbalancer.platform.certificates.manager import CertificateManager
-from loadbalancer.platform.routes.serializers import serialize_certificate
+from loadbalancer.platform.endpoints.serializers import serialize_certificate
 
 CertificatesResponse = make_response_type(
     "CertificatesResponse", CertificateList, "The status of each certificate."
 )
 
 
-def add_certificate_routes(app: Quart, certificates: CertificateManager) -> None:
+def add_certificate_endpoints(app: Quart, certificates: CertificateManager) -> None:
 
     @app.get("/lb/certificates")
     @document_response(CertificatesResponse)

@@ -14,7 +14,7 @@ _UNSAVED_PATHS = ("/lb/session", "/lb/check-pages", REVERT_PATH)
 """The requests for these paths need no saved state, whatever their method."""
 
 
-def add_upgrade_routes(app: Quart, control: Control) -> None:
+def add_upgrade_endpoints(app: Quart, control: Control) -> None:
 
     @app.before_request
     async def wait_for_commit() -> None:

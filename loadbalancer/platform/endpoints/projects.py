@@ -26,8 +26,8 @@ from loadbalancer.api.release import RELEASE_HEADER
 from loadbalancer.config.loader.project_tables import ProjectRequest
 from loadbalancer.errors import BadRequestError
 from loadbalancer.platform.control.control import Control
+from loadbalancer.platform.endpoints.context import current_controller, current_service
 from loadbalancer.platform.plan.checks.consent import ConsentParameter
-from loadbalancer.platform.routes.context import current_controller, current_service
 from loadbalancer.platform.state.variables import list_variables
 
 _PROJECT_NAME = re.compile(r"[a-z0-9][a-z0-9_.-]{0,62}")
@@ -77,7 +77,7 @@ class SharedChangeDecision(BaseModel):
     failure: str = Field(pattern="^[ -~]{0,300}$", description="why it has failed; empty if it has succeeded")
 
 
-def add_project_routes(app: Quart, control: Control) -> None:
+def add_project_endpoints(app: Quart, control: Control) -> None:
 
     @app.put("/lb/projects/<name>")
     @document_querystring(UpQuery)

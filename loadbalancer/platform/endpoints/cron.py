@@ -6,7 +6,7 @@ from quart_schema import document_response
 from loadbalancer.admin.common.response_schemas import document_errors, make_response_type
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.api.jobs import CronJobList, StartedJob
-from loadbalancer.platform.routes.context import current_service
+from loadbalancer.platform.endpoints.context import current_service
 
 CronResponse = make_response_type(
     "CronResponse", CronJobList, "The schedule and the last result of each cron job."
@@ -16,7 +16,7 @@ CronResponse = make_response_type(
 CronRunResponse = make_response_type("CronRunResponse", StartedJob, "A cron job has been started.")
 
 
-def add_cron_routes(app: Quart) -> None:
+def add_cron_endpoints(app: Quart) -> None:
 
     @app.get("/lb/cron")
     @document_response(CronResponse)

@@ -25,7 +25,7 @@ from loadbalancer.errors import BadRequestError, UnknownReplicaError
 from loadbalancer.fleet.api_views import describe_version
 from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.platform.routes.context import current_controller
+from loadbalancer.platform.endpoints.context import current_controller
 
 SERVICE_PATH_PREFIX = "/lb/services/"
 
@@ -140,7 +140,7 @@ def _is_implicit_change() -> bool:
     return is_mutating(request.method, request.path) and not is_global and not has_service_prefix()
 
 
-def add_service_routes(app: Quart, control: Control) -> None:
+def add_service_endpoints(app: Quart, control: Control) -> None:
     services = control.controllers
 
     @app.get("/lb/services")

@@ -75,7 +75,7 @@ def parse_pause_request(body: bytes) -> float | None:
     return None if parsed.maintenance else parsed.seconds
 
 
-def add_pause_routes(app: Quart) -> None:
+def add_pause_endpoints(app: Quart) -> None:
 
     @app.post("/lb/pause")
     @document_request(PauseRequest)

@@ -10,9 +10,9 @@ from loadbalancer.admin.common.query_parsing import parse_query
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.platform.control.control import Control
+from loadbalancer.platform.endpoints.status import build_status_report
 from loadbalancer.platform.playground.faults import Fault
 from loadbalancer.platform.playground.session import Playground, PlaygroundSettings
-from loadbalancer.platform.routes.status import build_status_report
 
 
 class PlaygroundQuery(BaseModel):
@@ -33,7 +33,7 @@ class FaultRequest(BaseModel):
     fault: Fault
 
 
-def add_playground_routes(app: Quart, control: Control) -> None:
+def add_playground_endpoints(app: Quart, control: Control) -> None:
     playground = Playground(control)
 
     @app.get("/lb/playground/status")

@@ -9,10 +9,10 @@ from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.validation import validate_fields
 from loadbalancer.api.deployments import RollbackResult
 from loadbalancer.platform.control.control import Control
+from loadbalancer.platform.endpoints.consent import ConsentQuery, read_query
+from loadbalancer.platform.endpoints.context import current_controller
+from loadbalancer.platform.endpoints.deployments import read_idempotency_key
 from loadbalancer.platform.plan.rollback_plan import RollbackOptions
-from loadbalancer.platform.routes.consent import ConsentQuery, read_query
-from loadbalancer.platform.routes.context import current_controller
-from loadbalancer.platform.routes.deployments import read_idempotency_key
 
 RollbackResponse = make_response_type(
     "RollbackResponse",
@@ -21,7 +21,7 @@ RollbackResponse = make_response_type(
 )
 
 
-def add_rollback_route(app: Quart, control: Control) -> None:
+def add_rollback_endpoint(app: Quart, control: Control) -> None:
 
     @app.post("/lb/rollback")
     @document_querystring(ConsentQuery)

@@ -117,7 +117,7 @@ def apply_strict_rules(readiness: Readiness, diagnosis: HealthDiagnosis | None) 
     return readiness
 
 
-def add_health_route(
+def add_health_endpoint(
     app: Quart,
     services: Callable[[], Sequence[Readiness]],
     role: str,
