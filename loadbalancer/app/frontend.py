@@ -33,10 +33,10 @@ from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.shutdown import ShutdownController
 from loadbalancer.util.tasks import SupervisedTask
 from loadbalancer.util.waiting import wait_for_first
-from loadbalancer.workers.handle import WorkerContext
+from loadbalancer.workers.handle import ProxyProcessContext
 from loadbalancer.workers.handoff import get_socket_name, start_handoff_server
 from loadbalancer.workers.http3_listener import serve_http3
-from loadbalancer.workers.supervisor import WorkerSupervisor, supervise_workers
+from loadbalancer.workers.supervisor import ProxyProcessSupervisor, supervise_proxy_processes
 
 FORCE_CLOSE_SECONDS = 1.0
 """How long connections to the admin application may take to close after the drain timeout has expired."""
@@ -163,9 +163,9 @@ class Frontend:
             self.settings.effective_backend() != "process" or self.settings.keeps_processes_on_crash
         )
         handoff_socket = get_socket_name(port_lock) if are_replicas_kept else ""
-        context = WorkerContext(self.registry, self.settings, admin, handoff_socket, self.certificate)
+        context = ProxyProcessContext(self.registry, self.settings, admin, handoff_socket, self.certificate)
 
-        async with supervise_workers(context, listeners) as supervisor, AsyncExitStack() as stack:
+        async with supervise_proxy_processes(context, listeners) as supervisor, AsyncExitStack() as stack:
             if self.recorder is not None:
                 stack.enter_context(shutdown.on_reopen.subscribe(supervisor.reopen))
 
@@ -214,7 +214,7 @@ class Frontend:
         return RequestAccounting(self.registry.metrics, self.recorder)
 
     async def _wait_until_closing(
-        self, server: ProxyServer | WorkerSupervisor, shutdown: ShutdownController
+        self, server: ProxyServer | ProxyProcessSupervisor, shutdown: ShutdownController
     ) -> None:
         try:
             if not shutdown.requested.is_set():
@@ -232,7 +232,9 @@ class Frontend:
             await self.on_stopping()
         self._closing.set()
 
-    async def _drain(self, server: ProxyServer | WorkerSupervisor, shutdown: ShutdownController) -> None:
+    async def _drain(
+        self, server: ProxyServer | ProxyProcessSupervisor, shutdown: ShutdownController
+    ) -> None:
         if self._has_failed.is_set():
             await shutdown.run_unless_forced(server.drain(FAILED_START_DRAIN_SECONDS, is_replaced=True))
         elif shutdown.is_replaced:
@@ -241,7 +243,7 @@ class Frontend:
             await shutdown.run_unless_forced(server.drain(self.settings.drain_timeout))
 
     async def _drain_beside_successor(
-        self, server: ProxyServer | WorkerSupervisor, shutdown: ShutdownController
+        self, server: ProxyServer | ProxyProcessSupervisor, shutdown: ShutdownController
     ) -> None:
         # A hot restart can wait for the slowest service. In a shutdown, that would prolong the outage.
         timeouts = [each.service.settings.drain_timeout for each in self.registry.services.values()]
@@ -268,7 +270,7 @@ class Frontend:
             await server.stop(FORCE_CLOSE_SECONDS)
 
 
-async def _announce_ready(supervisor: WorkerSupervisor, port_lock: socket.socket, count: int) -> None:
+async def _announce_ready(supervisor: ProxyProcessSupervisor, port_lock: socket.socket, count: int) -> None:
     """Wait until all proxy processes are ready, and then run the handoff server. This server tells proxy
     processes left over from the previous load balancer process that they may exit.
     """

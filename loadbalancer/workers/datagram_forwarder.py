@@ -31,7 +31,7 @@ from loadbalancer.net.udp import (
     parse_connection_id,
 )
 
-WORKER_TAG_BYTES = 4
+PROCESS_TAG_BYTES = 4
 """Length of the random prefix of a QUIC connection ID that identifies the proxy process which owns the
 connection.
 """
@@ -75,7 +75,7 @@ class DatagramForwarder:
         for datagram in datagrams:
             connection_id = parse_connection_id(datagram[0])
             by_tag.setdefault(
-                connection_id[:WORKER_TAG_BYTES] if len(connection_id) == CONNECTION_ID_BYTES else self._tag,
+                connection_id[:PROCESS_TAG_BYTES] if len(connection_id) == CONNECTION_ID_BYTES else self._tag,
                 [],
             ).append(datagram)
         for tag, batch in by_tag.items():

@@ -1,5 +1,5 @@
-"""Starts, controls and monitors one proxy process from the control plane. The same `WorkerHandle` is used
-across restarts of the process.
+"""Starts, controls and monitors one proxy process from the control plane. The same `ProxyProcessHandle` is
+used across restarts of the process.
 """
 
 import asyncio
@@ -22,7 +22,12 @@ from loadbalancer.proxy.tls.context import CertificateSelector
 from loadbalancer.telemetry.logs import is_text_for_samples
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.workers import messages
-from loadbalancer.workers.messages import MAX_MESSAGE_BYTES, ControlMessage, ServiceMessage, WorkerMessage
+from loadbalancer.workers.messages import (
+    MAX_MESSAGE_BYTES,
+    ControlMessage,
+    ProxyProcessMessage,
+    ServiceMessage,
+)
 from loadbalancer.workers.upstream_leases import UpstreamLeaseManager
 
 TICK_SECONDS = 0.25
@@ -54,7 +59,7 @@ log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True)
-class WorkerContext:
+class ProxyProcessContext:
     """The settings and control plane objects that are needed to start and configure any proxy process.
 
     Args:
@@ -75,7 +80,7 @@ class WorkerContext:
     reset_key: str = field(default_factory=new_token, repr=False)
 
 
-class WorkerState(Enum):
+class ProxyProcessState(Enum):
     """The lifecycle state of a proxy process, as observed by the control plane."""
 
     EXITED = auto()
@@ -90,7 +95,7 @@ class WorkerState(Enum):
     """The process is draining or has been killed."""
 
 
-class WorkerHandle:
+class ProxyProcessHandle:
     """Starts, controls and monitors one proxy process. After the process exits, `run` can start a new one.
 
     Args:
@@ -99,19 +104,19 @@ class WorkerHandle:
             service's pause.
     """
 
-    def __init__(self, context: WorkerContext, number: int, on_change: Callable[[], None]) -> None:
+    def __init__(self, context: ProxyProcessContext, number: int, on_change: Callable[[], None]) -> None:
         self.number = number
         self._lease_manager = UpstreamLeaseManager(context.registry)
         self._context = context
         self._on_change = on_change
-        self._state = WorkerState.EXITED
+        self._state = ProxyProcessState.EXITED
         self._process: Process | None = None
         self._writer: asyncio.StreamWriter | None = None
         self._sockets: list[int] = []
         self._is_text_for_samples = False
 
     @property
-    def state(self) -> WorkerState:
+    def state(self) -> ProxyProcessState:
         return self._state
 
     @property
@@ -119,7 +124,11 @@ class WorkerHandle:
         """Whether the proxy process has yet to confirm that it applied a service's pause, and so may still
         forward requests to replicas.
         """
-        is_serving = self._state in (WorkerState.SERVING, WorkerState.SILENT, WorkerState.STOPPING)
+        is_serving = self._state in (
+            ProxyProcessState.SERVING,
+            ProxyProcessState.SILENT,
+            ProxyProcessState.STOPPING,
+        )
         return is_serving and self._lease_manager.is_pause_unacknowledged
 
     async def run(self, listeners: Sequence[socket.socket]) -> str:
@@ -138,7 +147,7 @@ class WorkerHandle:
         Raises:
             OSError: The process could not be started.
         """
-        self._set_state(WorkerState.STARTING)
+        self._set_state(ProxyProcessState.STARTING)
         try:
             self._process, channel = await _spawn(listeners)
             reader, self._writer = await asyncio.open_connection(sock=channel, limit=MAX_MESSAGE_BYTES)
@@ -150,13 +159,13 @@ class WorkerHandle:
                 self._writer.close()
             self._writer = self._process = None
             self._lease_manager.release_all()
-            self._set_state(WorkerState.EXITED)
+            self._set_state(ProxyProcessState.EXITED)
 
     def accept(self, sockets: list[int]) -> None:
         """Tell the proxy process to accept connections from these listening sockets and no others. `sockets`
         are indices into the `listeners` passed to `run`.
         """
-        if sockets != self._sockets and self._state in (WorkerState.SERVING, WorkerState.SILENT):
+        if sockets != self._sockets and self._state in (ProxyProcessState.SERVING, ProxyProcessState.SILENT):
             self._sockets = sockets
             self._send(messages.AcceptCommand(listeners=sockets))
 
@@ -204,16 +213,16 @@ class WorkerHandle:
             timeout: Maximum seconds to wait for in-flight requests.
             is_replaced: See `ProxyServer.drain`.
         """
-        if self._state is WorkerState.STARTING:
+        if self._state is ProxyProcessState.STARTING:
             self.kill()
-        elif self._state is not WorkerState.EXITED:
+        elif self._state is not ProxyProcessState.EXITED:
             self._send(messages.DrainCommand(patience=timeout, is_replaced=is_replaced))
-            self._set_state(WorkerState.STOPPING)
+            self._set_state(ProxyProcessState.STOPPING)
 
     def kill(self) -> None:
         """Kill the proxy process if it is running."""
-        if self._state is not WorkerState.EXITED:
-            self._set_state(WorkerState.STOPPING)
+        if self._state is not ProxyProcessState.EXITED:
+            self._set_state(ProxyProcessState.STOPPING)
             if self._process is not None:
                 _kill(self._process)
 
@@ -221,7 +230,9 @@ class WorkerHandle:
         """Send a new proxy process its configuration, and handle its messages until it exits. Return a
         description of how it exited.
         """
-        if self._state is WorkerState.STOPPING:  # `kill` was called while the process was being spawned.
+        if (
+            self._state is ProxyProcessState.STOPPING
+        ):  # `kill` was called while the process was being spawned.
             _kill(process)
 
         certificate = self._context.certificate
@@ -229,7 +240,7 @@ class WorkerHandle:
         self._send(
             messages.InitCommand(
                 number=self.number,
-                settings=self._context.settings.dump_for_worker(),
+                settings=self._context.settings.dump_for_proxy_process(),
                 admin=self._context.admin_socket,
                 succession=self._context.handoff_socket,
                 certificates=messages.KeyPairMessage.from_selector(certificate) if certificate else [],
@@ -265,7 +276,7 @@ class WorkerHandle:
         try:
             while ticks * TICK_SECONDS < (
                 timeout := START_TIMEOUT_SECONDS
-                if self._state is WorkerState.STARTING
+                if self._state is ProxyProcessState.STARTING
                 else KILL_AFTER_SECONDS
             ):
                 try:
@@ -273,42 +284,45 @@ class WorkerHandle:
                         line = await reader.readline()
                 except TimeoutError:
                     ticks += 1
-                    if ticks * TICK_SECONDS >= SILENT_AFTER_SECONDS and self._state is WorkerState.SERVING:
+                    if (
+                        ticks * TICK_SECONDS >= SILENT_AFTER_SECONDS
+                        and self._state is ProxyProcessState.SERVING
+                    ):
                         log.warning(
                             "proxy process unresponsive", code=LogCode.WORKER_UNRESPONSIVE, worker=self.number
                         )
-                        self._set_state(WorkerState.SILENT)
+                        self._set_state(ProxyProcessState.SILENT)
                     continue
 
                 if not line:
                     return ""
                 ticks = 0
-                self._handle_message(messages.WORKER_MESSAGE_ADAPTER.validate_json(line))
+                self._handle_message(messages.PROXY_MESSAGE_ADAPTER.validate_json(line))
             return f"was unresponsive for {timeout:g} s"
         except ConnectionError:
             return ""
         except (ValueError, KeyError) as error:
             return f"sent an invalid message ({error})"
 
-    def _handle_message(self, message: WorkerMessage) -> None:
-        if isinstance(message, messages.WorkerReport):
+    def _handle_message(self, message: ProxyProcessMessage) -> None:
+        if isinstance(message, messages.ProxyProcessReport):
             was_unacknowledged = self._lease_manager.is_pause_unacknowledged
             self._lease_manager.apply_report(message)
             if was_unacknowledged and not self._lease_manager.is_pause_unacknowledged:
                 self._on_change()
         elif isinstance(message, messages.LeaseEnded):
             self._lease_manager.release(message)
-        if self._state is WorkerState.SILENT:
+        if self._state is ProxyProcessState.SILENT:
             log.info("proxy process recovered", code=LogCode.WORKER_RECOVERED, worker=self.number)
-            self._set_state(WorkerState.SERVING)
-        elif isinstance(message, messages.WorkerReady) and self._state is WorkerState.STARTING:
-            self._set_state(WorkerState.SERVING)
+            self._set_state(ProxyProcessState.SERVING)
+        elif isinstance(message, messages.ProxyProcessReady) and self._state is ProxyProcessState.STARTING:
+            self._set_state(ProxyProcessState.SERVING)
 
     def _send(self, message: ControlMessage) -> None:
         if self._writer is not None and not self._writer.is_closing():
             self._writer.write(messages.encode_message(message))
 
-    def _set_state(self, state: WorkerState) -> None:
+    def _set_state(self, state: ProxyProcessState) -> None:
         if state is not self._state:
             self._state = state
             self._on_change()

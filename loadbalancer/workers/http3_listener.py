@@ -11,7 +11,7 @@ from loadbalancer.net.udp import UdpPort
 from loadbalancer.proxy.server import ProxyServer
 from loadbalancer.proxy.tls.context import CertificateSelector
 from loadbalancer.util.clock_and_random import new_token
-from loadbalancer.workers.datagram_forwarder import WORKER_TAG_BYTES, DatagramForwarder
+from loadbalancer.workers.datagram_forwarder import PROCESS_TAG_BYTES, DatagramForwarder
 
 
 @contextmanager
@@ -21,7 +21,7 @@ def serve_http3(
     """Serve HTTP/3 for the duration of a `with` block. See `Http3Endpoint` for `reset_key`."""
     from loadbalancer.proxy.downstream.http3_endpoint import Http3Endpoint  # aioquic is optional.
 
-    tag = bytes.fromhex(new_token(WORKER_TAG_BYTES))
+    tag = bytes.fromhex(new_token(PROCESS_TAG_BYTES))
     early_data = not settings.http3_no_early_data
     endpoint = Http3Endpoint(server, port, certificate, reset_key, tag, allows_early_data=early_data)
     server.serves_http3 = True

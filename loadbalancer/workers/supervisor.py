@@ -16,7 +16,12 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.proxy.tls.context import CertificateSelector
 from loadbalancer.util.backoff import backoff_delay
 from loadbalancer.util.tasks import SupervisedTask
-from loadbalancer.workers.handle import EXIT_TIMEOUT_SECONDS, WorkerContext, WorkerHandle, WorkerState
+from loadbalancer.workers.handle import (
+    EXIT_TIMEOUT_SECONDS,
+    ProxyProcessContext,
+    ProxyProcessHandle,
+    ProxyProcessState,
+)
 from loadbalancer.workers.messages import SYNC_INTERVAL_SECONDS
 from loadbalancer.workers.socket_assignment import assign_sockets
 
@@ -33,20 +38,20 @@ failed start.
 log = structlog.get_logger(__name__)
 
 
-class WorkerSupervisor:
+class ProxyProcessSupervisor:
     """Starts the proxy processes, restarts those that exit, and sends them routing updates. Create it with
-    `supervise_workers`.
+    `supervise_proxy_processes`.
 
     Args:
         listeners: At least one listening socket per proxy process. They stay open in this process, so that
             when a proxy process exits, another process can accept the connections queued on its socket.
     """
 
-    def __init__(self, context: WorkerContext, listeners: Sequence[socket.socket]) -> None:
+    def __init__(self, context: ProxyProcessContext, listeners: Sequence[socket.socket]) -> None:
         self._context = context
         self._listeners = listeners
         self._handles = [
-            WorkerHandle(context, number, self._on_change)
+            ProxyProcessHandle(context, number, self._on_change)
             for number in range(1, context.settings.workers + 1)
         ]
         self._ready = asyncio.Event()
@@ -111,7 +116,7 @@ class WorkerSupervisor:
         for handle in self._handles:
             handle.reopen()
 
-    def _create_task(self, handle: WorkerHandle) -> SupervisedTask:
+    def _create_task(self, handle: ProxyProcessHandle) -> SupervisedTask:
         return SupervisedTask(lambda: self._keep_running(handle), f"proxy process {handle.number}")
 
     async def _wait_for_exit(self, timeout: float) -> None:
@@ -121,7 +126,7 @@ class WorkerSupervisor:
                 for task in self._tasks:
                     await asyncio.shield(task.finished)
 
-    async def _keep_running(self, handle: WorkerHandle) -> None:
+    async def _keep_running(self, handle: ProxyProcessHandle) -> None:
         """Run a proxy process, and restart it whenever it exits until the supervisor stops. The restart delay
         grows with each consecutive failed start.
         """
@@ -146,7 +151,7 @@ class WorkerSupervisor:
     async def _send_rotations(self) -> None:
         registry = self._context.registry
         while not self._stopping.is_set() or any(
-            handle.state is not WorkerState.EXITED for handle in self._handles
+            handle.state is not ProxyProcessState.EXITED for handle in self._handles
         ):
             for handle in self._handles:
                 handle.send_rotations()
@@ -161,7 +166,7 @@ class WorkerSupervisor:
         reassign the listening sockets among the serving processes.
         """
         self._changed.set()
-        serving = [handle.state is WorkerState.SERVING for handle in self._handles]
+        serving = [handle.state is ProxyProcessState.SERVING for handle in self._handles]
         if all(serving):
             self._ready.set()
         if not self._stopping.is_set():
@@ -172,11 +177,11 @@ class WorkerSupervisor:
 
 
 @asynccontextmanager
-async def supervise_workers(
-    context: WorkerContext, listeners: Sequence[socket.socket]
-) -> AsyncIterator[WorkerSupervisor]:
+async def supervise_proxy_processes(
+    context: ProxyProcessContext, listeners: Sequence[socket.socket]
+) -> AsyncIterator[ProxyProcessSupervisor]:
     """Run the proxy processes for the duration of a `with` block."""
-    supervisor = WorkerSupervisor(context, listeners)
+    supervisor = ProxyProcessSupervisor(context, listeners)
     async with AsyncExitStack() as stack:
         context.registry.pause_ack_waiters.append(supervisor.wait_for_pause_ack)
         stack.callback(context.registry.pause_ack_waiters.remove, supervisor.wait_for_pause_ack)

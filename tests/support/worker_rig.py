@@ -48,8 +48,8 @@ class WorkerRig:
 
     def receive(self, message: messages.ControlMessage) -> None:
         """Deliver a message from the proxy process to the control plane."""
-        notice = messages.WORKER_MESSAGE_ADAPTER.validate_json(messages.encode_message(message))
-        if isinstance(notice, messages.WorkerReport):
+        notice = messages.PROXY_MESSAGE_ADAPTER.validate_json(messages.encode_message(message))
+        if isinstance(notice, messages.ProxyProcessReport):
             self.leases.apply_report(notice)
         elif isinstance(notice, messages.LeaseEnded):
             self.leases.release(notice.id)

@@ -24,7 +24,12 @@ from loadbalancer.platform.standby.peer_server import PeerServer
 from loadbalancer.proxy.services.registry import ServiceRegistry
 from loadbalancer.telemetry.metrics import ServiceMetrics
 from loadbalancer.util.tasks import run_with_helpers
-from loadbalancer.workers.messages import SYNC_INTERVAL_SECONDS, LeaseEnded, ServiceMessage, WorkerReport
+from loadbalancer.workers.messages import (
+    SYNC_INTERVAL_SECONDS,
+    LeaseEnded,
+    ProxyProcessReport,
+    ServiceMessage,
+)
 from loadbalancer.workers.upstream_leases import UpstreamLeaseManager
 
 log = structlog.get_logger(__name__)
@@ -144,7 +149,7 @@ class LeaderServer:
                 return
 
             message = STANDBY_MESSAGE_ADAPTER.validate_json(event["text"] or event["bytes"] or b"")
-            if isinstance(message, WorkerReport):
+            if isinstance(message, ProxyProcessReport):
                 lease_manager.apply_report(message)
                 self._response_counts[message.service] += sum(
                     member.successes + member.failures for member in message.members

@@ -12,9 +12,9 @@ from pydantic import Field, TypeAdapter
 from loadbalancer.workers.messages import (
     ControlMessage,
     LeaseEnded,
+    ProxyProcessReport,
     RotationUpdate,
     ServiceMessage,
-    WorkerReport,
 )
 
 FOLLOW_PATH = "/follow"
@@ -79,7 +79,7 @@ class StandbyStatus(ControlMessage):
     """The standby's loaded configuration as JSON (a `LoadedConfig`), or empty if it has none."""
 
 
-StandbyMessage = StandbyStatus | WorkerReport | LeaseEnded
+StandbyMessage = StandbyStatus | ProxyProcessReport | LeaseEnded
 """A message from a standby to the leader."""
 
 STANDBY_MESSAGE_ADAPTER: TypeAdapter[StandbyMessage] = TypeAdapter(

@@ -15,7 +15,7 @@ def test_no_replica_proxy_process_or_standby_gets_the_token():
 
     assert settings.metrics_token.get_secret_value() == TOKEN
     assert TOKEN not in repr(settings)
-    assert "metrics_token" not in settings.dump_for_worker() | settings.dump_service_options()
+    assert "metrics_token" not in settings.dump_for_proxy_process() | settings.dump_service_options()
     assert not strip_option_variables(environ)
 
 

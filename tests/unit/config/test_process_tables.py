@@ -73,7 +73,11 @@ def test_environment_is_stored_but_stays_out_of_labels_and_proxy_workers(tmp_pat
     entry = ServiceEntry.model_validate_json(ServiceEntry.from_service(service).model_dump_json())
     version = ServiceVersion(spec=entry.build_settings(service.settings).settings.service_spec())
     assert dict(version.for_process("worker").spec.env) == {"A": "s3cret", "B": "2"}
-    shown = version.to_label(), version.for_process("worker").to_label(), service.settings.dump_for_worker()
+    shown = (
+        version.to_label(),
+        version.for_process("worker").to_label(),
+        service.settings.dump_for_proxy_process(),
+    )
     assert "s3cret" not in repr((shown, version))
 
 

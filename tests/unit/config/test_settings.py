@@ -80,12 +80,12 @@ def test_list_option_defaults_to_empty(tmp_path: Path) -> None:
 
 def test_options_round_trip_to_worker() -> None:
     before = Settings.model_validate({"trusted_proxies": NETWORKS, "proxy_protocol": True})
-    assert Settings.model_validate(before.dump_for_worker()) == before
+    assert Settings.model_validate(before.dump_for_proxy_process()) == before
 
 
 def test_secrets_are_not_sent_to_worker() -> None:
     secrets = {"admin_token": "geheim", "webhook": "http://user:geheim@h/x", "env": ("A=geheim",)}
-    given = Settings.model_validate({"replicas": 5, **secrets}).dump_for_worker()
+    given = Settings.model_validate({"replicas": 5, **secrets}).dump_for_proxy_process()
     assert Settings.model_validate(given) == Settings.model_validate({"replicas": 5})
 
 

@@ -104,7 +104,7 @@ def test_paused_snapshot_picks_nothing(until: float, maintenance: bool) -> None:
 
     assert paused.pick("key") is None
     assert paused.pick_again("key", ()) is None
-    assert paused.pick_backup(snapshot.candidates) is None
+    assert paused.pick_backup_replica(snapshot.candidates) is None
 
 
 @pytest.mark.parametrize("policy", POLICIES)
@@ -118,14 +118,14 @@ def test_least_busy_backup_gets_a_request_that_has_failed_on_all_others() -> Non
     snapshot = make_snapshot(weights=(1, 1, 0, 0), limit=2)
     *regular, busy, idle = snapshot.upstreams
     busy.acquire()
-    assert snapshot.pick_backup(regular[:1]) is None
-    assert snapshot.pick_backup(regular) is idle
-    assert snapshot.pick_backup([*regular, idle]) is busy
+    assert snapshot.pick_backup_replica(regular[:1]) is None
+    assert snapshot.pick_backup_replica(regular) is idle
+    assert snapshot.pick_backup_replica([*regular, idle]) is busy
 
     idle.share = 0.0
-    assert snapshot.pick_backup(regular) is busy
+    assert snapshot.pick_backup_replica(regular) is busy
     busy.acquire()
-    assert snapshot.pick_backup(regular) is None
+    assert snapshot.pick_backup_replica(regular) is None
 
 
 @pytest.mark.parametrize("policy", POLICIES)

@@ -8,14 +8,14 @@ from loadbalancer.config.settings import Settings
 from loadbalancer.proxy.services.registry import ServiceRegistry
 from loadbalancer.util.clock_and_random import new_rng
 from loadbalancer.workers import handle, messages
-from loadbalancer.workers.handle import WorkerContext, WorkerHandle
+from loadbalancer.workers.handle import ProxyProcessContext, ProxyProcessHandle
 
 
 async def test_text_for_the_samples_starts_and_ends_with_that_of_the_control_plane(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    context = WorkerContext(ServiceRegistry((), new_rng()), Settings.model_validate({}), "", "", None)
-    worker = WorkerHandle(context, 1, lambda: None)
+    context = ProxyProcessContext(ServiceRegistry((), new_rng()), Settings.model_validate({}), "", "", None)
+    worker = ProxyProcessHandle(context, 1, lambda: None)
     sent: list[messages.ControlMessage] = []
 
     async def deploy_application(_reader: object) -> str:

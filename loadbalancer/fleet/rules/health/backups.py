@@ -21,7 +21,7 @@ FREQUENT_FAILURE_RATE = 0.4
 """A replica that fails every page may still serve a static file for each. A broken page is usually rarer."""
 
 
-class BackupHistory:
+class BackupReplicaHistory:
     """Samples of one replica's request counts over the last `BACKUP_WINDOW_SECONDS`."""
 
     def __init__(self, upstream: Upstream) -> None:

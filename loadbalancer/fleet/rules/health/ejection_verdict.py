@@ -33,7 +33,7 @@ class EjectionEvidence:
             of the last seconds are too few, and dominated by the time before an outage.
         was_outage: Whether the previous verdict was `Keep.SHARED_OUTAGE`.
         seems_stuck: See `stuck_detection`.
-        has_backup: Whether a backup could take over. See `backups`.
+        has_backup_replica: Whether a backup could take over. See `backups`.
         since_first_failure: The part of `own` that begins with its first failure.
         judged_failures: The consecutive failures before `streak`, which have not led to an ejection.
         is_half_open: Whether the replica has had no success since it returned from an ejection. As with a
@@ -46,7 +46,7 @@ class EjectionEvidence:
     others_during_streak: Sequence[RequestOutcomes]
     was_outage: bool = False
     seems_stuck: bool = False
-    has_backup: bool = False
+    has_backup_replica: bool = False
     since_first_failure: RequestOutcomes = field(default_factory=RequestOutcomes)
     judged_failures: int = 0
     is_half_open: bool = False
@@ -71,12 +71,12 @@ class Keep(Enum):
 def judge_ejection(evidence: EjectionEvidence, eject_after: int) -> Eject | Keep:
     """Return the verdict on a replica. `eject_after` is the streak that suffices if the others work."""
     if evidence.seems_stuck:
-        is_alone = evidence.has_backup and not any(others.successes for others in evidence.others)
+        is_alone = evidence.has_backup_replica and not any(others.successes for others in evidence.others)
         return Eject(STUCK_PRIMARY_REASON if is_alone else STUCK_REASON)
 
     # A backup cannot show that it works until all primaries are ejected, so no comparison is made.
     has_streak = evidence.streak >= compute_streak_limit(eject_after, is_half_open=evidence.is_half_open)
-    if has_streak and evidence.has_backup:
+    if has_streak and evidence.has_backup_replica:
         return Eject(_describe_streak(evidence))
     if fails_too_many(evidence, eject_after):
         latest = evidence.since_first_failure
@@ -107,7 +107,7 @@ def compute_streak_limit(eject_after: int, *, is_half_open: bool) -> int:
 def fails_too_many(evidence: EjectionEvidence, eject_after: int) -> bool:
     """Return whether a backup should take over from a primary that still serves some requests."""
     # Failures on other replicas point to a broken page. `is_outlier` then has something to compare.
-    if not evidence.has_backup or any(others.failures for others in evidence.others):
+    if not evidence.has_backup_replica or any(others.failures for others in evidence.others):
         return False
 
     # The successes from before a fault would hide it for seconds. Without them, chance is harder to rule out.

@@ -21,16 +21,16 @@ class Ejection(NamedTuple):
 
     after: float = 0
     successes: int = 0
-    has_backup: bool = False
+    has_backup_replica: bool = False
     seems_stuck: bool = False
     own: RequestOutcomes = NOTHING
     others: RequestOutcomes = WORKING
 
 
 PLAIN = Ejection()
-BACKED = Ejection(has_backup=True)
-SHARED = Ejection(has_backup=True, others=FAILING)
-QUIET = Ejection(has_backup=True, others=NOTHING)
+BACKED = Ejection(has_backup_replica=True)
+SHARED = Ejection(has_backup_replica=True, others=FAILING)
+QUIET = Ejection(has_backup_replica=True, others=NOTHING)
 
 
 def make_evidence(streak=5, judged_failures=0):
@@ -44,7 +44,7 @@ def list_lengths(ejections, timing):
     for each in ejections:
         now, successes = now + each.after, successes + each.successes
         plan = machine.plan_ejection(
-            timing, now, successes, has_backup=each.has_backup, seems_stuck=each.seems_stuck
+            timing, now, successes, has_backup_replica=each.has_backup_replica, seems_stuck=each.seems_stuck
         )
         lengths.append(f"{plan.seconds:g}{'?' if plan.is_trial else ''}")
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from loadbalancer.fleet.rules.health.backups import BackupHistory, have_others_failed_too
+from loadbalancer.fleet.rules.health.backups import BackupReplicaHistory, have_others_failed_too
 from loadbalancer.fleet.rules.health.ejection_verdict import (
     STUCK_PRIMARY_REASON,
     STUCK_REASON,
@@ -32,7 +32,7 @@ def make_evidence(streak=0, own=IDLE, others=(WORKING,), during=(ONE_SUCCESS,), 
 
 def make_primary_evidence(others=(IDLE,), **fields):
     """Return the evidence about a replica beside an idle backup."""
-    return make_evidence(others=others, during=[IDLE], has_backup=True, **fields)
+    return make_evidence(others=others, during=[IDLE], has_backup_replica=True, **fields)
 
 
 VERDICTS = {
@@ -79,7 +79,7 @@ def test_verdict(evidence, expected):
 
 
 @pytest.mark.parametrize(
-    ("has_backup", "others", "reason"),
+    ("has_backup_replica", "others", "reason"),
     [
         (True, [IDLE], STUCK_PRIMARY_REASON),
         (True, [IDLE, WORKING], STUCK_REASON),
@@ -87,8 +87,8 @@ def test_verdict(evidence, expected):
     ],
     ids=["backup", "backup and working primary", "no backup"],
 )
-def test_reason_of_a_stuck_replica_names_who_takes_over(has_backup, others, reason):
-    evidence = make_evidence(others=others, seems_stuck=True, has_backup=has_backup)
+def test_reason_of_a_stuck_replica_names_who_takes_over(has_backup_replica, others, reason):
+    evidence = make_evidence(others=others, seems_stuck=True, has_backup_replica=has_backup_replica)
 
     assert judge_ejection(evidence, eject_after=5) == Eject(reason)
 
@@ -143,7 +143,7 @@ def test_failures_of_a_single_key_are_not_blamed_on_the_replica():
 )
 def test_backup_is_distrusted_for_a_minute_after_its_own_trouble(successes, failures, overdue, seems_to_work):
     backup = make_upstream()
-    history = BackupHistory(backup)
+    history = BackupReplicaHistory(backup)
     assert history.seems_to_work(eject_after=5), "nothing is known yet"
 
     history.record_sample(0)
