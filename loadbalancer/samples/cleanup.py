@@ -38,8 +38,8 @@ from loadbalancer.config.sample_names import SAMPLE_FLEETS, SAMPLE_SUFFIXES
 from loadbalancer.config.token_files import TOKENS_FOLDER
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.storage import StateCorruptedError
-from loadbalancer.platform.plan.desired_state import STATE_SERVICE_NAME, DesiredServices
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_list import STATE_SERVICE_NAME, DesiredServiceList
 from loadbalancer.samples.compose import VOLUME_ID_FILE, has_only_sample
 
 # A user may have added other services and volumes to the project.
@@ -196,7 +196,7 @@ async def _run_in_state_volume(docker: Docker, project: _Project, command: list[
 async def _find_reason_to_keep(docker: Docker, fleet: str) -> str:
     """Return why a fleet with a sample's name must stay, or "" if it can go."""
     try:
-        services = await DesiredServices.load(VolumeStorage(docker, f"{fleet}.{STATE_SERVICE_NAME}"))
+        services = await DesiredServiceList.load(VolumeStorage(docker, f"{fleet}.{STATE_SERVICE_NAME}"))
         default = await DesiredFleet.load(VolumeStorage(docker, fleet))
     except StateCorruptedError:
         return "its saved state is damaged"

@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.storage import StateStorage
 from loadbalancer.migrations.sample_fleets import FormerFleet, get_former_fleet, list_programs
-from loadbalancer.platform.plan.desired_state import DesiredServices, LoadedConfig
+from loadbalancer.platform.state.service_list import DesiredServiceList, LoadedConfig
 
 
 async def find_former_fleet(
@@ -25,7 +25,7 @@ async def find_former_fleet(
 
     try:
         async with open_service_list(former.name) as storage:
-            saved = await DesiredServices.load(storage)
+            saved = await DesiredServiceList.load(storage)
     except BackendError:
         # The state of another fleet must not keep this one from starting.
         return None

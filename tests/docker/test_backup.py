@@ -16,7 +16,7 @@ from loadbalancer.artifacts.backup.file import BackupReader
 from loadbalancer.backends.docker.client import connect
 from loadbalancer.backends.docker.state.store import VolumeStorage
 from loadbalancer.fleet.model.storage import StateCorruptedError
-from loadbalancer.platform.plan.desired_state import DesiredServices
+from loadbalancer.platform.state.service_list import DesiredServiceList
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.docker.engine import list_containers
 from tests.support.docker.systemd_server import ACME_OPTIONS, LOGIN, SITE, run_server
@@ -193,18 +193,18 @@ async def test_state_volume_without_labels_is_damaged(fleet: str) -> None:
 
     async with connect() as engine:
         storage = VolumeStorage(engine, fleet)
-        await storage.write_state(DesiredServices(retired=("shop",)).serialize())
+        await storage.write_state(DesiredServiceList(retired=("shop",)).serialize())
         fallback, primary = sorted(list_state_volumes(fleet))
         lose_labels(primary)
-        state = await DesiredServices.load(storage)
+        state = await DesiredServiceList.load(storage)
         assert state is not None
         assert state.retired == ("shop",)
         assert primary in state.recovery
         lose_labels(fallback)
         with pytest.raises(StateCorruptedError):
-            await DesiredServices.load(storage)
+            await DesiredServiceList.load(storage)
         reset()
-        assert await DesiredServices.load(storage) is None
+        assert await DesiredServiceList.load(storage) is None
 
 
 def measure_client(lb: LoadBalancer, *arguments: str) -> int:

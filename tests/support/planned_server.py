@@ -21,11 +21,11 @@ from loadbalancer.fleet.state.replicas import MemberEntry
 from loadbalancer.platform.plan.change import ChangeRequest, ObservedService, Trigger
 from loadbalancer.platform.plan.change_plan import plan_change
 from loadbalancer.platform.plan.checks.checklist import check_plan
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
-from loadbalancer.platform.plan.effects import ServiceState
+from loadbalancer.platform.plan.effects import ServingService
 from loadbalancer.platform.plan.facts import Facts, ServiceData
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.reconfiguration import plan_deployment
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, index_by_name
 from loadbalancer.platform.state.version_settings import VersionSettings
 
 T = TypeVar("T")
@@ -83,10 +83,12 @@ class PlannedServer:
         request = replace(request, services=entries, specs=specs, declining_web=list_declining_web(services))
 
         active = index_by_name(self.entries)
-        state = DesiredServices(wanted=tuple(self.entries), services=tuple(self.entries))
+        state = DesiredServiceList(wanted=tuple(self.entries), services=tuple(self.entries))
         observed = {name: ObservedService(fleet, is_settled=True) for name, fleet in self.fleets.items()}
         data = {name: ServiceData(active=active.get(name)) for name in specs}
-        serving = {name: ServiceState.from_fleet(active[name], fleet) for name, fleet in self.fleets.items()}
+        serving = {
+            name: ServingService.from_fleet(active[name], fleet) for name, fleet in self.fleets.items()
+        }
         plan = _finish(plan_change(state, request, observed, serving))
         plan = _finish(check_plan(plan, Facts(data)))
 

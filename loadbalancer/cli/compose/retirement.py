@@ -14,8 +14,8 @@ from loadbalancer.backends.docker.state.store import VolumeStorage
 from loadbalancer.backends.docker.state.volume_leader_lock import open_volume_lock
 from loadbalancer.errors import BackendError
 from loadbalancer.platform.control.earlier_state import EarlierState
-from loadbalancer.platform.plan.desired_state import STATE_SERVICE_NAME, DesiredServices
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_list import STATE_SERVICE_NAME, DesiredServiceList
 
 
 async def retire_services(fleet: str) -> None:
@@ -24,7 +24,7 @@ async def retire_services(fleet: str) -> None:
     await check_no_leader(lock, fleet)
     async with connect() as docker:
         storage = VolumeStorage(docker, f"{fleet}.{STATE_SERVICE_NAME}")
-        if (state := await DesiredServices.load(storage)) is None:
+        if (state := await DesiredServiceList.load(storage)) is None:
             return
 
         # No load balancer of an earlier release is left, so this write commits the upgrade of its state.

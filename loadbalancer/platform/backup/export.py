@@ -35,9 +35,9 @@ from loadbalancer.platform.backup.unsaved_data import (
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
 from loadbalancer.platform.plan.checks.advice import list_paths
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, index_by_name
 from loadbalancer.util.clock_and_random import to_datetime, wall_time
 
 
@@ -126,7 +126,7 @@ class BackupExporter:
         is_serving = artifact in state.serving_folders
         return _export_folder(controller.backend.folders(), artifact, is_serving=is_serving)
 
-    async def _list_compose_projects(self, desired: DesiredServices) -> list[str]:
+    async def _list_compose_projects(self, desired: DesiredServiceList) -> list[str]:
         """Return the Compose projects to which this server forwards, or that run beside it."""
         projects = {
             entry.project.removeprefix(COMPOSE_PROJECT_PREFIX)
@@ -140,7 +140,7 @@ class BackupExporter:
             projects.update(await backends[0].backup_driver().list_compose_projects())
         return sorted(projects)
 
-    def _list_notes(self, desired: DesiredServices) -> Iterator[str]:
+    def _list_notes(self, desired: DesiredServiceList) -> Iterator[str]:
         settings = self._context.settings
         if settings.tls_cert:
             yield "the files of --tls-cert and --tls-key are not included"

@@ -15,7 +15,7 @@ from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.rollback_commands import RollbackCommands
 from loadbalancer.platform.control.service_manager import ServiceManager
 from loadbalancer.platform.control.state_upgrade import StateUpgrade
-from loadbalancer.platform.plan.desired_state import DesiredServices
+from loadbalancer.platform.state.service_list import DesiredServiceList
 from loadbalancer.platform.status.summary import StatusProblem
 from loadbalancer.util.tasks import BackgroundTasks, get_task_result
 
@@ -56,7 +56,7 @@ class Control:
         """The problems that the start of the control plane has found."""
 
     @property
-    def desired(self) -> DesiredServices:
+    def desired(self) -> DesiredServiceList:
         """The desired state of the list of services."""
         return self.manager.store.desired
 

@@ -14,10 +14,10 @@ from loadbalancer.platform.deploy.detached_data import add_implied_volumes
 from loadbalancer.platform.deploy.version_folder import make_data_rules
 from loadbalancer.platform.plan import renaming
 from loadbalancer.platform.plan.checks.volumes import check_detached_volumes, reject_outdated_mounts
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.plan.facts import RunningService, ServiceData, Switch
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, index_by_name
 from loadbalancer.util.time_slicing import yield_if_needed
 
 
@@ -37,7 +37,7 @@ class DataInspector:
 
     def __init__(
         self,
-        state: DesiredServices,
+        state: DesiredServiceList,
         services: Mapping[str, Service],
         settings: GlobalOptions,
         make_backend: Callable[[ServiceSettings], FullBackend],

@@ -10,8 +10,8 @@ from dataclasses import replace
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.config.services import ServiceSettings, find_route_conflict, is_sample
-from loadbalancer.platform.plan.desired_state import LoadedConfig, ServiceEntry, index_by_name
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_list import LoadedConfig, ServiceEntry, index_by_name
 
 
 def would_remove_default(default: ServiceSettings, previous: Iterable[ServiceEntry]) -> bool:

@@ -18,8 +18,8 @@ from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.config.services import format_fleet_name
 from loadbalancer.fleet.model.storage import StateCorruptedError, StateStorage
 from loadbalancer.migrations.formats import is_outdated
-from loadbalancer.platform.plan.desired_state import STATE_SERVICE_NAME, DesiredServices
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_list import STATE_SERVICE_NAME, DesiredServiceList
 
 COPY_NAME = "_before_upgrade"
 """No service has this name."""
@@ -49,11 +49,11 @@ class EarlierState:
         Args:
             configured: The services of the configuration, because the first releases saved no list.
         """
-        service_list = await self._read(STATE_SERVICE_NAME, DesiredServices.parse)
+        service_list = await self._read(STATE_SERVICE_NAME, DesiredServiceList.parse)
         if service_list and not is_outdated(json.loads(service_list)):
             return {}
 
-        listed = DesiredServices.parse(service_list).list_names() if service_list else []
+        listed = DesiredServiceList.parse(service_list).list_names() if service_list else []
         texts = {STATE_SERVICE_NAME: service_list}
         for name in dict.fromkeys([DEFAULT_SERVICE, *configured, *listed]):
             texts[name] = await self._read(name, DesiredFleet.parse)

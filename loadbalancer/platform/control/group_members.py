@@ -12,9 +12,9 @@ from loadbalancer.platform.plan.change_groups import (
     describe_remote,
     form_group,
 )
-from loadbalancer.platform.plan.desired_state import ChangeGroup, DesiredServices
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.deployment import Deployment, DeploymentStage, RollbackCause
+from loadbalancer.platform.state.service_list import ChangeGroup, DesiredServiceList
 from loadbalancer.util.clock_and_random import new_token, wall_time
 
 
@@ -109,7 +109,7 @@ def _find_deployment_stage(
 
 def form_next_group(
     controllers: Mapping[str, ServiceController],
-    state: DesiredServices,
+    state: DesiredServiceList,
     project: str,
     changed: Collection[str],
 ) -> ChangeGroup | None:

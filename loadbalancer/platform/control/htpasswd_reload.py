@@ -8,15 +8,15 @@ from pathlib import Path
 from loadbalancer.config.services import FileSource
 from loadbalancer.config.values.htpasswd import LOCKED_ENTRY, parse_htpasswd
 from loadbalancer.config.values.text_file import NotTextError, decode_text
-from loadbalancer.platform.plan.desired_state import DesiredServices, LoadedConfig
 from loadbalancer.platform.service.core import Service
+from loadbalancer.platform.state.service_list import DesiredServiceList, LoadedConfig
 from loadbalancer.platform.status.problems import ServiceConfigProblem
 from loadbalancer.util.time_slicing import yield_if_needed
 
 
 async def reload_users(
-    desired: DesiredServices, just_read: LoadedConfig | None
-) -> tuple[DesiredServices, list[str]]:
+    desired: DesiredServiceList, just_read: LoadedConfig | None
+) -> tuple[DesiredServiceList, list[str]]:
     """Reread the htpasswd files of each service and its routes. Return the desired state with the updated
     users, and a message for each file that has errors. Users stay only if their file cannot be read at all.
 

@@ -26,10 +26,10 @@ from loadbalancer.platform.plan import projects
 from loadbalancer.platform.plan.change import ChangePlan, ChangeRequest, ObservedService, Trigger
 from loadbalancer.platform.plan.change_plan import plan_change
 from loadbalancer.platform.plan.checks.checklist import check_plan
-from loadbalancer.platform.plan.desired_state import ServiceEntry
-from loadbalancer.platform.plan.effects import ServiceState
+from loadbalancer.platform.plan.effects import ServingService
 from loadbalancer.platform.plan.facts import Facts
 from loadbalancer.platform.state.changes import ChangeStage
+from loadbalancer.platform.state.service_list import ServiceEntry
 from loadbalancer.util.time_slicing import run_in_steps, yield_if_needed
 
 log = structlog.get_logger(__name__)
@@ -63,7 +63,7 @@ class Planner:
                 await yield_if_needed()
 
         serving = {
-            name: ServiceState.from_fleet(
+            name: ServingService.from_fleet(
                 controller.published_entry, controller.service.desired if controller.is_open else None
             )
             for name, controller in self._manager.controllers.items()

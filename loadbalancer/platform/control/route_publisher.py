@@ -8,8 +8,8 @@ from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.plan.routes import RouteClaim, assign_routes
+from loadbalancer.platform.state.service_list import ServiceEntry
 from loadbalancer.util.time_slicing import yield_if_needed
 
 

@@ -18,10 +18,10 @@ from loadbalancer.platform.plan.change import ChangePlan, ChangeRequest, Edit, O
 from loadbalancer.platform.plan.change_plan import list_edits, plan_change
 from loadbalancer.platform.plan.checks.checklist import check_plan
 from loadbalancer.platform.plan.checks.containers import DataSettings, InspectedContainers
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
-from loadbalancer.platform.plan.effects import ServiceState
+from loadbalancer.platform.plan.effects import ServingService
 from loadbalancer.platform.plan.facts import Facts, ServiceData
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, index_by_name
 from loadbalancer.util.time_slicing import run_in_steps
 
 
@@ -42,7 +42,7 @@ class StartPlanner:
         self._load_fleet = load_fleet
         self._make_backend = make_backend
 
-    async def plan(self, stored: DesiredServices, merged: DesiredServices) -> ChangePlan | None:
+    async def plan(self, stored: DesiredServiceList, merged: DesiredServiceList) -> ChangePlan | None:
         """Return the plan that leads from `stored` to `merged`, or None for a first run or without edits."""
         context = self._context
         actions = {edit["service"]: edit["action"] for edit in list_edits(stored.wanted, merged.wanted)}
@@ -57,7 +57,7 @@ class StartPlanner:
         observed, serving = {}, {}
         for name, entry in active.items():
             fleet = await self._load_fleet(name) if name in actions or name == DEFAULT_SERVICE else None
-            serving[name] = ServiceState.from_fleet(entry, fleet)
+            serving[name] = ServingService.from_fleet(entry, fleet)
             if serving[name].spec is not None:
                 observed[name] = ObservedService(fleet)
 

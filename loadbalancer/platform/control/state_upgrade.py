@@ -22,8 +22,8 @@ from loadbalancer.migrations.service_state import replace_cron_records
 from loadbalancer.platform.control.earlier_state import EarlierState, Texts
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
-from loadbalancer.platform.plan.desired_state import STATE_SERVICE_NAME, DesiredServices, index_by_name
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_list import STATE_SERVICE_NAME, DesiredServiceList, index_by_name
 from loadbalancer.platform.status.ready_announcement import is_serving
 from loadbalancer.util.tasks import SupervisedTask
 
@@ -197,7 +197,7 @@ class StateUpgrade:
         if STATE_SERVICE_NAME not in texts:
             raise _make_refusal("there is no copy of an earlier release's state; restore a backup instead")
 
-        before, now = DesiredServices.parse(texts[STATE_SERVICE_NAME]), self._manager.store.desired
+        before, now = DesiredServiceList.parse(texts[STATE_SERVICE_NAME]), self._manager.store.desired
         if added := sorted({*now.list_names()} - {*before.list_names()}):
             raise _make_refusal(
                 Message(

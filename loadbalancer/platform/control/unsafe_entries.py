@@ -10,7 +10,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.services import ServiceSettings, is_stray_default
 from loadbalancer.errors import BadRequestError
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.platform.plan.desired_state import DesiredServices, LoadedConfig, ServiceEntry
+from loadbalancer.platform.state.service_list import DesiredServiceList, LoadedConfig, ServiceEntry
 from loadbalancer.util.tasks import collect_gradually
 
 
@@ -33,7 +33,7 @@ async def check_loaded_config(loaded: LoadedConfig, default: ServiceSettings) ->
     return [*chain.from_iterable(found)]
 
 
-def check_running_service(controller: ServiceController, desired: DesiredServices) -> list[str]:
+def check_running_service(controller: ServiceController, desired: DesiredServiceList) -> list[str]:
     """Return the unsafe settings with which a service runs, because an earlier release has accepted them."""
     service = controller.published
     return service.list_unsafe_settings(
@@ -41,7 +41,7 @@ def check_running_service(controller: ServiceController, desired: DesiredService
     )
 
 
-def refuse_unsafe_deployment(controller: ServiceController, desired: DesiredServices) -> None:
+def refuse_unsafe_deployment(controller: ServiceController, desired: DesiredServiceList) -> None:
     """Raise `BadRequestError` if the service has an unsafe setting, which a `deploy` would carry over."""
     if problems := check_running_service(controller, desired):
         command = Command("up") if controller.project else Command("apply", ["FILE"])

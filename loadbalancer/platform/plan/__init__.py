@@ -2,7 +2,6 @@
 
 The modules, in reading order:
 
-- `desired_state`: the immutable desired state of all services, and its updates.
 - `change`: a request to change services, and its plan.
 - `change_plan`: turns the stored state and a change request into a plan.
 - `projects`: decides which services are wanted when a project changes its own.

@@ -11,10 +11,10 @@ from loadbalancer.api.plan import ServiceChange
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.platform.plan import projects
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry
-from loadbalancer.platform.plan.effects import Effects, ServiceState, compare_services
+from loadbalancer.platform.plan.effects import Effects, ServingService, compare_services
 from loadbalancer.platform.plan.facts import Facts
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry
 from loadbalancer.platform.state.version_plan import VersionPlan
 
 
@@ -167,10 +167,10 @@ class ChangePlan:
     """
 
     request: ChangeRequest
-    state: DesiredServices
+    state: DesiredServiceList
     wanted: Sequence[ServiceEntry]
-    before: Mapping[str, ServiceState]
-    after: Mapping[str, ServiceState]
+    before: Mapping[str, ServingService]
+    after: Mapping[str, ServingService]
     changes: list[ServiceChange] = field(default_factory=list)
     edits: Sequence[Edit] = ()
     removals: Sequence[Removal] = ()

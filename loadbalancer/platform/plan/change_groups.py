@@ -20,14 +20,14 @@ from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.plan import SharedChangeStage
 from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.platform.deploy.group_decision import GroupDecision
-from loadbalancer.platform.plan.desired_state import (
+from loadbalancer.platform.plan.routes import overlap
+from loadbalancer.platform.state.service_list import (
     ChangeGroup,
-    DesiredServices,
+    DesiredServiceList,
     RemotePart,
     ServiceListChange,
     index_by_name,
 )
-from loadbalancer.platform.plan.routes import overlap
 
 REMOTE_MEMBER = ""
 """The key of the other load balancers among a group's members. No service has this name."""
@@ -92,8 +92,8 @@ def form_group(
 
 
 def record_list_change(
-    state: DesiredServices, project: str, changed: Collection[str], id: str, now: float
-) -> DesiredServices:
+    state: DesiredServiceList, project: str, changed: Collection[str], id: str, now: float
+) -> DesiredServiceList:
     """Return `state` with a record of the services that a change adds and removes.
 
     Args:
@@ -125,8 +125,8 @@ def record_list_change(
 
 
 def end_group(
-    state: DesiredServices, project: str, members: Mapping[str, GroupMember], now: float
-) -> DesiredServices:
+    state: DesiredServiceList, project: str, members: Mapping[str, GroupMember], now: float
+) -> DesiredServiceList:
     """Return `state` without the project's group if nothing depends on it any more, or else unchanged."""
     group = state.groups[project]
     rollback = group.rollback

@@ -23,8 +23,7 @@ from loadbalancer.config.service_spec import ServiceSpec, get_spec
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan import projects
 from loadbalancer.platform.plan.change import ChangePlan, ChangeRequest, Edit, ObservedService, Removal
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
-from loadbalancer.platform.plan.effects import ServiceState
+from loadbalancer.platform.plan.effects import ServingService
 from loadbalancer.platform.plan.key_edits import KeyValues, list_key_edits
 from loadbalancer.platform.state.config_merge import mask_fields
 from loadbalancer.platform.state.desired import DesiredFleet
@@ -33,15 +32,16 @@ from loadbalancer.platform.state.reconfiguration import (
     list_operation_keys,
     plan_deployment,
 )
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, index_by_name
 from loadbalancer.platform.state.shared_replicas import restarts_replicas
 from loadbalancer.platform.state.version_plan import VersionPlan
 
 
 def plan_change(
-    state: DesiredServices,
+    state: DesiredServiceList,
     request: ChangeRequest,
     observed: Mapping[str, ObservedService],
-    serving: Mapping[str, ServiceState],
+    serving: Mapping[str, ServingService],
 ) -> Generator[None, None, ChangePlan]:
     """Return the plan of `request`, yielding after each service so that the event loop can run.
 
@@ -101,14 +101,16 @@ def plan_change(
     )
 
 
-def _switch_versions(request: ChangeRequest, serving: Mapping[str, ServiceState]) -> dict[str, ServiceState]:
+def _switch_versions(
+    request: ChangeRequest, serving: Mapping[str, ServingService]
+) -> dict[str, ServingService]:
     """Return all services as they serve after a `deploy` or a `rollback`."""
     after = {name: service for name, service in serving.items() if name not in request.removed}
-    after |= {entry.name: ServiceState(entry) for entry in request.services}
+    after |= {entry.name: ServingService(entry) for entry in request.services}
 
     for name, target in request.targets.items():
         if name in after and target.version is not None:
-            after[name] = ServiceState(after[name].entry, target.version.spec)
+            after[name] = ServingService(after[name].entry, target.version.spec)
     return after
 
 
@@ -142,7 +144,7 @@ def _plan_edit(
     )
 
 
-def _predict_state(request: ChangeRequest, edit: Edit) -> ServiceState | None:
+def _predict_state(request: ChangeRequest, edit: Edit) -> ServingService | None:
     """Return how a service serves after an edit, or None if it keeps its version."""
     entry, spec, desired = edit.entry, edit.spec, edit.observed.desired
 
@@ -153,7 +155,7 @@ def _predict_state(request: ChangeRequest, edit: Edit) -> ServiceState | None:
         return None
 
     declines_web, is_built = edit.name in request.declining_web, edit.name in request.built
-    return ServiceState(entry, spec, declines_web=declines_web, is_built=is_built)
+    return ServingService(entry, spec, declines_web=declines_web, is_built=is_built)
 
 
 def _list_key_edits(
@@ -198,7 +200,7 @@ def list_edits(before: Sequence[ServiceEntry], after: Sequence[ServiceEntry]) ->
 
 
 def _plan_services(
-    state: DesiredServices, observed: Mapping[str, ObservedService], request: ChangeRequest
+    state: DesiredServiceList, observed: Mapping[str, ObservedService], request: ChangeRequest
 ) -> list[ServiceEntry]:
     if not request.project:
         return projects.replace_own_services(state, request.services)

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from loadbalancer.api.advice import format_keys
 from loadbalancer.config.access_controls import list_stricter_controls
 from loadbalancer.config.options.middleware import to_key
-from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.plan.failure_causes import ConfigFailureCause
 from loadbalancer.platform.state.changes import ChangeStage, ConfigChange
+from loadbalancer.platform.state.service_list import ServiceEntry
 
 
 @dataclass(frozen=True, slots=True)

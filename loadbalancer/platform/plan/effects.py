@@ -17,14 +17,14 @@ from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import is_sample_or_variant
 from loadbalancer.config.settings import Settings
-from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_list import ServiceEntry
 
 _SAMPLE_IMAGES = ("", Settings.model_fields["image"].default)
 
 
 @dataclass(frozen=True, slots=True)
-class ServiceState:
+class ServingService:
     """A service on one side of a change.
 
     Args:
@@ -94,8 +94,8 @@ class WebLoss(Enum):
 class Effects:
     """The result of `compare_services`. Each mapping is by service name, and `owners` is for afterwards."""
 
-    before: Mapping[str, ServiceState]
-    after: Mapping[str, ServiceState]
+    before: Mapping[str, ServingService]
+    after: Mapping[str, ServingService]
     owners: RouteOwners[ServiceEntry]
     moves: list[Move]
     web_losses: dict[str, WebLoss]
@@ -120,7 +120,7 @@ class Effects:
         return paths
 
 
-def compare_services(before: Mapping[str, ServiceState], after: Mapping[str, ServiceState]) -> Effects:
+def compare_services(before: Mapping[str, ServingService], after: Mapping[str, ServingService]) -> Effects:
     """Compare all services as they serve now with all as they will serve."""
     old_owners, owners = (RouteOwners(state.entry for state in side.values()) for side in (before, after))
     moves = list_moves(old_owners, owners)
@@ -145,7 +145,7 @@ def list_moves(
                 yield Move((host, path), old, new)
 
 
-def _find_web_loss(old: ServiceState, new: ServiceState) -> WebLoss | None:
+def _find_web_loss(old: ServingService, new: ServingService) -> WebLoss | None:
     if old.spec is None or new.spec is None:
         return None
 

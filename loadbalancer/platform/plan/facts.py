@@ -9,9 +9,9 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.platform.plan.checks.containers import InspectedContainers
-from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.state.desired import DesiredFleet
 from loadbalancer.platform.state.effective_config import EffectiveConfig
+from loadbalancer.platform.state.service_list import ServiceEntry
 
 
 @dataclass(frozen=True, slots=True)

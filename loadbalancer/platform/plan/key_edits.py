@@ -11,7 +11,7 @@ from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.platform.plan.desired_state import ServiceEntry
+from loadbalancer.platform.state.service_list import ServiceEntry
 
 _NUMERIC_DEFAULTS = {
     to_key(name): field.default

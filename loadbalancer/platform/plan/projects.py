@@ -21,18 +21,18 @@ from loadbalancer.config.values.data_paths import FormerName
 from loadbalancer.errors import BadRequestError, ConflictError
 from loadbalancer.migrations.specs import select_late_options
 from loadbalancer.platform.plan import renaming
-from loadbalancer.platform.plan.desired_state import (
-    DesiredServices,
+from loadbalancer.platform.state import config_merge
+from loadbalancer.platform.state.deployment import DeploymentStage
+from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_list import (
+    DesiredServiceList,
     ServiceEntry,
     check_routes,
     index_by_name,
 )
-from loadbalancer.platform.state import config_merge
-from loadbalancer.platform.state.deployment import DeploymentStage
-from loadbalancer.platform.state.desired import DesiredFleet
 
 
-def replace_own_services(state: DesiredServices, services: Sequence[ServiceEntry]) -> list[ServiceEntry]:
+def replace_own_services(state: DesiredServiceList, services: Sequence[ServiceEntry]) -> list[ServiceEntry]:
     """Return the wanted services after an `apply` of `services`. It takes over any that it names.
 
     Raises:
@@ -45,7 +45,7 @@ def replace_own_services(state: DesiredServices, services: Sequence[ServiceEntry
 
 
 def update_project(
-    state: DesiredServices, services: Sequence[ServiceEntry], *, runs_sample: bool
+    state: DesiredServiceList, services: Sequence[ServiceEntry], *, runs_sample: bool
 ) -> list[ServiceEntry]:
     """Return the wanted services after an `up` of `services`.
 
@@ -98,7 +98,9 @@ def reserve(entry: ServiceEntry) -> ServiceEntry:
     return entry.model_copy(update={"options": options, "without": (*entry.without, *entry.routes)})
 
 
-def remove_from_project(state: DesiredServices, project: str, names: Collection[str]) -> list[ServiceEntry]:
+def remove_from_project(
+    state: DesiredServiceList, project: str, names: Collection[str]
+) -> list[ServiceEntry]:
     """Return the wanted services after a `down` of `names`. A service that is already gone is no error.
 
     Raises:
@@ -114,7 +116,9 @@ def remove_from_project(state: DesiredServices, project: str, names: Collection[
     return [entry for entry in state.wanted if entry.name not in names]
 
 
-def list_dropped(state: DesiredServices, project: str, names: Collection[str], file: str = "") -> list[str]:
+def list_dropped(
+    state: DesiredServiceList, project: str, names: Collection[str], file: str = ""
+) -> list[str]:
     """Return the project's services that are not among `names`, and came from `file` if that is given."""
     return [
         entry.name

@@ -7,7 +7,7 @@ without data, unless `renamed-from` says where the data is.
 from collections.abc import Collection
 
 from loadbalancer.config.values.data_paths import FormerName
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry
 
 
 def get_former_name(entry: ServiceEntry) -> FormerName | None:
@@ -20,12 +20,12 @@ def format_key(entry: ServiceEntry, former: FormerName) -> str:
     return f'renamed-from = "{former.format(entry.project)}"'
 
 
-def is_known(state: DesiredServices, name: str) -> bool:
+def is_known(state: DesiredServiceList, name: str) -> bool:
     """Return whether a service of this name exists, or has been removed but not forgotten."""
     return name in state.projects or name in state.retired
 
 
-def list_candidates(state: DesiredServices, entry: ServiceEntry, names: Collection[str]) -> list[str]:
+def list_candidates(state: DesiredServiceList, entry: ServiceEntry, names: Collection[str]) -> list[str]:
     """Return the services from which a new service may have been renamed.
 
     These are the removed services, and those that are no longer among the `names` in the project's file.

@@ -12,9 +12,9 @@ from loadbalancer.platform.plan.change_groups import (
     record_list_change,
     share_group,
 )
-from loadbalancer.platform.plan.desired_state import (
+from loadbalancer.platform.state.service_list import (
     ChangeGroup,
-    DesiredServices,
+    DesiredServiceList,
     LoadedConfig,
     ServiceEntry,
     index_by_name,
@@ -22,20 +22,20 @@ from loadbalancer.platform.plan.desired_state import (
 
 
 def want_services(
-    state: DesiredServices, services: Sequence[ServiceEntry], given: LoadedConfig
-) -> DesiredServices:
+    state: DesiredServiceList, services: Sequence[ServiceEntry], given: LoadedConfig
+) -> DesiredServiceList:
     """Return `state` with the services that a user asks for, which ends any recovery of a lost state."""
     return state.with_services(services, given).model_copy(update={"recovery": ""})
 
 
 def replace_group(
-    state: DesiredServices,
+    state: DesiredServiceList,
     project: str,
     group: ChangeGroup | None,
     changed: Collection[str],
     shared_change: str,
     now: float,
-) -> DesiredServices:
+) -> DesiredServiceList:
     """Return `state` with the group of a project's new change.
 
     Args:
@@ -50,8 +50,8 @@ def replace_group(
 
 
 def remove_services(
-    state: DesiredServices, project: str, remaining: Sequence[ServiceEntry], id: str, now: float
-) -> DesiredServices:
+    state: DesiredServiceList, project: str, remaining: Sequence[ServiceEntry], id: str, now: float
+) -> DesiredServiceList:
     """Return `state` after the `down` with this ID. The removed services no longer wait for any other."""
     names = index_by_name(remaining)
     if (group := state.groups.get(project)) is not None:
@@ -63,11 +63,11 @@ def remove_services(
 
 
 def restore_services(
-    state: DesiredServices,
+    state: DesiredServiceList,
     wanted: Sequence[ServiceEntry],
     active: Sequence[ServiceEntry],
     volume_owners: dict[str, str],
-) -> DesiredServices:
+) -> DesiredServiceList:
     """Return `state` with the services of a backup. They keep the routes that were `active`, because a change
     may have been incomplete.
     """
@@ -77,14 +77,14 @@ def restore_services(
     return state.model_copy(update={"services": services, "volume_owners": owners})
 
 
-def find_shared_group(state: DesiredServices, project: str, shared_change: str) -> ChangeGroup | None:
+def find_shared_group(state: DesiredServiceList, project: str, shared_change: str) -> ChangeGroup | None:
     group = state.groups.get(project)
     return group if group and group.remote and group.remote.id == shared_change else None
 
 
 def decide_shared_change(
-    state: DesiredServices, project: str, shared_change: str, failure: str, now: float
-) -> DesiredServices:
+    state: DesiredServiceList, project: str, shared_change: str, failure: str, now: float
+) -> DesiredServiceList:
     """Return `state` with the result that a change has had on the other load balancers."""
     group = find_shared_group(state, project, shared_change)
     if group is None:
@@ -93,8 +93,8 @@ def decide_shared_change(
 
 
 def take_over_rollback(
-    state: DesiredServices, project: str, shared_change: str, now: float
-) -> DesiredServices:
+    state: DesiredServiceList, project: str, shared_change: str, now: float
+) -> DesiredServiceList:
     """Return `state` as a later `rollback` continues the project's, because the first client may have died.
 
     Args:

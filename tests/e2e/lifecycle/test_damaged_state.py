@@ -7,7 +7,7 @@ import pytest
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.backends.process.state_storage import FileStorage
 from loadbalancer.fleet.model.storage import StateCorruptedError
-from loadbalancer.platform.plan.desired_state import DesiredServices
+from loadbalancer.platform.state.service_list import DesiredServiceList
 from tests.support.deployments import assert_succeeds
 from tests.support.harness import LoadBalancer
 from tests.support.shop_project import assert_shop_serves, describe, run_in, write_shop
@@ -22,19 +22,19 @@ def count_recovery_warnings(lb: LoadBalancer) -> int:
 async def test_damaged_file_is_never_a_new_state(tmp_path: Path, contents: bytes | None) -> None:
     file = tmp_path / "state.json"
     storage = FileStorage(file)
-    await storage.write_state(DesiredServices(retired=("shop",)).serialize())
+    await storage.write_state(DesiredServiceList(retired=("shop",)).serialize())
     file.unlink()
     if contents is not None:
         file.write_bytes(contents)
-    state = await DesiredServices.load(storage)
+    state = await DesiredServiceList.load(storage)
     assert state is not None
     assert (state.retired, bool(state.recovery)) == (("shop",), True)
 
     file.with_suffix(".json.fallback").write_bytes(b"")
     with pytest.raises(StateCorruptedError):
-        await DesiredServices.load(storage)
+        await DesiredServiceList.load(storage)
     await storage.write_state("")
-    assert await DesiredServices.load(storage) is None
+    assert await DesiredServiceList.load(storage) is None
 
 
 @pytest.mark.wording

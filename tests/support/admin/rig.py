@@ -20,9 +20,9 @@ from loadbalancer.platform.certificates.manager import CertificateManager
 from loadbalancer.platform.control.memory_restarts import MemoryRestarter
 from loadbalancer.platform.endpoints.app import add_platform_endpoints
 from loadbalancer.platform.endpoints.context import bind_controller
-from loadbalancer.platform.plan.desired_state import DesiredServices
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.rollback import RollbackRequest
+from loadbalancer.platform.state.service_list import DesiredServiceList
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler
 from loadbalancer.telemetry.event_stream import EventStream
 from loadbalancer.telemetry.metrics import ServiceMetrics
@@ -73,7 +73,7 @@ def create_admin(
     control: Any = SimpleNamespace(
         context=context,
         controllers={DEFAULT_SERVICE: controller},
-        desired=DesiredServices(),
+        desired=DesiredServiceList(),
         startup_problems=[],
         upgrade=SimpleNamespace(obstacle="", wait_for_commit=mock.AsyncMock()),
         list_config_errors=list,

@@ -10,8 +10,8 @@ from loadbalancer.config.access_controls import keep_stricter_access
 from loadbalancer.config.notices import AccessNotice, to_plan_note
 from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.platform.plan.checks.access import check_moves, check_removed_access
-from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.plan.effects import list_moves
+from loadbalancer.platform.state.service_list import ServiceEntry
 from tests.support.middleware_rig import ANN_ENTRY
 
 

@@ -11,8 +11,8 @@ from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import ServiceSettings
-from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_list import ServiceEntry
 
 WORKER = '[service.shop.process.worker]\ncommand = "work"\n'
 

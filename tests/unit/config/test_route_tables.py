@@ -25,7 +25,7 @@ from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.secret_paths import list_secret_paths
 from loadbalancer.config.services import FileSource
 from loadbalancer.config.settings import Settings
-from loadbalancer.platform.plan.desired_state import ServiceEntry
+from loadbalancer.platform.state.service_list import ServiceEntry
 from loadbalancer.platform.state.version_settings import VersionSettings
 from loadbalancer.workers.messages import ServiceMessage
 from tests.support.middleware_rig import ANN_ENTRY, make_user_entry

@@ -9,8 +9,8 @@ from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.shadowed_routes import find_shadowed_keys
 from loadbalancer.platform.plan.checks.access import check_moves
 from loadbalancer.platform.plan.checks.route_tables import check_route_tables
-from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.plan.effects import list_moves
+from loadbalancer.platform.state.service_list import ServiceEntry
 from tests.support.middleware_rig import ANN_ENTRY, make_user_entry
 
 PASSWORD = {"basic_auth": [ANN_ENTRY]}

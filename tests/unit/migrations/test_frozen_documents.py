@@ -10,9 +10,9 @@ from loadbalancer.cli.compose.checks.upgrades import get_release
 from loadbalancer.cli.compose.reading.choices import ComposeOptions, parse_choices
 from loadbalancer.migrations.compose import lacks_compose_services
 from loadbalancer.migrations.service_list import migrate_entry
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, index_by_name
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, index_by_name
 from tests.support.frozen.backups import thaw_backup
 from tests.support.frozen.documents import EXAMPLE_VALUES, FROZEN, list_releases, read_document
 from tests.support.frozen.engine import make_anonymous_names
@@ -24,7 +24,7 @@ RELEASES = list_releases("process")
 @pytest.mark.parametrize("release", RELEASES[RELEASES.index("1.1.0") :])
 def test_each_change_is_still_recognized_by_its_fingerprint(release):
     documents = read_stored_documents(release)
-    wanted = index_by_name(DesiredServices.from_document(documents["default._plan"]).wanted)
+    wanted = index_by_name(DesiredServiceList.from_document(documents["default._plan"]).wanted)
 
     for name, stage in (("shop", ChangeStage.DONE), ("blog", ChangeStage.FAILED)):
         change = DesiredFleet.from_document(documents[f"default.{name}"]).change
@@ -34,7 +34,7 @@ def test_each_change_is_still_recognized_by_its_fingerprint(release):
 def find_documents(value):
     """Yield each list of services and each state of a service in a frozen file, with its model."""
     if isinstance(value, dict) and {"given", "wanted"} <= value.keys():
-        yield DesiredServices, value
+        yield DesiredServiceList, value
     elif isinstance(value, dict) and {"members", "versions"} <= value.keys():
         yield DesiredFleet, value
     elif isinstance(value, dict | list):
@@ -112,11 +112,11 @@ def check_documents(documents, fleet, view):
 
     # Release 1.0.0 stored no list.
     if service_list is not None:
-        services = DesiredServices.from_document(service_list)
-        assert DesiredServices.parse(services.serialize()) == services
+        services = DesiredServiceList.from_document(service_list)
+        assert DesiredServiceList.parse(services.serialize()) == services
 
         # The fingerprint of a change is a hash of these options, so reading them must not alter any.
-        stored = [entry.get("options", {}) for entry in DesiredServices.migrate(service_list)["wanted"]]
+        stored = [entry.get("options", {}) for entry in DesiredServiceList.migrate(service_list)["wanted"]]
         assert [entry.options.to_json() for entry in services.wanted] == stored
 
         assert {entry.name for entry in services.wanted} == view["services"].keys()

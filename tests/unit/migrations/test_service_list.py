@@ -4,7 +4,7 @@ import pytest
 
 from loadbalancer.migrations.route_disguise import reveal_routes
 from loadbalancer.migrations.service_list import migrate_entry, migrate_loaded_config
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry
 from loadbalancer.workers.messages import ServiceMessage
 
 OFFICE = {"allow": ["10.0.0.0/8"]}
@@ -28,7 +28,7 @@ FINGERPRINT = "e2ce522fdf67331e4494569f67e3ec18"
 
 def test_every_entry_loses_its_disguise_and_keeps_its_fingerprint():
     entry = {"name": "shop", "options": DISGUISED}
-    state = DesiredServices.from_document(
+    state = DesiredServiceList.from_document(
         {
             "given": {"services": [entry]},
             "wanted": [entry.copy()],
@@ -87,7 +87,7 @@ def test_a_volume_belongs_to_the_project_that_first_writes_to_it():
         "wiki": ["shared:/data"],
     }
     wanted = [{"name": name, "project": name, "options": {"volume": each}} for name, each in volumes.items()]
-    assert DesiredServices.from_document({"wanted": wanted}).volume_owners == {"shared": "shop"}
+    assert DesiredServiceList.from_document({"wanted": wanted}).volume_owners == {"shared": "shop"}
 
 
 @pytest.mark.parametrize(

@@ -24,8 +24,8 @@ from loadbalancer.config.stored_routes import get_routes, with_routes
 from loadbalancer.config.values.path_patterns import is_pattern
 from loadbalancer.config.values.route_paths import may_cover
 from loadbalancer.platform.plan.change import ChangePlan, Edit
-from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.plan.effects import Move
+from loadbalancer.platform.state.service_list import ServiceEntry
 from loadbalancer.proxy.message.private_paths import PrivatePaths
 
 

@@ -16,8 +16,8 @@ from loadbalancer.platform.deploy.version_folder import needs_rebuild
 from loadbalancer.platform.plan.change import ChangePlan, Edit, Removal
 from loadbalancer.platform.plan.checks.advice import list_paths
 from loadbalancer.platform.plan.checks.folders import check_new_folder, check_same_folder
-from loadbalancer.platform.plan.desired_state import ServiceEntry
 from loadbalancer.platform.plan.facts import ServiceData
+from loadbalancer.platform.state.service_list import ServiceEntry
 
 
 def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:

@@ -10,8 +10,8 @@ from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.config.values.data_paths import FormerName, is_covered, parse_paths
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan.change import ChangePlan, Edit
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, describe_owner
 from loadbalancer.platform.plan.renaming import format_key, get_former_name, is_known
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, describe_owner
 
 
 def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
@@ -20,7 +20,7 @@ def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
 
 
 def check_renamed_service(
-    state: DesiredServices, entry: ServiceEntry, others: Mapping[str, FolderData], *, has_version: bool
+    state: DesiredServiceList, entry: ServiceEntry, others: Mapping[str, FolderData], *, has_version: bool
 ) -> Iterator[Finding]:
     """Yield the notes about the data that a service takes over, or that stays with its former name.
 
@@ -47,7 +47,7 @@ def check_renamed_service(
 
 
 def _check_takeover(
-    state: DesiredServices, entry: ServiceEntry, former: FormerName, data: FolderData, *, has_version: bool
+    state: DesiredServiceList, entry: ServiceEntry, former: FormerName, data: FolderData, *, has_version: bool
 ) -> Iterator[Finding]:
     name = former.service
 
@@ -88,7 +88,7 @@ def _check_takeover(
 
 
 def _check_candidate(
-    state: DesiredServices, entry: ServiceEntry, name: str, data: FolderData
+    state: DesiredServiceList, entry: ServiceEntry, name: str, data: FolderData
 ) -> Iterator[Finding]:
     found = [*data.linked, *data.written]
     wanted = parse_paths(entry.options.persist)
@@ -123,7 +123,7 @@ def _check_candidate(
     )
 
 
-def _is_related(state: DesiredServices, entry: ServiceEntry, name: str) -> bool:
+def _is_related(state: DesiredServiceList, entry: ServiceEntry, name: str) -> bool:
     """Return whether the service `name` came from the same project or file as `entry`, or had its hosts."""
     if state.projects[name] == entry.project:
         return True
@@ -135,7 +135,7 @@ def _is_related(state: DesiredServices, entry: ServiceEntry, name: str) -> bool:
     return ours["checkout"] == theirs["checkout"] or not set(ours["hosts"]).isdisjoint(theirs["hosts"])
 
 
-def _is_other_site(state: DesiredServices, entry: ServiceEntry, name: str) -> bool:
+def _is_other_site(state: DesiredServiceList, entry: ServiceEntry, name: str) -> bool:
     """Return whether the origins show that the unrelated service `name` ran another application.
 
     A project can change its name, its directory and its host at once, but then still has its Git history.

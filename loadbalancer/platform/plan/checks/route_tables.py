@@ -8,7 +8,7 @@ from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.shadowed_routes import ShadowedKey, find_shadowed_keys
 from loadbalancer.config.stored_routes import get_routes
 from loadbalancer.platform.plan.change import ChangePlan
-from loadbalancer.platform.plan.desired_state import ServiceEntry
+from loadbalancer.platform.state.service_list import ServiceEntry
 
 
 def check_plan(plan: ChangePlan) -> Iterator[Finding]:

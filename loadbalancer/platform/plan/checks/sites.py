@@ -16,7 +16,7 @@ from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.procfile import RELEASE, strip_procfile
 from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.platform.plan.change import ChangePlan
-from loadbalancer.platform.plan.effects import Effects, Move, ServiceState, WebLoss, may_imply_procfile
+from loadbalancer.platform.plan.effects import Effects, Move, ServingService, WebLoss, may_imply_procfile
 
 
 def check_plan(plan: ChangePlan) -> Iterator[Finding]:
@@ -109,7 +109,7 @@ def _format_procfile_key(spec: ServiceSpec) -> str:
     return f"procfile = {json.dumps(spec.procfile, ensure_ascii=False)}"
 
 
-def _check_unused_folder(old: ServiceState | None, new: ServiceState) -> Iterator[Finding]:
+def _check_unused_folder(old: ServingService | None, new: ServingService) -> Iterator[Finding]:
     """Yield a warning if an uploaded folder gets the sample as its first web process."""
     if new.serves_sample and new.spec and new.spec.code and not (old and old.serves_sample):
         summary = "the sample will get its requests, because `web = true` names no program in a folder"
@@ -218,7 +218,7 @@ def _describe_404(effects: Effects, routes: Sequence[RouteKey], kept: Sequence[s
     return f"{_describe_requests(routes, effects.after.values())}{exceptions} will get 404"
 
 
-def _describe_publication(service: ServiceState, routes: Sequence[RouteKey]) -> Finding:
+def _describe_publication(service: ServingService, routes: Sequence[RouteKey]) -> Finding:
     entry, spec = service.entry, service.spec
     paths = [path for _, path in routes]
     scope = f" below {', '.join(paths)}" if all(paths) else ""
@@ -237,11 +237,11 @@ def _describe_publication(service: ServiceState, routes: Sequence[RouteKey]) -> 
     return Finding(Kind.LOOSENS_ACCESS, entry.name, summary)
 
 
-def _has_hosts(services: Iterable[ServiceState]) -> bool:
+def _has_hosts(services: Iterable[ServingService]) -> bool:
     return any(service.entry.hosts for service in services)
 
 
-def _describe_requests(routes: Sequence[RouteKey], services: Iterable[ServiceState]) -> str:
+def _describe_requests(routes: Sequence[RouteKey], services: Iterable[ServingService]) -> str:
     """Return the subject of a sentence about these routes, such as `requests for shop.example.com/api`."""
     if _has_hosts(services):
         wildcard = "the server's own address and unlisted hosts"

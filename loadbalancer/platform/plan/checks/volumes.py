@@ -23,8 +23,8 @@ from loadbalancer.config.values.mounts import (
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan import renaming
 from loadbalancer.platform.plan.change import ChangePlan, Edit
-from loadbalancer.platform.plan.desired_state import ServiceEntry, describe_owner
 from loadbalancer.platform.plan.facts import ServiceData, Switch
+from loadbalancer.platform.state.service_list import ServiceEntry, describe_owner
 
 
 def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:

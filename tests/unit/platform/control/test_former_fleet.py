@@ -9,7 +9,7 @@ import pytest
 
 from loadbalancer.backends.process.state_storage import FileStorage
 from loadbalancer.migrations.sample_fleets import get_former_fleet
-from loadbalancer.platform.plan.desired_state import DesiredServices, LoadedConfig, ServiceEntry
+from loadbalancer.platform.state.service_list import DesiredServiceList, LoadedConfig, ServiceEntry
 from loadbalancer.samples.former_fleet import find_former_fleet
 from tests.support.releases import ROOT
 
@@ -30,14 +30,14 @@ async def find_name(folder: Path, fleet: str, loaded: LoadedConfig) -> str | Non
 async def test_finds_only_the_state_of_the_same_service(tmp_path: Path, fleet: str, former: str) -> None:
     assert await find_name(tmp_path, fleet, configure("likes")) is None
 
-    (tmp_path / former).write_text(DesiredServices(given=configure("likes", replicas=5)).serialize())
+    (tmp_path / former).write_text(DesiredServiceList(given=configure("likes", replicas=5)).serialize())
     assert await find_name(tmp_path, fleet, configure("likes")) == former
     assert await find_name(tmp_path, fleet, configure("ratings")) is None
     assert await find_name(tmp_path, "shop", configure("likes")) is None
 
 
 async def test_finds_ratings_from_before_the_bundled_films(tmp_path):
-    (tmp_path / "default").write_text(DesiredServices(given=configure("ratings")).serialize())
+    (tmp_path / "default").write_text(DesiredServiceList(given=configure("ratings")).serialize())
     command = tomllib.loads((ROOT / "server/ratings/fleet.toml").read_text())["command"]
 
     assert await find_name(tmp_path, "ratings", configure("ratings", command=command)) == "default"

@@ -12,8 +12,8 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan.checks.persistent_paths import check_persistent_paths
 from loadbalancer.platform.plan.checks.renaming import check_renamed_service
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry, check_routes
 from loadbalancer.platform.plan.facts import ServiceData
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, check_routes
 
 RUNNING = ServiceSpec(code="a", files="folder")
 EDITED = ServiceSpec(code="b")
@@ -31,7 +31,7 @@ def make_entry(
 
 
 def list_marks(
-    state: DesiredServices, entry: ServiceEntry, planned: ServiceSpec | None, data: ServiceData
+    state: DesiredServiceList, entry: ServiceEntry, planned: ServiceSpec | None, data: ServiceData
 ) -> list[str]:
     renamed = check_renamed_service(state, entry, data.others, has_version=bool(data.running.files))
     notes = to_notes([*check_persistent_paths(entry, planned, data), *renamed])
@@ -53,35 +53,35 @@ def test_plan_asks_if_data_stays_in_a_folder_that_is_left(
 ) -> None:
     entry = make_entry(build_command=build_command or None)
     data = ServiceData(RUNNING, FolderData(written=["media/"]))
-    assert list_marks(DesiredServices(), entry, planned, data) == marks
+    assert list_marks(DesiredServiceList(), entry, planned, data) == marks
 
 
 def test_files_of_unknown_kind_only_cause_a_warning() -> None:
     entry = make_entry()
     data = ServiceData(RUNNING, FolderData(unknown=["notes.txt"]))
-    assert list_marks(DesiredServices(), entry, EDITED, data) == ["leaves_files"]
+    assert list_marks(DesiredServiceList(), entry, EDITED, data) == ["leaves_files"]
 
 
 @pytest.mark.parametrize("before", [["media"], []])
 def test_detaching_a_path_asks_once(before: list[str]) -> None:
     data = ServiceData(RUNNING, FolderData(unlinked=["media/"]), active=make_entry(persist=before))
-    assert list_marks(DesiredServices(), make_entry(), EDITED, data) == ["asks"]
+    assert list_marks(DesiredServiceList(), make_entry(), EDITED, data) == ["asks"]
 
 
 @pytest.mark.parametrize("planned", [None, WITH_VARIABLE])
 def test_plan_that_keeps_the_folder_warns_about_a_former_path(planned: ServiceSpec | None) -> None:
     data = ServiceData(RUNNING, FolderData(unlinked=["media/"]))
-    assert list_marks(DesiredServices(), make_entry(), planned, data) == ["leaves_files"]
+    assert list_marks(DesiredServiceList(), make_entry(), planned, data) == ["leaves_files"]
 
 
 def test_new_path_whose_kind_is_a_guess_gets_a_note_once() -> None:
     entry = make_entry(persist=["COUNT", ".secret_key", "media/", "app.db", "file:Other"])
     (note,) = to_notes(check_persistent_paths(entry, EDITED, ServiceData()))
     assert "file:COUNT" in note["message"]
-    assert not list_marks(DesiredServices(), entry, EDITED, ServiceData(active=entry))
+    assert not list_marks(DesiredServiceList(), entry, EDITED, ServiceData(active=entry))
 
 
-REMOVED = DesiredServices(
+REMOVED = DesiredServiceList(
     retired=("old",), retired_projects={"old": "shop"}, retired_origins={"old": make_origin("here")}
 )
 
@@ -139,10 +139,10 @@ def test_takeover_asks_about_the_paths_that_it_leaves_out() -> None:
 
 @pytest.mark.parametrize(
     ("state", "project"),
-    [(REMOVED, "shop.staging"), (DesiredServices(services=(make_entry("old"),)), "shop")],
+    [(REMOVED, "shop.staging"), (DesiredServiceList(services=(make_entry("old"),)), "shop")],
 )
 def test_takeover_refuses_a_running_service_and_an_unnamed_project(
-    state: DesiredServices, project: str
+    state: DesiredServiceList, project: str
 ) -> None:
     entry = make_entry("new", project, persist=["media/"], renamed_from="old")
     with pytest.raises(ConflictError) as raised:

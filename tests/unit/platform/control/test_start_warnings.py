@@ -10,7 +10,7 @@ from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.model.backend import complete_backend
 from loadbalancer.platform.control.planner import log_warnings
 from loadbalancer.platform.control.start_plan import StartPlanner
-from loadbalancer.platform.plan.desired_state import DesiredServices
+from loadbalancer.platform.state.service_list import DesiredServiceList
 from tests.support.fleet.fakes import FakeBackend
 from tests.support.planned_server import PlannedServer
 
@@ -25,7 +25,7 @@ def configure(table):
 
 async def start(before, after, fleets=None):
     """Return the notes, and the names of the services whose saved state was read."""
-    stored = DesiredServices(wanted=tuple(before.entries), services=tuple(before.entries))
+    stored = DesiredServiceList(wanted=tuple(before.entries), services=tuple(before.entries))
     merged = stored.with_services(after.entries, stored.given)
     loaded = []
 

@@ -13,7 +13,7 @@ from loadbalancer.fleet.model.storage import StateStorage
 from loadbalancer.fleet.state.store import StateStore
 from loadbalancer.migrations.formats import decode_document
 from loadbalancer.platform.control.earlier_state import COPY_NAME, EarlierState
-from loadbalancer.platform.plan.desired_state import DesiredServices
+from loadbalancer.platform.state.service_list import DesiredServiceList
 from loadbalancer.util.fifo_lock import FifoReadWriteLock
 from tests.support.control.rig import ControlPlaneRig
 from tests.support.fleet.fakes import advance_time
@@ -134,7 +134,7 @@ async def test_an_unfinished_deployment_commits_although_no_service_serves(world
 
 async def test_a_held_store_accepts_a_strict_update_and_saves_it_later() -> None:
     storage = AsyncMock(StateStorage)
-    store = StateStore(DesiredServices(), FifoReadWriteLock(), AsyncMock())
+    store = StateStore(DesiredServiceList(), FifoReadWriteLock(), AsyncMock())
     store.is_held = lambda: True
     await store.open(storage)
 
@@ -143,7 +143,7 @@ async def test_a_held_store_accepts_a_strict_update_and_saves_it_later() -> None
 
     store.is_held = lambda: False
     await store.flush()
-    storage.write_state.assert_awaited_once_with(DesiredServices(withdrawn=("shop",)).serialize())
+    storage.write_state.assert_awaited_once_with(DesiredServiceList(withdrawn=("shop",)).serialize())
 
 
 async def test_no_service_is_written_before_the_list(world: ControlPlaneRig, monkeypatch) -> None:

@@ -9,7 +9,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.findings import to_notes
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan.checks.volumes import check_shared_volumes
-from loadbalancer.platform.plan.desired_state import DesiredServices, ServiceEntry
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry
 from tests.support.assertions import expect_error
 from tests.support.control.rig import ControlPlaneRig
 
@@ -100,7 +100,7 @@ async def test_removing_a_renamed_service_ends_the_sharing(world: ControlPlaneRi
 
 def test_sharing_in_the_state_of_an_earlier_release_only_warns() -> None:
     shop, blog = (ServiceEntry(name=name, project=name, options={"volume": ["data:/db"]}) for name in "ab")
-    owners = DesiredServices(wanted=(shop, blog)).find_volume_owners()
+    owners = DesiredServiceList(wanted=(shop, blog)).find_volume_owners()
     [note] = to_notes(check_shared_volumes(blog, blog, {}, owners, ()))
     assert (note["code"], "cost" in note) == ("shares_data", False)
 

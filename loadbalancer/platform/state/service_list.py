@@ -287,7 +287,7 @@ class ServiceListChange(BaseModel):
     rollback_key: str = ""
 
 
-class DesiredServices(StoredState):
+class DesiredServiceList(StoredState):
     """The desired state of all services, together with the options and routes that are active so far.
 
     Args:
