@@ -33,13 +33,13 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError, BadRequestError, LoadBalancerError, ShuttingDownError
 from loadbalancer.fleet.health.probe.prober import HeartbeatNotReady
 from loadbalancer.fleet.model.replica_load import ReportedLoad
-from loadbalancer.fleet.rules.timing import FleetTiming
+from loadbalancer.fleet.rules.timing import PoolTiming
 from loadbalancer.platform.deploy.request import DeploymentRequest
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.rollback import RollbackRequest
 
 START_TIMEOUT_SECONDS = 5.0
-TIMING = FleetTiming(drain=12.0, stop=2.0, eject=2.0, eject_max=30.0)
+TIMING = PoolTiming(drain=12.0, stop=2.0, eject=2.0, eject_max=30.0)
 
 SETTLE_TIMEOUT_SECONDS = 300.0
 """How long the fleet may take to reach its required final state after the faults are cleared.
@@ -180,7 +180,7 @@ class ProductWorld:
 
     async def _start_balancer(self) -> None:
         """Start the load balancer, retrying until it succeeds."""
-        desired = DesiredFleet.parse(self._engine.saved_state or "{}")
+        desired = DesiredService.parse(self._engine.saved_state or "{}")
         deploys = bool(desired.deployments) or desired.applied != self._setup.service  # Needs a replica.
         asleep = desired.members == () and not self._engine.containers and not deploys
         while True:
@@ -197,7 +197,7 @@ class ProductWorld:
             self.append_log(f"the load balancer failed to start: {error}")
             await self._kill()
             await asyncio.sleep(1.0)
-        self._expected = len(await self._run.start(self._run.service.fleet.members()))
+        self._expected = len(await self._run.start(self._run.service.pool.members()))
         require(not (asleep and self._expected), "the start woke a service that was scaled to zero")
         self._run.listens = True
         self.append_log(f"the load balancer runs with {self._expected} replicas")
@@ -248,7 +248,7 @@ class ProductWorld:
             require(not lost, f"requests failed in a schedule without faults: {lost}")
 
     def _should_respond(self) -> bool:
-        return self._scaling is not None or bool(self._run.service.fleet.snapshot.upstreams)
+        return self._scaling is not None or bool(self._run.service.pool.snapshot.upstreams)
 
     def _check(self) -> None:
         self._check_faults()
@@ -275,14 +275,14 @@ class ProductWorld:
         self._operations.append((n, operation))
 
     async def _do_add(self, n: float) -> None:
-        self._submit_operation(int(n), self._run.service.fleet.add(int(n)))
+        self._submit_operation(int(n), self._run.service.pool.add(int(n)))
 
     async def _do_remove(self, n: float) -> None:
         if self._schedule.is_harmless and self._scaling is None:
-            n = min(n, len(self._run.service.fleet.snapshot.upstreams) - 1 - self._count_pending_removals())
+            n = min(n, len(self._run.service.pool.snapshot.upstreams) - 1 - self._count_pending_removals())
             if n < 1:
                 return  # Removing the last replica would lose requests.
-        self._submit_operation(-int(n), self._run.service.fleet.remove(int(n)))
+        self._submit_operation(-int(n), self._run.service.pool.remove(int(n)))
 
     def _count_pending_removals(self) -> int:
         return sum(-n for n, task in self._operations if n < 0 and not task.done())
@@ -306,9 +306,9 @@ class ProductWorld:
 
     async def _do_renew(self, index: float) -> None:
         """Restart the replica at `index`, modulo the number of replicas in rotation."""
-        if upstreams := self._run.service.fleet.snapshot.upstreams:
+        if upstreams := self._run.service.pool.snapshot.upstreams:
             hostname = upstreams[int(index) % len(upstreams)].hostname
-            self._submit_operation(0, self._run.service.fleet.restart(hostname))
+            self._submit_operation(0, self._run.service.pool.restart(hostname))
 
     async def _do_apply(self, release: float) -> None:
         """Apply a configuration with `release` in the environment. A new value starts a deployment."""
@@ -324,10 +324,10 @@ class ProductWorld:
         if self._schedule.is_harmless and self._clients.is_busy:
             # A request waits only as long as the first pause that it meets, so a second one could fail it.
             return
-        self._submit_operation(0, self._run.service.fleet.pauses.pause(seconds))
+        self._submit_operation(0, self._run.service.pool.pauses.pause(seconds))
 
     async def _do_resume(self) -> None:
-        self._run.context.run(self._run.service.fleet.pauses.resume, "a user asked for it")
+        self._run.context.run(self._run.service.pool.pauses.resume, "a user asked for it")
 
     async def _do_kill(self, seconds: float) -> None:
         await self._kill()

@@ -1,4 +1,4 @@
-"""The admin API: a thin Quart application that translates HTTP requests into calls to the fleet.
+"""The admin API: a thin Quart application that translates HTTP requests into calls to the pool.
 
 The modules, in reading order:
 

@@ -30,7 +30,7 @@ def judge_start(services: Iterable[Service]) -> str | None:
 
     if any(is_starting(service) or _is_opening(service) for service in configured):
         return None
-    if not all(is_serving(service.fleet) for service in configured):
+    if not all(is_serving(service.pool) for service in configured):
         return "a service cannot start its replicas; the log says why"
     if any(map(has_failed_change, configured)):
         return "the change has failed, and the last good version serves; the log says why"

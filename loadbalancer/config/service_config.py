@@ -29,7 +29,7 @@ class ServiceConfig(BaseModel):
         settings: How the proxy treats that version's requests.
         operation: The build and release commands are among these options, and not part of a version, so that
             a rollback cannot make later deployments skip them.
-        start_first: See `FleetOptions`.
+        start_first: See `PoolOptions`.
         worker_memory_restart: The `max-memory-restart` of each process type that has its own. It is no part
             of a version, so an edit restarts nothing, and a rollback keeps it.
     """

@@ -1,22 +1,22 @@
 """Replica lifecycle management, built as a desired state with a reconcile loop.
 
 A *fleet* is all that one load balancer and its standbys manage, and `--fleet` names it. This package manages
-it one service at a time: a `Fleet` object, and a variable that holds one, stand for the part of the fleet
-that belongs to one service.
+it one *pool* at a time: the replicas of one service.
 
 A `failure` is the error that ended an operation or an instance. A `problem` is a message about a current
 condition that may clear. A `reason` explains an event, whether good or bad.
 
 The modules, in reading order:
 
-- `core`: the class `Fleet`, whose commands and queries other packages call. It wires the parts together.
+- `core`: the class `ReplicaPool`, whose commands and queries other packages call. It wires the parts
+  together.
 - `command_queue`: makes a command wait for the earlier ones on whose outcome it depends.
 - `replica_manager`: adds and removes replicas, for `/add`, `/rm` and scaling.
 - `worker_updater`: keeps the workers at their desired counts.
 - `replica_handover`: adopts the replicas at startup, and lets them go at shutdown.
 - `replica_restarter`: restarts one replica.
 - `unattended_restarts`: restarts that nobody has ordered, and that therefore wait for work.
-- `model`: the types that the fleet and the backends share.
+- `model`: the types that a pool and the backends share.
 - `rules`: the decisions about health, names and scaling. `rules.health` shows how a replica is judged.
 - `state`: the desired state and its persistence.
 - `reconcile`: starts and stops instances to match the desired state.
@@ -28,7 +28,7 @@ The modules, in reading order:
 - `single_writers`: decides whether a change multiplies a replica that must run alone.
 - `pause`: pauses requests and controls maintenance mode.
 - `freeze`: stops all programs for a moment, so that their files can be copied.
-- `api_views`: describes a fleet in the types of the admin API.
+- `api_views`: describes a pool in the types of the admin API.
 - `resize_log`: logs the outcome of `/add` and `/rm`.
 - `ring_history`: remembers the latest changes of the hash ring.
 - `member_list_announcer`: sends the member list to each replica.

@@ -1,6 +1,6 @@
 """Makes a command wait for the earlier ones whose outcome could change what it chooses or refuses.
 
-The fleet's lock is held only for moments, and never while a replica starts or drains. By itself, it would let
+The pool's lock is held only for moments, and never while a replica starts or drains. By itself, it would let
 `/rm` choose while the replica of an earlier `/add` is still starting, and take the only one that serves. A
 command therefore waits here for its turn before it asks for the lock. If its client leaves meanwhile, it is
 withdrawn, because that client is likely to send it again.
@@ -45,7 +45,7 @@ class CommandKind(Enum):
 
 
 @dataclass(frozen=True, eq=False)
-class FleetCommand:
+class PoolCommand:
     """What the queue has to know of a command.
 
     Args:
@@ -61,7 +61,7 @@ class FleetCommand:
     hostnames: Collection[str] = ()
     additions: int = 0
 
-    def conflicts_with(self, other: "FleetCommand") -> bool:
+    def conflicts_with(self, other: "PoolCommand") -> bool:
         """Return whether two commands of one process type must run one after another."""
         if self.kind is not other.kind or self.kind is CommandKind.EXCLUSIVE:
             return True
@@ -73,7 +73,7 @@ class _Lane:
     """The unfinished commands of one process type."""
 
     size: int = 0
-    running: set[FleetCommand] = field(default_factory=set)
+    running: set[PoolCommand] = field(default_factory=set)
     admission_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held by the first command that waits. asyncio grants it in order of arrival, so none overtakes."""
     ended: WakeupEvent = field(default_factory=WakeupEvent)
@@ -97,7 +97,7 @@ class CommandQueue:
         return process in self._lanes
 
     @asynccontextmanager
-    async def take_turn(self, command: FleetCommand) -> AsyncIterator[None]:
+    async def take_turn(self, command: PoolCommand) -> AsyncIterator[None]:
         """Wait until `command` may begin. It counts as running until the context ends."""
         lane = self._lanes.setdefault(command.process, _Lane())
         if lane.admission_lock.locked() or self._must_wait(command, lane.running):
@@ -120,7 +120,7 @@ class CommandQueue:
                 del self._lanes[command.process]
                 self._replica_set.control_requested.set()  # A configured count may have waited for this.
 
-    async def wait_for_turn(self, command: FleetCommand) -> AsyncExitStack:
+    async def wait_for_turn(self, command: PoolCommand) -> AsyncExitStack:
         """Like `take_turn`, for a command that another task will run. That task must close the result.
 
         Cancelling the caller withdraws the command.
@@ -138,7 +138,7 @@ class CommandQueue:
             _waiting_tasks.remove(task)
         return turn
 
-    def _must_wait(self, command: FleetCommand, running: Collection[FleetCommand]) -> bool:
+    def _must_wait(self, command: PoolCommand, running: Collection[PoolCommand]) -> bool:
         if any(command.conflicts_with(other) for other in running):
             return True
 

@@ -1,9 +1,9 @@
-"""Freezes all programs of some fleets for a moment, so that their files can be copied.
+"""Freezes all programs of some pools for a moment, so that their files can be copied.
 
 A copy of frozen programs' files is like the disk after a power failure, from which every database recovers.
 Backups rely on that, and so need to know no database's format.
 
-The rest of the fleet must not take a freeze for a failure. Requests wait in the queue, health checks that
+The rest of the pool must not take a freeze for a failure. Requests wait in the queue, health checks that
 overlap the freeze do not count, and starts and stops wait for its end.
 
 Nothing of this is stored. If the load balancer is killed, the backend thaws the programs: at once if it can,
@@ -49,7 +49,7 @@ class Freeze:
 
 
 class Freezer:
-    """One fleet's part in a freeze. Pass it to `freeze`.
+    """One pool's part in a freeze. Pass it to `freeze`.
 
     Args:
         list_jobs: Returns the instances of the running jobs, which no replica owns.
@@ -103,12 +103,12 @@ class Freezer:
 
 @asynccontextmanager
 async def freeze(
-    fleets: Sequence[Freezer], *, dependents: Sequence[Freezer] = (), seconds: float = MAX_FREEZE_SECONDS
+    pools: Sequence[Freezer], *, dependents: Sequence[Freezer] = (), seconds: float = MAX_FREEZE_SECONDS
 ) -> AsyncIterator[Freeze]:
     """Freeze the replicas, workers and jobs of `fleets` for the duration of the block.
 
     Args:
-        dependents: Fleets that keep running, but whose health checks may block on a frozen program.
+        dependents: Pools that keep running, but whose health checks may block on a frozen program.
         seconds: The time after which the block is cancelled.
 
     Raises:
@@ -117,30 +117,30 @@ async def freeze(
     """
     clock = asyncio.get_running_loop().time
     result = Freeze()
-    await _wait_until_idle(fleets)
+    await _wait_until_idle(pools)
 
     async with AsyncExitStack() as stack:
         # Nothing is awaited before the gates are closed, so the lists of instances stay complete.
-        for fleet in fleets:
-            stack.enter_context(fleet.replica_set.freeze_gate.close())
-        for fleet in (*fleets, *dependents):
-            for instance in fleet.list_instances():
+        for pool in pools:
+            stack.enter_context(pool.replica_set.freeze_gate.close())
+        for pool in (*pools, *dependents):
+            for instance in pool.list_instances():
                 stack.enter_context(instance.health.excuse_for_freeze())
-        for fleet in fleets:
-            stack.enter_context(fleet.hold_requests(seconds + THAW_SECONDS))
+        for pool in pools:
+            stack.enter_context(pool.hold_requests(seconds + THAW_SECONDS))
 
         # The time limit ends before the thaw begins, so that it cannot cancel the thaw.
         started_at = clock()
         try:
             async with asyncio.timeout(seconds) as limit:
-                for fleet in fleets:
-                    if instances := fleet.list_instances():
-                        await stack.enter_async_context(fleet.backend.freeze(instances, seconds))
+                for pool in pools:
+                    if instances := pool.list_instances():
+                        await stack.enter_async_context(pool.backend.freeze(instances, seconds))
                 yield result
         except TimeoutError:
             if not limit.expired():
                 raise
-            names = ", ".join(fleet.name for fleet in fleets)
+            names = ", ".join(pool.name for pool in pools)
             raise FreezeTimeoutError(
                 f"the files of {names} were not copied within the {seconds:g} s that a freeze may last"
             ) from None
@@ -149,7 +149,7 @@ async def freeze(
 
 
 async def wait_until_stopped(replica_set: ReplicaSet) -> None:
-    """Wait until a quiesced fleet has no instance. Raise `BackendError` if one cannot be stopped."""
+    """Wait until a quiesced pool has no instance. Raise `BackendError` if one cannot be stopped."""
     # An instance of an earlier version would otherwise serve its assets until the skew window ends.
     for replica in replica_set.replicas:
         for instance in replica.instances:
@@ -169,11 +169,11 @@ async def wait_until_stopped(replica_set: ReplicaSet) -> None:
             )
 
 
-async def _wait_until_idle(fleets: Sequence[Freezer]) -> None:
+async def _wait_until_idle(pools: Sequence[Freezer]) -> None:
     clock = asyncio.get_running_loop().time
     deadline = clock() + IDLE_TIMEOUT_SECONDS
 
-    while busy := [fleet.name for fleet in fleets if not fleet.replica_set.freeze_gate.is_idle]:
+    while busy := [pool.name for pool in pools if not pool.replica_set.freeze_gate.is_idle]:
         if clock() >= deadline:
             raise BackendError(
                 f"cannot freeze {', '.join(busy)} while a replica or a job is being started or stopped; try "

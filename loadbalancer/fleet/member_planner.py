@@ -19,7 +19,7 @@ from loadbalancer.fleet.state.replicas import DesiredT
 
 
 class MemberPlanner(Generic[DesiredT]):
-    """Returns changed copies of a fleet's desired state.
+    """Returns changed copies of a pool's desired state.
 
     Args:
         get_web_version: Returns the version for new members.
@@ -81,7 +81,7 @@ class MemberPlanner(Generic[DesiredT]):
         return desired.add_members(returning).with_surplus(draining)
 
     def fit_external_members(self, desired: DesiredT) -> DesiredT | None:
-        """Return `desired` with one member for each external server, or None if the fleet is not heading for
+        """Return `desired` with one member for each external server, or None if the pool is not heading for
         a version with `--upstream`.
 
         Replica N stands for the Nth URL. Members for additional URLs join when the rollout starts, so that it

@@ -46,7 +46,7 @@ class MembershipChange:
 
 
 class RingHistory:
-    """Records each change in the replicas that are on a fleet's ring."""
+    """Records each change in the replicas that are on a pool's ring."""
 
     def __init__(self, replica_set: ReplicaSet) -> None:
         self.changes: deque[MembershipChange] = deque(maxlen=MAX_CHANGES)

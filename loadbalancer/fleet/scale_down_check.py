@@ -12,7 +12,7 @@ import structlog
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.api.problems import Problem, Remedies
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import PoolOptions
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.replica_manager import ReplicaManager
@@ -41,7 +41,7 @@ class ScaleDownCheck:
         self._inputs: tuple[object, ...] = ()
         """Everything on which the result of the latest check depends."""
         self._recheck_at = 0.0
-        self._losses: dict[Instance, tuple[FleetOptions, Problem]] = {}
+        self._losses: dict[Instance, tuple[PoolOptions, Problem]] = {}
         """The data that was found in each instance, with the options under which it counted as data."""
 
     async def list_removable(self, count: int) -> list[Replica]:
@@ -112,7 +112,7 @@ class ScaleDownCheck:
         losses = self._get_current_losses()
         return {instance.identity.hostname: loss for instance, (_, loss) in losses.items()}
 
-    def _get_current_losses(self) -> dict[Instance, tuple[FleetOptions, Problem]]:
+    def _get_current_losses(self) -> dict[Instance, tuple[PoolOptions, Problem]]:
         # Any change of the options may be the remedy.
         return {
             instance: found

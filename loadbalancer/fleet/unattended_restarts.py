@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from loadbalancer.errors import ShuttingDownError
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
-from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
+from loadbalancer.fleet.model.replica_set import PoolPhase, ReplicaSet
 from loadbalancer.fleet.model.unattended_restart import UnattendedRestart
 from loadbalancer.fleet.state.replicas import DesiredReplicas, DesiredT, StoppingEntry
 from loadbalancer.fleet.state.store import StateStore
@@ -27,7 +27,7 @@ async def restart_unattended(
 
     async def store_signal() -> None:
         await replica_set.wait_until(lambda: terms.signaled_at is not None)
-        if replica_set.phase is FleetPhase.OPEN:
+        if replica_set.phase is PoolPhase.OPEN:
             await store.update(lambda old: old.model_copy(update={"stopping": _list_stopping(replica_set)}))
             terms.mark_stored()
 

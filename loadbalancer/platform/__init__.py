@@ -8,7 +8,7 @@ The core never imports this package. Each subpackage imports only those that fol
 - `control`: carries out `up`, `apply`, `down` and `rollback`.
 - `plan`: decides what those commands do. No I/O.
 - `status`: diagnoses the services.
-- `service`: one service, which is a fleet with versions, jobs and logs.
+- `service`: one service, which is a pool with versions, jobs and logs.
 - `deploy`: rolls a version out, or back.
 - `logs`: keeps the output of replicas and jobs.
 - `jobs`: runs commands, on demand or on a schedule.

@@ -1,6 +1,6 @@
 """Describes which versions' static files a service serves. No I/O.
 
-The fleet publishes a plan next to its routing snapshot, and proxy processes and standbys receive copies of
+The pool publishes a plan next to its routing snapshot, and proxy processes and standbys receive copies of
 it.
 """
 

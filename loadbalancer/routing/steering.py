@@ -32,7 +32,7 @@ MAX_BASELINE: Final = 32
 """The highest baseline. Without a limit, a shared outage would turn steering off until it is forgotten."""
 
 BASELINE_SAMPLE: Final = 8
-"""The baseline comes from this many replicas, so that its cost does not grow with the fleet."""
+"""The baseline comes from this many replicas, so that its cost does not grow with the pool."""
 
 BACKGROUND_COST: Final = 2.0**-24
 """The load of a background request. It only breaks ties, which spreads new streams evenly."""

@@ -38,7 +38,7 @@ from loadbalancer.config.sample_names import SAMPLE_FLEETS, SAMPLE_SUFFIXES
 from loadbalancer.config.token_files import TOKENS_FOLDER
 from loadbalancer.errors import BackendError
 from loadbalancer.fleet.model.storage import StateCorruptedError
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import STATE_SERVICE_NAME, DesiredServiceList
 from loadbalancer.samples.compose import VOLUME_ID_FILE, has_only_sample
 
@@ -197,13 +197,13 @@ async def _find_reason_to_keep(docker: Docker, fleet: str) -> str:
     """Return why a fleet with a sample's name must stay, or "" if it can go."""
     try:
         services = await DesiredServiceList.load(VolumeStorage(docker, f"{fleet}.{STATE_SERVICE_NAME}"))
-        default = await DesiredFleet.load(VolumeStorage(docker, fleet))
+        default = await DesiredService.load(VolumeStorage(docker, fleet))
     except StateCorruptedError:
         return "its saved state is damaged"
 
     if services is None:
         return "" if default is None else "its saved state does not list its services"
-    return "" if has_only_sample(services, default or DesiredFleet()) else "it has run more than a sample"
+    return "" if has_only_sample(services, default or DesiredService()) else "it has run more than a sample"
 
 
 def _make_container_parts(docker: Docker, containers: Iterable[ContainerDetails]) -> list[FleetPart]:

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.config.services import is_sample_or_variant
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import DesiredServiceList
 from loadbalancer.util.clock_and_random import new_token
 from loadbalancer.util.private_files import write_atomically
@@ -46,7 +46,7 @@ def identify_volume(state_folder: Path) -> str:
         return ""
 
 
-def has_only_sample(services: DesiredServiceList, default: DesiredFleet) -> bool:
+def has_only_sample(services: DesiredServiceList, default: DesiredService) -> bool:
     """Return whether discarding a saved state would lose nothing but a sample's replicas and versions.
 
     Args:

@@ -1,4 +1,4 @@
-"""The event stream behind `/lb/events`: broadcasts fleet events to any number of listeners.
+"""The event stream behind `/lb/events`: broadcasts pool events to any number of listeners.
 
 Each event has an ID of the form `RUN-NUMBER`. RUN changes whenever the load balancer restarts, and NUMBER
 counts from 1. Recent events are retained, so that a listener can catch up after reconnecting. A listener that

@@ -1,4 +1,4 @@
-"""The FIFO read/write lock that orders all changes of a fleet's membership and heartbeat counts.
+"""The FIFO read/write lock that orders all changes of a pool's membership and heartbeat counts.
 
 Readers share the lock, and a writer holds it exclusively. The lock is granted in order of arrival, so neither
 readers nor writers starve. An update of the desired state is a writer that keeps the lock while the new state
@@ -45,7 +45,7 @@ class ExclusiveLockMode(asyncio.Future[None]):
 
 
 class PendingUpdate:
-    """An update of the desired state that holds the fleet's lock or is waiting for it. See
+    """An update of the desired state that holds the pool's lock or is waiting for it. See
     `FifoReadWriteLock.update`.
     """
 

@@ -16,9 +16,9 @@ from playwright.async_api import Page, expect
 
 from loadbalancer.admin.server import create_internal_server
 from loadbalancer.config.settings import Settings
-from loadbalancer.fleet.core import Fleet
-from loadbalancer.fleet.model.options import FleetOptions
-from loadbalancer.fleet.rules.timing import FleetTiming
+from loadbalancer.fleet.core import ReplicaPool
+from loadbalancer.fleet.model.options import PoolOptions
+from loadbalancer.fleet.rules.timing import PoolTiming
 from loadbalancer.platform.service.builder import build_service
 from loadbalancer.platform.service.event_recorder import EventRecorder
 from loadbalancer.platform.status.traffic_sampler import TrafficSampler, run_samplers
@@ -39,11 +39,11 @@ MAX_BUSY_FRACTION = 0.25
 @dataclass
 class LargeFleet:
     port: int
-    fleet: Fleet
+    fleet: ReplicaPool
     backend: FakeBackend
 
 
-async def _generate_traffic(fleet: Fleet, metrics: ServiceMetrics) -> None:
+async def _generate_traffic(fleet: ReplicaPool, metrics: ServiceMetrics) -> None:
     """Count requests of all replicas, so that each row changes each second."""
     rng = random.Random(1)
     while True:
@@ -60,11 +60,11 @@ async def crowd(chromium: str) -> AsyncIterator[LargeFleet]:
         backend,
         EventRecorder(events, metrics),
         make_options(
-            FleetOptions(
+            PoolOptions(
                 snapshot_maker("consistent-hash", "default", 1.25, random.Random(1)),
                 replicas=REPLICA_COUNT,
                 capacity=REPLICA_COUNT,
-                timing=FleetTiming(interval=5.0),
+                timing=PoolTiming(interval=5.0),
             )
         ),
     )
@@ -76,10 +76,10 @@ async def crowd(chromium: str) -> AsyncIterator[LargeFleet]:
     server.start()
     tasks = [
         asyncio.ensure_future(run_samplers(lambda: [recorder], metrics.counters)),
-        asyncio.ensure_future(_generate_traffic(service.fleet, metrics)),
+        asyncio.ensure_future(_generate_traffic(service.pool, metrics)),
     ]
     await service.open()
-    yield LargeFleet(port, service.fleet, backend)
+    yield LargeFleet(port, service.pool, backend)
     events.close()
     stop.set()
     await service.close()

@@ -23,10 +23,10 @@ from loadbalancer.backends.process.backend import ProcessBackend
 from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.settings import Settings
-from loadbalancer.fleet.core import Fleet
+from loadbalancer.fleet.core import ReplicaPool
 from loadbalancer.fleet.health.probe.http2 import MultiProtocolProber
 from loadbalancer.fleet.health.probe.prober import HeartbeatConfig
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import PoolOptions
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.state.replicas import DesiredReplicas
 from loadbalancer.fleet.state.store import StateStore
@@ -48,9 +48,9 @@ async def serve(command: str, folder: str) -> None:
 
     backend = ProcessBackend()
     prober = MultiProtocolProber(HeartbeatConfig(settings.heartbeat_path, settings.heartbeat_timeout))
-    replica_set = ReplicaSet(IgnoreEvents(), FleetOptions(make_snapshot_factory(settings, rng)))
+    replica_set = ReplicaSet(IgnoreEvents(), PoolOptions(make_snapshot_factory(settings, rng)))
     store = StateStore(DesiredReplicas(versions=(version,), current=1), replica_set.lock, apply_state)
-    fleet = Fleet(backend, prober, IgnoreEvents(), replica_set, store, SingleVersion(version))
+    fleet = ReplicaPool(backend, prober, IgnoreEvents(), replica_set, store, SingleVersion(version))
     await backend.open()
     fleet.start()
 
@@ -85,7 +85,7 @@ async def serve(command: str, folder: str) -> None:
 class ManagedFleet:
     """The `ManagedService` that the admin routes address."""
 
-    fleet: Fleet
+    fleet: ReplicaPool
     published: ServiceSettings
 
 

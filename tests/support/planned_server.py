@@ -23,7 +23,7 @@ from loadbalancer.platform.plan.change_plan import plan_change
 from loadbalancer.platform.plan.checks.checklist import check_plan
 from loadbalancer.platform.plan.effects import ServingService
 from loadbalancer.platform.plan.facts import Facts, ServiceData
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.reconfiguration import plan_deployment
 from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, index_by_name
 from loadbalancer.platform.state.version_settings import VersionSettings
@@ -46,7 +46,7 @@ class Outcome(NamedTuple):
 class PlannedServer:
     backend: str
     entries: Sequence[ServiceEntry] = ()
-    fleets: Mapping[str, DesiredFleet] = field(default_factory=dict)
+    fleets: Mapping[str, DesiredService] = field(default_factory=dict)
 
     def get_spec(self, name: str) -> ServiceSpec:
         return self.fleets[name].get_version(1).spec
@@ -87,7 +87,7 @@ class PlannedServer:
         observed = {name: ObservedService(fleet, is_settled=True) for name, fleet in self.fleets.items()}
         data = {name: ServiceData(active=active.get(name)) for name in specs}
         serving = {
-            name: ServingService.from_fleet(active[name], fleet) for name, fleet in self.fleets.items()
+            name: ServingService.from_state(active[name], fleet) for name, fleet in self.fleets.items()
         }
         plan = _finish(plan_change(state, request, observed, serving))
         plan = _finish(check_plan(plan, Facts(data)))
@@ -98,7 +98,7 @@ class PlannedServer:
             PlannedServer(self.backend, entries, fleets), [*to_notes(plan.findings), *notes], edits
         )
 
-    def _deploy(self, entry: ServiceEntry, spec: ServiceSpec, force: bool) -> DesiredFleet:
+    def _deploy(self, entry: ServiceEntry, spec: ServiceSpec, force: bool) -> DesiredService:
         config = entry.to_config(spec)
         running = spec
         if (fleet := self.fleets.get(entry.name)) is not None:
@@ -107,7 +107,7 @@ class PlannedServer:
         if running.procfile:
             running = apply_procfile(running, parse_procfile(PROCFILE.encode()))
 
-        return DesiredFleet(
+        return DesiredService(
             versions=(ServiceVersion(spec=running),),
             current=1,
             served={1: None},

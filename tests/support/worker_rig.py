@@ -37,9 +37,9 @@ class WorkerRig:
     """
 
     def __init__(self) -> None:
-        self.fleet, self.total = FakePublisher(), ServiceMetrics()
+        self.pool, self.total = FakePublisher(), ServiceMetrics()
         options = Settings.model_validate({"policy": "round-robin", "workers": 2})
-        self.leases = ServiceLeases(self.fleet, self.total)
+        self.leases = ServiceLeases(self.pool, self.total)
         self.counted = ServiceMetrics()
         self.follower = RotationFollower(options, self.counted, self.receive)
         self.known: list[Upstream] = []
@@ -72,13 +72,13 @@ class WorkerRig:
             members[0] = self._make(members[0].hostname, members[0].number)
         if rng.random() < 0.5 and len(latest) < 6:
             members.append(self._make(f"r{len(latest)}", len(latest) + 1))
-        self.fleet.snapshot = self.fleet.make(members)
+        self.pool.snapshot = self.pool.make(members)
         self.send_rotation()
 
     def first(self) -> Upstream:
         """Put replicas in rotation, and return the first as the proxy process knows it."""
         choices = itertools.count()
-        while not self.fleet.snapshot.upstreams:
+        while not self.pool.snapshot.upstreams:
             self.rotate(next(choices))
         return self.follower.publisher.snapshot.upstreams[0]
 

@@ -2,7 +2,7 @@
 
 The modules, in reading order:
 
-- `service_context`: the fleet that the current request addresses.
+- `service_context`: the pool that the current request addresses.
 - `add_remove_requests`: the request model and validation errors of `/add` and `/rm`.
 - `json_parsing`: parses JSON bodies.
 - `query_parsing`: parses query strings into models.

@@ -13,7 +13,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.services import ServiceSettings, runs_only_sample_code
 from loadbalancer.errors import BackendError, LoadBalancerError
-from loadbalancer.fleet.core import Fleet
+from loadbalancer.fleet.core import ReplicaPool
 
 NO_SERVICE_MESSAGE = Message("there is no service yet; `", Command("up"), "` adds one")
 
@@ -29,7 +29,7 @@ class ManagedService(Protocol):
     """The parts of a running service that the core's routes use."""
 
     @property
-    def fleet(self) -> Fleet[Any]:
+    def pool(self) -> ReplicaPool[Any]:
         """The replicas."""
 
     @property
@@ -57,17 +57,17 @@ def _get_current_service() -> ManagedService:
     return service
 
 
-def current_fleet() -> Fleet[Any]:
-    """Return the fleet that the current admin request addresses.
+def current_pool() -> ReplicaPool[Any]:
+    """Return the pool that the current admin request addresses.
 
     Raises:
         UnknownServiceError: The load balancer has no service.
     """
-    return _get_current_service().fleet
+    return _get_current_service().pool
 
 
 def current_options() -> ServiceOptions:
-    """Return the options with which the proxy serves that fleet."""
+    """Return the options with which the proxy serves that pool."""
     return _get_current_service().published.settings
 
 
@@ -80,7 +80,7 @@ def get_current_service_name() -> str:
 def is_sample_addressed() -> bool:
     """Return whether the current admin request addresses a service that now runs a sample."""
     service = _current_service.get(None)
-    version = None if service is None else service.fleet.version
+    version = None if service is None else service.pool.version
     return version is not None and runs_only_sample_code(version.spec)
 
 
@@ -92,7 +92,7 @@ def check_saved(change: str) -> None:
     Args:
         change: The subject of the message, such as "the new replica count".
     """
-    if problem := current_fleet().store.problem:
+    if problem := current_pool().store.problem:
         raise BackendError(
             f"{change} is in effect, but it could not be saved: {problem}. A restart of the load balancer "
             "would undo it. Remove that cause; the load balancer keeps trying to save it",

@@ -10,7 +10,7 @@ from loadbalancer.admin.common.response_schemas import (
     document_errors,
 )
 from loadbalancer.admin.common.responses import success_response
-from loadbalancer.admin.common.service_context import check_saved, current_fleet
+from loadbalancer.admin.common.service_context import check_saved, current_pool
 from loadbalancer.admin.common.validation import code_for, format_validation_error
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import BadRequestError, ConflictError
@@ -85,10 +85,10 @@ def add_pause_endpoints(app: Quart) -> None:
         """Queue requests instead of forwarding them, for a limited time or until `/lb/resume`."""
         seconds = parse_pause_request(await request.body)
         if seconds is None:
-            await current_fleet().pauses.start_maintenance()
+            await current_pool().pauses.start_maintenance()
             check_saved("maintenance mode")
             return success_response("maintenance mode is on: requests get 503 until resume")
-        await current_fleet().pauses.pause(seconds)
+        await current_pool().pauses.pause(seconds)
         return success_response(f"requests are paused for {seconds:g} s")
 
     @app.post("/lb/resume")
@@ -96,15 +96,15 @@ def add_pause_endpoints(app: Quart) -> None:
     @document_errors(403, 409)
     async def resume() -> Response:
         """End a pause or maintenance mode."""
-        fleet = current_fleet()
-        if fleet.freezer.is_holding_requests:
+        pool = current_pool()
+        if pool.freezer.is_holding_requests:
             raise ConflictError(
                 "the service is frozen while its data is copied; its requests resume when that has ended",
                 code=ErrorCode.CONFLICT,
             )
 
-        was_in_maintenance = fleet.snapshot.maintenance
-        was_paused = fleet.pauses.resume("as asked for") or await fleet.pauses.stop_maintenance()
+        was_in_maintenance = pool.snapshot.maintenance
+        was_paused = pool.pauses.resume("as asked for") or await pool.pauses.stop_maintenance()
         if was_in_maintenance:  # A pause is never saved.
             check_saved("the end of maintenance mode")
         return success_response("requests resumed" if was_paused else "requests were not paused")

@@ -1,6 +1,6 @@
 """The endpoints `/rep`, `/add` and `/rm`, and the endpoints under `/lb/` that list and change replicas.
 
-Each handler parses the request, calls the fleet, and responds with the list of replicas. The `document_…`
+Each handler parses the request, calls the pool, and responds with the list of replicas. The `document_…`
 decorators only describe it for `/lb/openapi.json`.
 """
 
@@ -17,7 +17,7 @@ from loadbalancer.admin.common.response_schemas import (
     document_errors,
 )
 from loadbalancer.admin.common.responses import success_response
-from loadbalancer.admin.common.service_context import current_fleet
+from loadbalancer.admin.common.service_context import current_pool
 from loadbalancer.api.findings import to_notes
 from loadbalancer.api.replicas import MemberList
 from loadbalancer.config.service_spec import WEB
@@ -30,7 +30,7 @@ replica_routes = Blueprint("replicas", __name__)
 @document_response(MembersResponse)
 async def rep() -> Response:
     """List the replicas."""
-    return _respond_with_members(await current_fleet().members())
+    return _respond_with_members(await current_pool().members())
 
 
 @replica_routes.route("/add", methods=["POST", "GET"])
@@ -41,10 +41,10 @@ async def rep() -> Response:
 async def add() -> Response:
     """Add replicas. Responds once they are in rotation."""
     change = await _read_membership_request(TOO_MANY_TO_ADD_MESSAGE)
-    fleet = current_fleet()
-    notes = to_notes(check_scaled_writers(fleet.replica_set, WEB, fleet.size + change.n))
+    pool = current_pool()
+    notes = to_notes(check_scaled_writers(pool.replica_set, WEB, pool.size + change.n))
 
-    members = await fleet.add(change.n, change.hostnames)
+    members = await pool.add(change.n, change.hostnames)
     if notes:
         return success_response(MemberList(N=len(members), replicas=members, notes=notes))
     return _respond_with_members(members)
@@ -58,7 +58,7 @@ async def add() -> Response:
 async def rm() -> Response:
     """Remove replicas. Responds once they have drained and stopped."""
     change = await _read_membership_request(TOO_MANY_TO_REMOVE_MESSAGE)
-    return _respond_with_members(await current_fleet().remove(change.n, change.hostnames))
+    return _respond_with_members(await current_pool().remove(change.n, change.hostnames))
 
 
 TOO_MANY_TO_ADD_MESSAGE = "Length of hostname list is more than newly added instances"
@@ -122,11 +122,11 @@ async def remove_replicas() -> Any:
 @document_response(FleetStateResponse)
 async def replicas() -> Response:
     """Get the state of every replica."""
-    return success_response(await current_fleet().describe())
+    return success_response(await current_pool().describe())
 
 
 @replica_routes.get("/lb/scaling")
 @document_response(ScalingResponse)
 async def scaling() -> Response:
     """Get the load, the replica count that it requires, and the reason for the last scaling action."""
-    return success_response(current_fleet().autoscaler.describe())
+    return success_response(current_pool().autoscaler.describe())

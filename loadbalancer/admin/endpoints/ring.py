@@ -27,7 +27,7 @@ from loadbalancer.admin.common.response_schemas import (
     RingTransfer,
 )
 from loadbalancer.admin.common.responses import success_response
-from loadbalancer.admin.common.service_context import current_fleet, current_options
+from loadbalancer.admin.common.service_context import current_options, current_pool
 from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.fleet.ring_history import MembershipChange
 from loadbalancer.routing.arcs import compare_rings, list_arcs_around, walk_arcs
@@ -95,13 +95,13 @@ def add_ring_endpoints(app: Quart) -> None:
         Only the consistent-hash policy uses a ring. Other policies report no shares or positions.
         """
         query = parse_query(RingQuery, _ERROR_MESSAGES)
-        snapshot, settings = current_fleet().snapshot, current_options()
+        snapshot, settings = current_pool().snapshot, current_options()
         ring = snapshot.ring
         if ring is None:
             return success_response(_describe_ring(snapshot, settings, {}, query))
 
         # The history is copied before the first wait, so that it belongs to this snapshot.
-        history = list(current_fleet().ring_history.changes)
+        history = list(current_pool().ring_history.changes)
         ring_key = (ring.preset, ring.numbers, tuple(get_weights(ring).values()))
         slot_shares = await shares.get(ring_key, partial(_count_shares, ring))
         state = _describe_ring(snapshot, settings, slot_shares, query)

@@ -14,7 +14,7 @@ from loadbalancer.backends.docker.state.store import VolumeStorage
 from loadbalancer.backends.docker.state.volume_leader_lock import open_volume_lock
 from loadbalancer.errors import BackendError
 from loadbalancer.platform.control.earlier_state import EarlierState
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import STATE_SERVICE_NAME, DesiredServiceList
 
 
@@ -43,7 +43,7 @@ async def retire_services(fleet: str) -> None:
 
 async def _keep_if_served(storage: VolumeStorage) -> bool:
     """Delete a service's state unless one of its versions has served, and return whether it was kept."""
-    saved = await DesiredFleet.load(storage)
+    saved = await DesiredService.load(storage)
     if saved is not None and saved.served:
         return True
     await storage.write_state("")

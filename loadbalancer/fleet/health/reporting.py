@@ -19,7 +19,7 @@ async def run_reporting(replica_set: ReplicaSet) -> NoReturn:
 
 
 def sample_unanswered(replicas: Iterable[Replica], now: float) -> None:
-    """Bring `InstanceHealth.unanswered` up to date for all serving instances of a fleet."""
+    """Bring `InstanceHealth.unanswered` up to date for all serving instances of a pool."""
     upstreams = {
         instance.health.unanswered: instance.upstream
         for replica in replicas

@@ -6,7 +6,7 @@ from typing import NoReturn
 from loadbalancer.fleet.model.instance_health import InstanceHealth
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
-from loadbalancer.fleet.rules.timing import FleetTiming
+from loadbalancer.fleet.rules.timing import PoolTiming
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.util.waiting import wait_for_first
 
@@ -14,14 +14,14 @@ SLOW_START_STEPS = 20
 """Number of steps in which slow start raises a replica's traffic to its full share."""
 
 
-def compute_first_share(replica: Replica, timing: FleetTiming) -> float:
-    """Return the share with which an instance enters the rotation. A fleet's first ones get all of theirs."""
+def compute_first_share(replica: Replica, timing: PoolTiming) -> float:
+    """Return the share with which an instance enters the rotation. A pool's first ones get all of theirs."""
     is_latecomer = replica.restarts or replica.swap_count or replica.has_joined_late
     return 1 / SLOW_START_STEPS if timing.slow_start and is_latecomer else 1.0
 
 
 class SlowStart:
-    """Ramps up an instance that has joined a serving fleet, and again after each ejection."""
+    """Ramps up an instance that has joined a serving pool, and again after each ejection."""
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Domain model: the types and interfaces that the fleet and the backends share.
+"""Domain model: the types and interfaces that the pool and the backends share.
 
 The modules, in reading order:
 
@@ -12,14 +12,14 @@ The modules, in reading order:
 - `instance_runtime`: what an instance runs, and what its backend reports about it.
 - `inspector`: the backend's functions for looking into a running instance.
 - `replica_set`: the observed state of all replicas, and its observers.
-- `options`: the fleet's options, as one immutable value.
+- `options`: the pool's options, as one immutable value.
 - `backend`: the interface that a backend implements to run instances, and its optional ones.
 - `storage`: the interface to the place where a desired state is saved.
 - `version_source`: the interface that chooses the version of a new replica.
 - `job_streams`: the standard streams of a command to which a client is attached.
 - `external`: rules for a version whose servers run elsewhere.
 - `output_feed`: an instance's output, with the time of each line.
-- `dependencies`: waits for the services that a fleet depends on.
+- `dependencies`: waits for the services that a pool depends on.
 - `freeze_gate`: keeps starts and stops apart from freezes.
 - `version_gate`: the interface that keeps versions with different request settings apart.
 - `update_order`: whether a replica's new instance may run next to its old one.

@@ -1,4 +1,4 @@
-"""How a fleet waits for the services that it depends on. `platform.control.dependencies` observes them."""
+"""How a pool waits for the services that it depends on. `platform.control.dependencies` observes them."""
 
 import asyncio
 import math
@@ -19,7 +19,7 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class DependencyState:
-    """What a fleet needs to know about a service that it depends on.
+    """What a pool needs to know about a service that it depends on.
 
     Args:
         is_healthy: Whether each process type that should run has a healthy replica.

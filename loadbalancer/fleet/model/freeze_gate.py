@@ -1,4 +1,4 @@
-"""Keeps the starts and stops of a fleet's instances apart from its freezes. See `fleet.freeze`."""
+"""Keeps the starts and stops of a pool's instances apart from its freezes. See `fleet.freeze`."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator

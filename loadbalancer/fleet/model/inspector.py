@@ -1,4 +1,4 @@
-"""The functions with which a backend lets the fleet look into a running instance."""
+"""The functions with which a backend lets the pool look into a running instance."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass

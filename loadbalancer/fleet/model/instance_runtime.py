@@ -284,7 +284,7 @@ class InstanceRuntime:
             remedy="increase --stop-timeout to let it finish its background work",
         )
 
-    # What the fleet finds out later
+    # What the pool finds out later
 
     def complete_version(self, version: ServiceVersion) -> None:
         """Replace the version of an adopted instance with a copy that has what its label lacks."""

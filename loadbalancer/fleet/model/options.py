@@ -1,4 +1,4 @@
-"""A fleet's options, as one immutable value. Components read `ReplicaSet.options` on each use, so that they
+"""A pool's options, as one immutable value. Components read `ReplicaSet.options` on each use, so that they
 see configuration changes.
 """
 
@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.rules.autoscale_policy import AutoscaleOptions
-from loadbalancer.fleet.rules.timing import FleetTiming
+from loadbalancer.fleet.rules.timing import PoolTiming
 from loadbalancer.routing.snapshot import Snapshot
 from loadbalancer.routing.upstream import Upstream
 
 
 @dataclass(frozen=True, slots=True)
-class FleetOptions:
-    """The options of a fleet.
+class PoolOptions:
+    """The options of a pool.
 
     Args:
         make_snapshot: Builds the routing snapshot (ring and policy) from the upstreams in rotation.
@@ -36,7 +36,7 @@ class FleetOptions:
     spec: ServiceSpec = field(default_factory=ServiceSpec)
     replicas: int = 3
     capacity: int = 100
-    timing: FleetTiming = field(default_factory=FleetTiming)
+    timing: PoolTiming = field(default_factory=PoolTiming)
     weights: Mapping[str, int] = field(default_factory=dict)
     scaling: AutoscaleOptions | None = None
     copies_state: bool = False

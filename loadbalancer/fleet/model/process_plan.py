@@ -1,4 +1,4 @@
-"""Decides which process types a fleet runs, and which workers to add and remove. No I/O."""
+"""Decides which process types a pool runs, and which workers to add and remove. No I/O."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""The fleet's token: a secret with which replicas and their load balancer authenticate each other."""
+"""The pool's token: a secret with which replicas and their load balancer authenticate each other."""
 
 from collections.abc import Iterable, Mapping
 
@@ -9,7 +9,7 @@ TOKEN_ENV_VAR = "FLEET_TOKEN"  # noqa: S105
 
 
 class FleetToken:
-    """The secret that a fleet's replicas share with their load balancer. A load balancer that adopts running
+    """The secret that a pool's replicas share with their load balancer. A load balancer that adopts running
     replicas also adopts their secret.
     """
 

@@ -10,7 +10,7 @@ from loadbalancer.fleet.model.backend import Backend
 from loadbalancer.fleet.model.compose import may_resume
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
+from loadbalancer.fleet.model.replica_set import PoolPhase, ReplicaSet
 from loadbalancer.fleet.model.unattended_restart import UnattendedRestart
 from loadbalancer.fleet.reconcile.hang_diagnosis import explain_hang, has_crashed_by_itself
 from loadbalancer.fleet.reconcile.instance_rules import (
@@ -30,7 +30,7 @@ from loadbalancer.fleet.reconcile.unattended_stop import (
     wait_for_long_requests,
 )
 from loadbalancer.fleet.rules.reason_codes import Reason
-from loadbalancer.fleet.rules.timing import FleetTiming
+from loadbalancer.fleet.rules.timing import PoolTiming
 from loadbalancer.routing.upstream import Upstream
 from loadbalancer.util.backoff import backoff_delays
 from loadbalancer.util.tasks import BackgroundTasks
@@ -46,7 +46,7 @@ of a `docker restart`, which fails if the container is removed.
 
 _MAX_AWAITED_STOP_SECONDS = 100.0
 """A freeze waits for a memory restart's stop only if its timeout is at most this long. A longer stop could
-outlast the time that the freeze has to wait for an idle fleet.
+outlast the time that the freeze has to wait for an idle pool.
 """
 
 SIGNAL_DELIVERY_SECONDS = 2.0
@@ -78,7 +78,7 @@ class InstanceStopper:
         """The last instance of each container that was stopped and kept, by container ID."""
 
     @property
-    def _timing(self) -> FleetTiming:
+    def _timing(self) -> PoolTiming:
         return self._replica_set.options.timing
 
     async def terminate(self, replica: Replica, instance: Instance) -> None:
@@ -246,7 +246,7 @@ class InstanceStopper:
     # Containers that were stopped and kept
 
     def discard(self, replica: Replica) -> None:
-        """Remove the suspended container of a replica that has left the fleet. A shutdown keeps it."""
+        """Remove the suspended container of a replica that has left the pool. A shutdown keeps it."""
         if replica.target.spec.container_template is not None and not self._is_closing:
             self._discards.start(self._backend.discard(replica.identity), f"discard {replica.hostname}")
 
@@ -262,7 +262,7 @@ class InstanceStopper:
 
     @property
     def _is_closing(self) -> bool:
-        return self._replica_set.phase is FleetPhase.CLOSING
+        return self._replica_set.phase is PoolPhase.CLOSING
 
     async def wait_for_discards(self) -> None:
         await self._discards.join()

@@ -10,7 +10,7 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.fleet.model.instance import Instance
 from loadbalancer.fleet.model.unattended_restart import UnattendedRestart
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
-from loadbalancer.fleet.rules.timing import FleetTiming
+from loadbalancer.fleet.rules.timing import PoolTiming
 from loadbalancer.util.waiting import wait_for_first
 
 _POLL_SECONDS = 0.1
@@ -19,7 +19,7 @@ log = structlog.get_logger(__name__)
 
 
 async def wait_for_long_requests(
-    instance: Instance, restart: UnattendedRestart, timing: FleetTiming, forced: "asyncio.Future[None]"
+    instance: Instance, restart: UnattendedRestart, timing: PoolTiming, forced: "asyncio.Future[None]"
 ) -> None:
     """Extend a drain that has used up `drain-timeout` to `response-timeout`, while a request is in flight.
 

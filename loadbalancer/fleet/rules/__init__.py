@@ -1,4 +1,4 @@
-"""The rules by which a fleet judges, names and scales its replicas.
+"""The rules by which a pool judges, names and scales its replicas.
 
 The modules, in reading order:
 

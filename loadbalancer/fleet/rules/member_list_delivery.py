@@ -163,6 +163,6 @@ class MemberListTracker:
 
     def _find_recipient(self, update: MemberListUpdate) -> _Recipient | None:
         """Return the delivery state of the instance that `update` is for, or None if that instance has left
-        the fleet.
+        the pool.
         """
         return self._recipients.get(update.recipient.incarnation or "")

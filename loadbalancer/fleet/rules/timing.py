@@ -1,4 +1,4 @@
-"""Intervals, timeouts and restart backoff of a fleet."""
+"""Intervals, timeouts and restart backoff of a pool."""
 
 import random
 from dataclasses import dataclass
@@ -8,7 +8,7 @@ from loadbalancer.util.clock_and_random import new_rng
 
 
 @dataclass(frozen=True, slots=True)
-class FleetTiming:
+class PoolTiming:
     """Intervals and limits, in seconds unless stated otherwise.
 
     Args:
@@ -56,8 +56,8 @@ class FleetTiming:
 class RestartBackoff:
     """Exponential backoff with jitter between the restarts of one replica."""
 
-    def __init__(self, timing: FleetTiming | None = None, rng: random.Random | None = None) -> None:
-        self._timing = timing or FleetTiming()
+    def __init__(self, timing: PoolTiming | None = None, rng: random.Random | None = None) -> None:
+        self._timing = timing or PoolTiming()
         self._rng = rng or new_rng()
         self._failures = 0
 

@@ -1,4 +1,4 @@
-"""The desired state of a fleet, as an immutable value, and its persistence.
+"""The desired state of a pool, as an immutable value, and its persistence.
 
 The modules, in reading order:
 

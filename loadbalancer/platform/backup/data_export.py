@@ -21,7 +21,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.backup.data_stream import Frame
 from loadbalancer.errors import ConflictError
-from loadbalancer.fleet.model.replica_set import FleetPhase
+from loadbalancer.fleet.model.replica_set import PoolPhase
 from loadbalancer.platform.backup.inventory import list_data, list_detached_volumes, look_up
 from loadbalancer.platform.backup.lease import Lease
 from loadbalancer.platform.backup.live_copy import LiveCopy, Source
@@ -64,8 +64,8 @@ class _Move:
 
     def check_stopped(self) -> None:
         # Another process may have taken over, which knows nothing of the move.
-        phases = {controller.service.fleet.replica_set.phase for controller in self.writers.values()}
-        if not self.lease.is_held or FleetPhase.CLOSING in phases:
+        phases = {controller.service.pool.replica_set.phase for controller in self.writers.values()}
+        if not self.lease.is_held or PoolPhase.CLOSING in phases:
             raise _make_resumed_error()
 
     @contextmanager
@@ -201,7 +201,7 @@ class DataExporter:
         warnings = [
             f"{name} will accept writes again if this server restarts, so shut the server down: {problem}"
             for name, controller in move.writers.items()
-            if (problem := controller.service.fleet.store.problem)
+            if (problem := controller.service.pool.store.problem)
         ]
 
         projects: dict[str, list[str]] = {}
@@ -220,8 +220,8 @@ class DataExporter:
     def _list_still_working(self) -> dict[str, list[str]]:
         projects: dict[str, list[str]] = {}
         for name, controller in self._controllers.items():
-            replica_set = controller.fleet.replica_set
-            if not replica_set.is_moved and (replica_set.workers or controller.fleet.running_spec.cron):
+            replica_set = controller.pool.replica_set
+            if not replica_set.is_moved and (replica_set.workers or controller.pool.running_spec.cron):
                 projects.setdefault(controller.project, []).append(name)
         return projects
 
@@ -238,9 +238,9 @@ class DataExporter:
             return []
 
         names = [
-            name for name, writer in writers.items() if writer is resumed or writer.fleet.replica_set.is_moved
+            name for name, writer in writers.items() if writer is resumed or writer.pool.replica_set.is_moved
         ]
-        await asyncio.gather(*(controller.fleet.pauses.end_move() for controller in writers.values()))
+        await asyncio.gather(*(controller.pool.pauses.end_move() for controller in writers.values()))
         return names
 
     async def close(self) -> None:
@@ -290,7 +290,7 @@ def _check_redis(copy: LiveCopy) -> Iterator[str]:
     """Yield a warning for each service that seems to run Redis, and whose data has no append-only file."""
     users = {name: controller for source in copy.sources for name, controller in source.users.items()}
     for name, controller in users.items():
-        spec = controller.service.fleet.running_spec
+        spec = controller.service.pool.running_spec
         commands = " ".join([spec.command, *(process.command for process in spec.processes)])
         is_redis = (
             _REDIS_IMAGE.fullmatch(spec.image) or "redis-server" in commands or "valkey-server" in commands

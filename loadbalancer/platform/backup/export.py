@@ -36,7 +36,7 @@ from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
 from loadbalancer.platform.plan.checks.advice import list_paths
 from loadbalancer.platform.service.core import Service
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, index_by_name
 from loadbalancer.util.clock_and_random import to_datetime, wall_time
 
@@ -158,7 +158,7 @@ def reject_compose_project(services: Sequence[ServiceEntry]) -> None:
         )
 
 
-def _runs_in_working_directory(state: DesiredFleet) -> bool:
+def _runs_in_working_directory(state: DesiredService) -> bool:
     if (version := state.current_version) is None:
         return False
     spec = version.spec
@@ -166,7 +166,7 @@ def _runs_in_working_directory(state: DesiredFleet) -> bool:
 
 
 async def _add_versions(
-    service: ServiceBackup, running: Service, state: DesiredFleet, problems: list[str], notes: list[str]
+    service: ServiceBackup, running: Service, state: DesiredService, problems: list[str], notes: list[str]
 ) -> ServiceBackup:
     """Return `service` with its state, code and data.
 

@@ -10,10 +10,10 @@ from loadbalancer.config.values.data_paths import parse_paths
 from loadbalancer.config.values.mounts import parse_mount
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.fleet.model.backup_driver import DataLookup, look_up_path
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 
 
-async def list_data(backend: FullBackend, state: DesiredFleet) -> list[ExternalData]:
+async def list_data(backend: FullBackend, state: DesiredService) -> list[ExternalData]:
     """Return the mounts of the versions that serve, and the persistent paths, which need not exist yet."""
     data = []
     for version in state.versions:
@@ -31,7 +31,7 @@ async def describe_persistent_path(backend: FullBackend, path: str) -> ExternalD
     return ExternalData(kind="persistent path", name=path, location=location)
 
 
-async def list_detached_volumes(backend: FullBackend, state: DesiredFleet) -> list[ExternalData]:
+async def list_detached_volumes(backend: FullBackend, state: DesiredService) -> list[ExternalData]:
     """Return the volumes that only retained versions mount and that may exist. A rollback needs them."""
     mounted: list[ExternalData] = []
     retained: list[ExternalData] = []

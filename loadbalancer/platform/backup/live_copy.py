@@ -115,12 +115,12 @@ class LiveCopy:
 
     async def _copy_frozen(self, sources: Sequence[Source], tools: Sequence[DataTool]) -> None:
         users = {
-            name: controller.service.fleet.freezer
+            name: controller.service.pool.freezer
             for source in sources
             for name, controller in source.users.items()
         }
         others = [
-            controller.service.fleet.freezer
+            controller.service.pool.freezer
             for name, controller in self._controllers.items()
             if controller.is_open and name not in users
         ]

@@ -167,7 +167,7 @@ class ProjectRestore:
         """Wait until each replica serves again or has failed, and return the failures."""
         counts = {
             name: {
-                replica: replica.down_count for replica in controller.service.fleet.replica_set.all_members()
+                replica: replica.down_count for replica in controller.service.pool.replica_set.all_members()
             }
             for name, controller in self._writers.items()
         }
@@ -198,7 +198,7 @@ async def _wait_for_replicas(controller: ServiceController, down_counts: dict[Re
     Args:
         down_counts: How often each replica had failed before, perhaps because of the replaced data.
     """
-    replica_set = controller.service.fleet.replica_set
+    replica_set = controller.service.pool.replica_set
 
     def list_waiting() -> list[Replica]:
         return [replica for replica in down_counts if replica.is_member and replica.serving_instance is None]

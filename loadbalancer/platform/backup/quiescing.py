@@ -28,7 +28,7 @@ def select_writers(controllers: Controllers, projects: Collection[str]) -> dict[
         for name, controller in controllers.items()
         if controller.project in projects
         and controller.is_open
-        and not controller.service.fleet.running_spec.upstream
+        and not controller.service.pool.running_spec.upstream
     }
 
 
@@ -58,13 +58,13 @@ async def quiesce(controllers: Controllers) -> AsyncIterator[None]:
         for names in order_for_stop(controllers):
             for name in names:
                 _check_idle(name, controllers[name].service)
-                controllers[name].service.fleet.replica_set.quiesce(holder)
+                controllers[name].service.pool.replica_set.quiesce(holder)
             for name in names:
                 await _wait_until_stopped(controllers[name].service)
         yield
     finally:
         for controller in controllers.values():
-            replica_set = controller.service.fleet.replica_set
+            replica_set = controller.service.pool.replica_set
             for replica in replica_set.all_replicas:
                 replica.skip_backoff()  # Other data may fix a replica that has kept failing.
             replica_set.end_quiescing(holder)
@@ -72,7 +72,7 @@ async def quiesce(controllers: Controllers) -> AsyncIterator[None]:
 
 async def keep_stopped(service: Service) -> None:
     """Keep a quiesced service stopped until its maintenance mode ends, whatever restarts."""
-    await service.fleet.store.update(lambda desired: desired.with_move())
+    await service.pool.store.update(lambda desired: desired.with_move())
 
 
 def _check_idle(name: str, service: Service) -> None:
@@ -88,7 +88,7 @@ async def _wait_until_stopped(service: Service) -> None:
     for job in jobs:
         job.interrupt()
 
-    await wait_until_stopped(service.fleet.replica_set)
+    await wait_until_stopped(service.pool.replica_set)
     await asyncio.gather(*(job.wait() for job in jobs))
 
     # The control loop runs no cron step meanwhile, and a backup must not list these runs as running.

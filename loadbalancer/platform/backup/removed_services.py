@@ -15,7 +15,7 @@ from loadbalancer.artifacts.folders.store import FolderStore
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.platform.backup.inventory import describe_persistent_path, list_mounts, look_up
 from loadbalancer.platform.control.service_manager import ServiceManager
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 
 
 class RemovedServices:
@@ -59,7 +59,7 @@ class RemovedServices:
 
 
 async def _list_existing_data(backend: FullBackend) -> list[ExternalData]:
-    saved = await DesiredFleet.load(backend.storage)
+    saved = await DesiredService.load(backend.storage)
     if saved is None or (version := saved.current_version) is None:
         return []
 

@@ -12,7 +12,7 @@ The modules, in reading order:
 - `service_manager`: the loop that runs a controller for each service.
 - `service_controller`: owns one `Service`, and passes changed options to it.
 - `route_publisher`: assigns the routes, and gives the proxy the settings in effect.
-- `service_settings`: turns a stored entry into the settings of the proxy and the fleet.
+- `service_settings`: turns a stored entry into the settings of the proxy and the pool.
 - `group_members`: observes how far each service of a change to several services has got.
 - `dependencies`: what a service waits for, and which services it must outlive.
 - `deployed_default`: keeps an application that has replaced the sample in the service `default`.

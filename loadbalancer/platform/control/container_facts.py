@@ -41,13 +41,13 @@ def list_inspections(
     removed = {removal.entry.name for removal in plan.removals if removal.was_wanted}
     for name in sorted({*removed, *plan.request.removed}):
         if (service := services.get(name)) is not None:
-            yield _inspect_replicas(service, service.fleet.replica_set.all_replicas)
+            yield _inspect_replicas(service, service.pool.replica_set.all_replicas)
 
     for name, (_, version) in plan.request.targets.items():
         if (service := services.get(name)) is not None:
             replaced = [
                 replica
-                for replica in service.fleet.replica_set.all_replicas
+                for replica in service.pool.replica_set.all_replicas
                 if version is None
                 or not all(instance.version.shares_replicas_with(version) for instance in replica.instances)
             ]
@@ -55,14 +55,14 @@ def list_inspections(
 
     for name, change in plan.request.replicas.items():
         if (service := services.get(name)) is not None:
-            fleet = service.fleet
-            leaving = [one for one in fleet.replica_set.all_replicas if one.hostname in change.hostnames]
+            pool = service.pool
+            leaving = [one for one in pool.replica_set.all_replicas if one.hostname in change.hostnames]
             is_replaced = plan.request.trigger is Trigger.RESTART
-            yield _inspect_replicas(service, leaving, fleet.running_spec if is_replaced else None)
+            yield _inspect_replicas(service, leaving, pool.running_spec if is_replaced else None)
 
 
 async def _inspect_edit(service: Service, edit: Edit) -> InspectedContainers:
-    replica_set = service.fleet.replica_set
+    replica_set = service.pool.replica_set
     disposable = edit.entry.options.disposable
     if edit.replaces_replicas:
         return await _inspect_replicas(
@@ -114,7 +114,7 @@ async def _inspect_replicas(
     seeded = [directory for volume in to_seed or () for directory in volume.directories]
     mounts = list_writable_targets(list_data_mounts(new.volumes if new else ()))
 
-    replica_set = service.fleet.replica_set
+    replica_set = service.pool.replica_set
     orders = UpdateOrders(replica_set.all_replicas, replica_set.options.start_first)
     inspections = []
     for replica in replicas:
@@ -125,13 +125,13 @@ async def _inspect_replicas(
                 inspections.append(service.backend.inspect_files(instance, rules))
     containers = await asyncio.gather(*inspections)
 
-    spec = new or service.fleet.running_spec
+    spec = new or service.pool.running_spec
     settings = DataSettings(
         spec.volumes,
         disposable,
         to_seed,
         is_compose=spec.container_template is not None,
-        previous=service.fleet.running_spec.volumes,
+        previous=service.pool.running_spec.volumes,
         autoscaled_to=autoscaled_to,
     )
     return InspectedContainers(service.name, containers, settings)
@@ -171,14 +171,14 @@ async def find_data_loss(
     Nobody watches such a restart, so files of unknown kind count too. So does a container that cannot be
     inspected, unless `ignore_unreadable` is set.
     """
-    replica_set = service.fleet.replica_set
+    replica_set = service.pool.replica_set
     if replica_set.options.copies_state and not instance.identity.is_worker and replica_set.size < 2:
         return Problem("no other replica has a copy of its state", "run a second replica")
     if instance.is_resumable:
         return None  # The same container starts again, with its files.
 
     replicas = [replica for replica in replica_set.all_members() if instance in replica.instances]
-    spec = service.fleet.running_spec
+    spec = service.pool.running_spec
     findings = await check_replicas(service, replicas, spec, ignore_unreadable=ignore_unreadable)
     return _describe_worst(findings)
 
@@ -190,7 +190,7 @@ async def find_scale_down_loss(service: Service, replica: Replica) -> Problem | 
     """
     # Some nodes of a Swarm can never be inspected. But a failed check does not refute data that was found.
     is_on_node = any(instance.node for instance in replica.instances)
-    is_excused = is_on_node and replica.hostname not in service.fleet.autoscaler.scale_down_check.list_kept()
+    is_excused = is_on_node and replica.hostname not in service.pool.autoscaler.scale_down_check.list_kept()
 
     findings = await check_replicas(service, [replica], ignore_unreadable=is_excused, ignore_unknown=True)
     return _describe_worst(findings)

@@ -16,7 +16,7 @@ from loadbalancer.platform.plan import renaming
 from loadbalancer.platform.plan.checks.volumes import check_detached_volumes, reject_outdated_mounts
 from loadbalancer.platform.plan.facts import RunningService, ServiceData, Switch
 from loadbalancer.platform.service.core import Service
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, index_by_name
 from loadbalancer.util.time_slicing import yield_if_needed
 
@@ -100,14 +100,14 @@ class DataInspector:
     async def _find_folders(self, name: str) -> _ServiceFolders:
         if name in self._services:
             return _ServiceFolders(
-                self._services[name].fleet.running_spec, self._services[name].backend.folders
+                self._services[name].pool.running_spec, self._services[name].backend.folders
             )
         if name not in self._state.retired:
             return _ServiceFolders(ServiceSpec(), None)
 
         # The backend of processes needs no `open` to read its files.
         backend = self._make_backend(ServiceEntry(name=name).build_settings(self._settings))
-        saved = await DesiredFleet.load(backend.storage)
+        saved = await DesiredService.load(backend.storage)
         return _ServiceFolders(get_spec(saved.current_version if saved else None), backend.folders)
 
 
@@ -128,7 +128,7 @@ async def _compare(
     return await service.get_manager().compare_data(service.spec.files, folder, rules)
 
 
-async def check_rollback_mounts(service: Service, planned: DesiredFleet) -> None:
+async def check_rollback_mounts(service: Service, planned: DesiredService) -> None:
     """Refuse the rollback that `planned` starts if it would mount an outdated copy over live data.
 
     Raises:
@@ -150,8 +150,8 @@ async def check_rollback_mounts(service: Service, planned: DesiredFleet) -> None
 
 
 def observe_running(service: Service) -> RunningService:
-    fleet = service.fleet
-    return RunningService(fleet.replica_set, service.desired, fleet.running_spec, service.effective_config)
+    pool = service.pool
+    return RunningService(pool.replica_set, service.desired, pool.running_spec, service.effective_config)
 
 
 async def inspect_switch(

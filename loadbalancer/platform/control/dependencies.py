@@ -11,7 +11,7 @@ from loadbalancer.config.dependencies import compute_stop_order
 from loadbalancer.fleet.model.dependencies import DependencyState
 from loadbalancer.fleet.model.replica import Replica, ReplicaStatus
 from loadbalancer.fleet.model.replica_health import get_display_state
-from loadbalancer.fleet.model.replica_set import FleetPhase
+from loadbalancer.fleet.model.replica_set import PoolPhase
 from loadbalancer.fleet.rules.exit_reasons import strip_log_tail
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.state.deployment import Deployment, DeploymentStage
@@ -59,13 +59,13 @@ def list_stale_dependents(controllers: Controllers, service: str, deployment: De
     return [
         dependent.published_entry.name
         for dependent in list_dependents(controllers, service)
-        if dependent.fleet.running_spec.image and dependent.fleet.replica_set.all_members()
+        if dependent.pool.running_spec.image and dependent.pool.replica_set.all_members()
     ]
 
 
 def _has_new_web_containers(controller: ServiceController, deployment: Deployment) -> bool:
     # The name of a Compose service belongs to its load balancer, which keeps its address.
-    spec = controller.fleet.running_spec
+    spec = controller.pool.running_spec
     if not spec.image or spec.container_template is not None:
         return False
     if deployment.old is None or deployment.started_at is None:
@@ -74,7 +74,7 @@ def _has_new_web_containers(controller: ServiceController, deployment: Deploymen
     # A failed deployment may have replaced containers too, on its way forward and back.
     age = controller.service.wall_clock() - deployment.started_at.timestamp()
     started_at = asyncio.get_running_loop().time() - age
-    serving = (replica.serving_instance for replica in controller.fleet.replica_set.members())
+    serving = (replica.serving_instance for replica in controller.pool.replica_set.members())
     return any(instance is None or instance.serving_since > started_at for instance in serving)
 
 
@@ -88,14 +88,14 @@ def _list_needed(controller: ServiceController) -> set[str]:
 
 def _observe(name: str, controller: ServiceController) -> DependencyState:
     service = controller.service
-    if service.fleet.replica_set.phase is FleetPhase.CLOSING:
+    if service.pool.replica_set.phase is PoolPhase.CLOSING:
         return DependencyState(name, is_healthy=False, failure="it is stopping")
 
     # A first version that is baking, or waits for the rest of its change, is not current yet, but does serve.
     if not (controller.has_version or service.rollouts.is_complete or _is_baking(controller)):
         failure = "" if service.deployer.is_running else strip_log_tail(controller.status.message)
         return DependencyState(name, is_healthy=False, failure=failure)
-    members = service.fleet.replica_set.all_members()
+    members = service.pool.replica_set.all_members()
     healthy_types = {replica.identity.process for replica in members if _is_healthy(replica)}
     lacking = [replica for replica in members if replica.identity.process not in healthy_types]
     failed = [replica for replica in lacking if replica.down_count or replica.serving_instance]

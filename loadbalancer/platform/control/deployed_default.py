@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.config.services import ServiceSettings, find_route_conflict, is_sample
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import LoadedConfig, ServiceEntry, index_by_name
 
 
@@ -25,7 +25,7 @@ def would_remove_default(default: ServiceSettings, previous: Iterable[ServiceEnt
 
 
 def keep_application(
-    loaded: LoadedConfig, default: ServiceSettings, fleet: DesiredFleet | None
+    loaded: LoadedConfig, default: ServiceSettings, fleet: DesiredService | None
 ) -> LoadedConfig:
     """Return `loaded` with `default`, unless it runs the sample or another service takes its route.
 

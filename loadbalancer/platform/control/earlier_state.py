@@ -18,7 +18,7 @@ from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.config.services import format_fleet_name
 from loadbalancer.fleet.model.storage import StateCorruptedError, StateStorage
 from loadbalancer.migrations.formats import is_outdated
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import STATE_SERVICE_NAME, DesiredServiceList
 
 COPY_NAME = "_before_upgrade"
@@ -56,7 +56,7 @@ class EarlierState:
         listed = DesiredServiceList.parse(service_list).list_names() if service_list else []
         texts = {STATE_SERVICE_NAME: service_list}
         for name in dict.fromkeys([DEFAULT_SERVICE, *configured, *listed]):
-            texts[name] = await self._read(name, DesiredFleet.parse)
+            texts[name] = await self._read(name, DesiredService.parse)
         return {name: text for name, text in texts.items() if text and is_outdated(json.loads(text))}
 
     async def read_copy(self) -> Texts:

@@ -95,7 +95,7 @@ def _is_attended_worker(instance: Instance) -> bool:
 
 def _list_working_instances(controller: ServiceController) -> list[Instance]:
     """Return the workers, and the containers in which a command of `exec` runs."""
-    workers = filter(_is_attended_worker, controller.fleet.replica_set.list_instances())
+    workers = filter(_is_attended_worker, controller.pool.replica_set.list_instances())
     hosts = [job.runs_in for job in controller.service.jobs.list_instances() if job.version.spec.image]
     return list(dict.fromkeys((*workers, *filter(None, hosts))))
 

@@ -25,7 +25,7 @@ from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.fleet.model.replica_set import FleetPhase
+from loadbalancer.fleet.model.replica_set import PoolPhase
 from loadbalancer.fleet.rules.memory_limit import MemoryHistory, ReplicaMemory, choose_restart
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.control import memory_waits
@@ -87,7 +87,7 @@ class MemoryRestarter:
 
     def __init__(self, service: Service) -> None:
         self._service = service
-        self._replica_set = service.fleet.replica_set
+        self._replica_set = service.pool.replica_set
         self._log = log.bind(service=service.name) if service.name else log
         self._clock = asyncio.get_running_loop().time
 
@@ -186,7 +186,7 @@ class MemoryRestarter:
 
     async def _sample(self) -> None:
         limits = self._find_limits()
-        sizes = await self._service.fleet.resources.measure_memory() if limits else {}
+        sizes = await self._service.pool.resources.measure_memory() if limits else {}
         self._sampled_at = self._clock()
         self._records = {instance: self._records.get(instance) or _InstanceRecord() for instance in limits}
 
@@ -270,7 +270,7 @@ class MemoryRestarter:
     def _list_waiting(self) -> set[str]:
         """Return the hostnames of the replicas that must not be restarted now."""
         members = self._replica_set.all_members()
-        is_open = self._replica_set.phase is FleetPhase.OPEN
+        is_open = self._replica_set.phase is PoolPhase.OPEN
         is_copying = self._postponements or self._replica_set.quiesced_by
         absent = [
             replica
@@ -332,7 +332,7 @@ class MemoryRestarter:
         self._restarted[instance.identity] = instance
         try:
             with instance.moving(Reason(f"it used {excess}", ReasonCode.MAX_MEMORY_RESTART)):
-                await self._service.fleet.restart_unattended(instance, restart)
+                await self._service.pool.restart_unattended(instance, restart)
         except BackendError as error:
             warning = _Warning(
                 LogCode.MEMORY_RESTART_FAILED,

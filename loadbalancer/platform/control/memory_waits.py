@@ -26,14 +26,14 @@ def plan_restart(service: Service, replica: Replica, instance: Instance) -> Unat
 
     stops_first = _must_stop_first(service, replica, instance)
     others_serve = any(
-        other.is_in_rotation for other in service.fleet.replica_set.replicas if other is not replica
+        other.is_in_rotation for other in service.pool.replica_set.replicas if other is not replica
     )
     return UnattendedRestart(stops_first=stops_first, causes_downtime=stops_first and not others_serve)
 
 
 def _must_stop_first(service: Service, replica: Replica, instance: Instance) -> bool:
     """Return whether a memory restart stops the instance before its successor starts."""
-    replica_set = service.fleet.replica_set
+    replica_set = service.pool.replica_set
     orders = UpdateOrders(replica_set.all_replicas, replica_set.options.start_first)
     if instance.is_resumable or orders.stops_first(replica):
         return True
@@ -66,6 +66,6 @@ def has_long_request(service: Service, instance: Instance, now: float) -> bool:
     if instance.upstream is None:
         return False
 
-    work, limit = instance.upstream.work, service.fleet.replica_set.options.timing.response
+    work, limit = instance.upstream.work, service.pool.replica_set.options.timing.response
     own = [sent_at for request, sent_at in work.held.items() if request.is_work]
     return any(LONG_REQUEST_SECONDS <= now - sent_at < limit for sent_at in (*own, *work.reported.values()))

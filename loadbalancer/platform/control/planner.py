@@ -57,13 +57,13 @@ class Planner:
         """
         observed = {}
         for name, controller in [*self._manager.controllers.items()]:
-            is_moved = controller.fleet.replica_set.is_moved
+            is_moved = controller.pool.replica_set.is_moved
             if is_moved or name in request.specs or name in request.removed or name == DEFAULT_SERVICE:
                 observed[name] = await _observe(controller, request)
                 await yield_if_needed()
 
         serving = {
-            name: ServingService.from_fleet(
+            name: ServingService.from_state(
                 controller.published_entry, controller.service.desired if controller.is_open else None
             )
             for name, controller in self._manager.controllers.items()

@@ -1,4 +1,4 @@
-"""Gives the proxy each service's routes and the settings that its fleet has in effect."""
+"""Gives the proxy each service's routes and the settings that its pool has in effect."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -16,7 +16,7 @@ from loadbalancer.util.time_slicing import yield_if_needed
 class RoutePublisher:
     """The only part of the control plane that changes the proxy's services.
 
-    It always publishes what the fleets have in effect at that moment, and never a result from before an
+    It always publishes what the pools have in effect at that moment, and never a result from before an
     `await`. A slow publication could otherwise undo a switch that has happened meanwhile.
     """
 
@@ -111,7 +111,7 @@ def _describe_claim(controller: ServiceController) -> RouteClaim:
         awaited=_list_awaited_routes(controller),
         former=_list_former_routes(controller),
         is_serving=claimed == held or (controller.is_open and controller.observe_replicas()[0]),
-        has_version=controller.fleet.version is not None or not controller.is_open,
+        has_version=controller.pool.version is not None or not controller.is_open,
         is_leaving=is_leaving,
     )
 

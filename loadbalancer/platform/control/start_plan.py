@@ -20,7 +20,7 @@ from loadbalancer.platform.plan.checks.checklist import check_plan
 from loadbalancer.platform.plan.checks.containers import DataSettings, InspectedContainers
 from loadbalancer.platform.plan.effects import ServingService
 from loadbalancer.platform.plan.facts import Facts, ServiceData
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, index_by_name
 from loadbalancer.util.time_slicing import run_in_steps
 
@@ -29,17 +29,17 @@ class StartPlanner:
     """Does for a start what `Planner` does for running services.
 
     Args:
-        load_fleet: Returns the saved state of the named service, or None if it cannot be read.
+        load_state: Returns the saved state of the named service, or None if it cannot be read.
     """
 
     def __init__(
         self,
         context: BalancerProcessContext,
-        load_fleet: Callable[[str], Awaitable[DesiredFleet | None]],
+        load_state: Callable[[str], Awaitable[DesiredService | None]],
         make_backend: Callable[[ServiceSettings], FullBackend],
     ) -> None:
         self._context = context
-        self._load_fleet = load_fleet
+        self._load_state = load_state
         self._make_backend = make_backend
 
     async def plan(self, stored: DesiredServiceList, merged: DesiredServiceList) -> ChangePlan | None:
@@ -56,10 +56,10 @@ class StartPlanner:
         # Reading a saved state takes a while. The default service's tells whether it still runs the sample.
         observed, serving = {}, {}
         for name, entry in active.items():
-            fleet = await self._load_fleet(name) if name in actions or name == DEFAULT_SERVICE else None
-            serving[name] = ServingService.from_fleet(entry, fleet)
+            pool = await self._load_state(name) if name in actions or name == DEFAULT_SERVICE else None
+            serving[name] = ServingService.from_state(entry, pool)
             if serving[name].spec is not None:
-                observed[name] = ObservedService(fleet)
+                observed[name] = ObservedService(pool)
 
         request = ChangeRequest(Trigger.START, merged.wanted, specs, declining_web=context.declining_web)
         plan = await run_in_steps(plan_change(stored, request, observed, serving))

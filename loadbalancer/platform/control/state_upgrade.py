@@ -22,7 +22,7 @@ from loadbalancer.migrations.service_state import replace_cron_records
 from loadbalancer.platform.control.earlier_state import EarlierState, Texts
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_manager import ServiceManager
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import STATE_SERVICE_NAME, DesiredServiceList, index_by_name
 from loadbalancer.platform.status.ready_announcement import is_serving
 from loadbalancer.util.tasks import SupervisedTask
@@ -134,7 +134,7 @@ class StateUpgrade:
         services = [controller.service for controller in self._manager.controllers.values()]
         if not services or self._is_change_waiting:
             return ""
-        if any(is_serving(service.fleet) or service.desired.in_progress for service in services):
+        if any(is_serving(service.pool) or service.desired.in_progress for service in services):
             return ""
         return "no service serves yet"
 
@@ -155,7 +155,7 @@ class StateUpgrade:
 
     async def _flush_services(self) -> None:
         for controller in [*self._manager.controllers.values()]:
-            await controller.fleet.store.flush()
+            await controller.pool.store.flush()
 
     # The copy
 
@@ -216,7 +216,7 @@ class StateUpgrade:
                 raise _make_refusal(f"the service {name} is being deployed; wait until that has ended")
 
             # The earlier release resumes a deployment that it has left unfinished.
-            stored = DesiredFleet.parse(texts[name]) if name in texts else DesiredFleet()
+            stored = DesiredService.parse(texts[name]) if name in texts else DesiredService()
             version, expected = stored.current, stored.expected_version
             if desired.current not in (version, expected.number if expected else version):
                 problem = f"the service {name} has had another version since the upgrade; "

@@ -11,16 +11,16 @@ failure is the edit's fault, and `state.failed_change` whether a start retries a
 
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
+from loadbalancer.fleet.model.replica_set import PoolPhase, ReplicaSet
 from loadbalancer.platform.deploy.run import DeploymentRun
 from loadbalancer.platform.state.deployment import DeploymentStage, RollbackCause
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 
 
 class ColdStartRules:
     """Applies the rules to one service at one moment. Outside a cold start, they allow everything."""
 
-    def __init__(self, replica_set: ReplicaSet, desired: DesiredFleet, run: DeploymentRun | None) -> None:
+    def __init__(self, replica_set: ReplicaSet, desired: DesiredService, run: DeploymentRun | None) -> None:
         self._replica_set = replica_set
         self._desired = desired
         self._run = run if run is not None and run.record.is_cold_start else None
@@ -36,7 +36,7 @@ class ColdStartRules:
         if self.is_undecided:
             return not any(replica.serving_instance for replica in web)
 
-        if self._replica_set.phase is not FleetPhase.OPENING:
+        if self._replica_set.phase is not PoolPhase.OPENING:
             return False
         return not any(replica.live_instances for replica in web or self._replica_set.all_members())
 
@@ -48,7 +48,7 @@ class ColdStartRules:
             return False
 
         # A shutdown ends the preparation, but the next start repeats it.
-        if self._replica_set.phase is FleetPhase.CLOSING and record.cause == RollbackCause.SHUTDOWN:
+        if self._replica_set.phase is PoolPhase.CLOSING and record.cause == RollbackCause.SHUTDOWN:
             return True
         return record.stage is DeploymentStage.PREPARING
 

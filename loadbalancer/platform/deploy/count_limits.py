@@ -12,16 +12,16 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import PoolOptions
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_health import sort_for_keeping
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.model.update_order import UpdateOrders
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 
 
 def find_web_limit(
-    desired: DesiredFleet, old: ServiceSpec, new: ServiceSpec, options: FleetOptions
+    desired: DesiredService, old: ServiceSpec, new: ServiceSpec, options: PoolOptions
 ) -> int | None:
     """Return the web replica count of a deployment with `options`, or None unless it lowers that count."""
     if old.upstream or new.upstream or not new.has_web:
@@ -37,7 +37,7 @@ def find_web_limit(
     return max(options.size, 1) if new.static else options.size
 
 
-def find_worker_limits(desired: DesiredFleet, old: ServiceSpec, new: ServiceSpec) -> dict[str, int]:
+def find_worker_limits(desired: DesiredService, old: ServiceSpec, new: ServiceSpec) -> dict[str, int]:
     """Return the count of each process type that the configured spec `new` lowers."""
     before = {process.name: process.replicas for process in old.processes} | desired.worker_counts
     after = desired.apply_worker_counts(new).worker_counts

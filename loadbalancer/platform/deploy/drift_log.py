@@ -21,8 +21,8 @@ def _list_drifted_options(
     """
     if config.project:  # The configuration is elsewhere, and `status` reports the difference.
         return []
-    is_fixed = is_count_set and config.fleet.scaling is None and version.spec.has_web
-    size = ["--replicas"] if is_fixed and replica_set.size != config.fleet.size else []
+    is_fixed = is_count_set and config.pool.scaling is None and version.spec.has_web
+    size = ["--replicas"] if is_fixed and replica_set.size != config.pool.size else []
     return [*config_merge.list_changed_options(version.spec, config.spec), *size]
 
 
@@ -63,12 +63,12 @@ def log_restored_state(
         )
 
     if "--replicas" in changed:
-        missing = config.fleet.size - size
+        missing = config.pool.size - size
         resize_hint = Command("add" if missing > 0 else "rm", [str(abs(missing))], name)
         log.warning(
             "replicas left unchanged",
             code=LogCode.REPLICAS_UNCHANGED,
-            reason=f"there are {size} replicas, not {config.fleet.size}; to resize, run: {resize_hint}",
+            reason=f"there are {size} replicas, not {config.pool.size}; to resize, run: {resize_hint}",
         )
 
     if has_moved_tag:

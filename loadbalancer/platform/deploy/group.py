@@ -13,7 +13,7 @@ from loadbalancer.platform.deploy.run import DeploymentRun
 from loadbalancer.platform.deploy.runner import RolloutRunner
 from loadbalancer.platform.state import reconfiguration
 from loadbalancer.platform.state.deployment import RollbackCause
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.rollback import RollbackRequest
 
 
@@ -23,7 +23,7 @@ class GroupFollower:
     def __init__(
         self,
         replica_set: ReplicaSet,
-        store: StateStore[DesiredFleet],
+        store: StateStore[DesiredService],
         runner: RolloutRunner,
         deployer: Deployer,
     ) -> None:
@@ -46,7 +46,7 @@ class GroupFollower:
         if self._end_waiting_change(self._store.desired) is not self._store.desired:
             await self._store.update(self._end_waiting_change)
 
-    def _mark_group_served(self, desired: DesiredFleet) -> DesiredFleet:
+    def _mark_group_served(self, desired: DesiredService) -> DesiredService:
         """Store that the failed change has served somewhere, so that a start retries it in no service."""
         change = desired.change
         if change is None or change.has_group_served or change.group != self._runner.group:
@@ -55,7 +55,7 @@ class GroupFollower:
             return desired
         return desired.with_change(change.model_copy(update={"has_group_served": True}))
 
-    def _cancel_preparation(self, desired: DesiredFleet) -> DesiredFleet:
+    def _cancel_preparation(self, desired: DesiredService) -> DesiredService:
         """Stop preparing a version whose change has failed elsewhere, so that no needless migration begins.
 
         A migration that has begun runs to its end, because half of one is worse. The rollout then returns.
@@ -72,7 +72,7 @@ class GroupFollower:
         cause = RollbackCause.OTHER_SERVICE_FAILED
         return desired.record(record.update(record.since, reason=decision.failure, cause=cause))
 
-    def _end_waiting_change(self, desired: DesiredFleet) -> DesiredFleet:
+    def _end_waiting_change(self, desired: DesiredService) -> DesiredService:
         """Finish or fail a change that needs no version, once the other services have decided it."""
         change = desired.change
         group = self._runner.group
@@ -109,7 +109,7 @@ class GroupFollower:
             f"{run.decision.failure}, because that version {reason}"
         )
 
-        def keep(desired: DesiredFleet) -> DesiredFleet:
+        def keep(desired: DesiredService) -> DesiredService:
             record = desired.running
             if record is None or record.id != run.record.id:
                 return desired

@@ -4,13 +4,13 @@ from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.values.mounts import Mount
 from loadbalancer.fleet.model.container_data import LateCopyObserver, SeparateCopy
 from loadbalancer.fleet.state.store import StateStore
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 
 
 class LateCopies(LateCopyObserver):
     """Records the copies of one service with the deployment that has caused them."""
 
-    def __init__(self, store: StateStore[DesiredFleet]) -> None:
+    def __init__(self, store: StateStore[DesiredService]) -> None:
         self._store = store
 
     def get_next_version(self) -> ServiceVersion | None:

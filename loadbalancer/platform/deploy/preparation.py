@@ -46,7 +46,7 @@ from loadbalancer.platform.deploy.version_folder import (
 )
 from loadbalancer.platform.jobs.runner import Job, JobKind, JobRequest, JobRunner, JobStatus
 from loadbalancer.platform.state import config_merge
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.effective_config import EffectiveConfig
 from loadbalancer.platform.state.shared_replicas import inherit_replicas
 from loadbalancer.util.waiting import wait_for_first
@@ -85,7 +85,7 @@ def plan_commands(
         JobKind.RELEASE: config.operation.release_command or version.spec.release_command,
     }
     return [
-        JobRequest(kind, command, timeout or config.fleet.timing.before)
+        JobRequest(kind, command, timeout or config.pool.timing.before)
         for kind, command in commands.items()
         if command
     ]
@@ -158,7 +158,7 @@ class VersionPreparation:
     async def run(
         self,
         new: ServiceVersion,
-        desired: DesiredFleet,
+        desired: DesiredService,
         config: EffectiveConfig,
         before: str | None = None,
         timeout: float | None = None,
@@ -208,7 +208,7 @@ class VersionPreparation:
         return await find_detached_data(self._backend, old, new)
 
     async def _carry_over_data(
-        self, new: ServiceVersion, desired: DesiredFleet, config: EffectiveConfig
+        self, new: ServiceVersion, desired: DesiredService, config: EffectiveConfig
     ) -> _CarriedOver:
         """Give a version the data of the running one, and a folder of its own if it must be built again."""
         base = desired.expected_version
@@ -260,7 +260,7 @@ class VersionPreparation:
     async def _run_build_and_release(
         self,
         version: ServiceVersion,
-        desired: DesiredFleet,
+        desired: DesiredService,
         config: EffectiveConfig,
         before: str,
         timeout: float | None,
@@ -283,7 +283,7 @@ class VersionPreparation:
             if version.spec.files and version.spec.files not in built:
                 await self._backend.folders().mark_built(version.spec.files)
 
-    def _warn_about_moved_weights(self, new: ServiceVersion, desired: DesiredFleet) -> None:
+    def _warn_about_moved_weights(self, new: ServiceVersion, desired: DesiredService) -> None:
         def get_weights(version: int | None) -> dict[str, int]:
             return parse_weights(desired.get_settings(version).options.weights)
 
@@ -322,7 +322,7 @@ class VersionPreparation:
         self._check_hostnames(resolved.spec)
         self.resolved = resolved
 
-    async def _obtain_certificates(self, new: ServiceVersion, desired: DesiredFleet) -> None:
+    async def _obtain_certificates(self, new: ServiceVersion, desired: DesiredService) -> None:
         if desired.current_version is None or self.cancelled.done():
             return
         current = desired.get_settings(desired.current)
@@ -385,7 +385,7 @@ class VersionPreparation:
         self, request: JobRequest, version: ServiceVersion, config: EffectiveConfig
     ) -> None:
         """Run one command. Raise `BackendError` if it has not succeeded, unless it was cancelled."""
-        job = self._job_runner.start(request, version, config.fleet.timing.stop)
+        job = self._job_runner.start(request, version, config.pool.timing.stop)
         self.jobs.append(job)
         try:
             await wait_for_first(job.finished, self.cancelled)
@@ -409,7 +409,7 @@ class VersionPreparation:
         raise BackendError(reason, code=ErrorCode.PRE_DEPLOY_FAILED)
 
 
-def _reject_lost_web_line(new: ServiceVersion, desired: DesiredFleet) -> None:
+def _reject_lost_web_line(new: ServiceVersion, desired: DesiredService) -> None:
     """Raise `BadRequestError` if the Procfile of a new version would end the site's web process.
 
     No plan can ask about that, because only the upload or the pull brings the Procfile.
@@ -441,7 +441,7 @@ def _reject_persistent_static(spec: ServiceSpec, persist: Sequence[str]) -> None
             )
 
 
-def _inherit_from_base(new: ServiceVersion, base: ServiceVersion, desired: DesiredFleet) -> ServiceVersion:
+def _inherit_from_base(new: ServiceVersion, base: ServiceVersion, desired: DesiredService) -> ServiceVersion:
     """Return `new` with the commit of `base` if it has the same code, and its replicas if they can stay."""
     has_new_settings = bool(desired.diff_settings(base.number, new.number))
     return inherit_replicas(config_merge.inherit_commit(new, base), base, has_new_settings=has_new_settings)

@@ -10,10 +10,10 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import format_route
 from loadbalancer.platform.state.config_merge import collect_masks
 from loadbalancer.platform.state.deployment import Deployment
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 
 
-def describe_rollback_effects(desired: DesiredFleet, record: Deployment) -> str | None:
+def describe_rollback_effects(desired: DesiredService, record: Deployment) -> str | None:
     """Return a note about what a user's running rollback changes. Return None if there is nothing to report,
     or if `record` is another kind of deployment. The note contains no value of a variable.
     """

@@ -18,7 +18,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_sp
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import ArtifactSupport
 from loadbalancer.fleet.rules.page_check import PageRequest
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.version_settings import VersionSettings
 from loadbalancer.routing.static_plan import StaticPlan, StaticVersion
 from loadbalancer.snapshot_publisher import SnapshotPublisher
@@ -27,13 +27,13 @@ MISSING_STATIC_FILES_ERRORS = (ErrorCode.STATIC_DIRECTORY_NOT_FOUND, ErrorCode.S
 """The error codes that mean that a version lacks its static files."""
 
 HasStaticPage = Callable[[StaticPlan, StaticManifest, str], bool]
-"""The proxy's rules for finding a page, which the fleet must not import. See `proxy.static.pages`."""
+"""The proxy's rules for finding a page, which the pool must not import. See `proxy.static.pages`."""
 
 log = structlog.get_logger(__name__)
 
 
 def order_versions(
-    desired: DesiredFleet, live: int | None = None
+    desired: DesiredService, live: int | None = None
 ) -> tuple[int | None, int | None, list[int]]:
     """Return the version numbers (current, other, retained) in the order in which files are looked up.
 
@@ -63,7 +63,7 @@ def order_versions(
     return current, other, [number for number in reversed(desired.served) if number not in (current, other)]
 
 
-def _needs_replicas(desired: DesiredFleet, number: int | None) -> bool:
+def _needs_replicas(desired: DesiredService, number: int | None) -> bool:
     """Return whether a version serves more than its static files. An image's own command counts unless the
     service is configured with `replicas = 0`.
     """
@@ -72,10 +72,10 @@ def _needs_replicas(desired: DesiredFleet, number: int | None) -> bool:
 
 
 class StaticFilePublisher:
-    """Stores the static files of a fleet's versions, and tells the proxy which ones to serve.
+    """Stores the static files of a pool's versions, and tells the proxy which ones to serve.
 
     Args:
-        cache: Where the files are stored, or None if this fleet stores nothing on disk.
+        cache: Where the files are stored, or None if this pool stores nothing on disk.
         name: The service name, or an empty string for the unnamed service.
         has_page: None if no proxy serves the files.
     """
@@ -144,7 +144,7 @@ class StaticFilePublisher:
                 statuses[request.path] = 404
         return statuses
 
-    async def deploy_edits(self, desired: DesiredFleet, deploy: Callable[[], Awaitable[object]]) -> None:
+    async def deploy_edits(self, desired: DesiredService, deploy: Callable[[], Awaitable[object]]) -> None:
         """At startup, make a new version if the current one's files came from the working directory and have
         been edited since. Its replicas run whatever is there now, and the files have to match them.
 
@@ -180,7 +180,7 @@ class StaticFilePublisher:
         files = self._describe(base)
         return version if files is None else version.model_copy(update={"static_key": files.key})
 
-    def apply_state(self, desired: DesiredFleet, live: int | None = None) -> None:
+    def apply_state(self, desired: DesiredService, live: int | None = None) -> None:
         """Publish the plan for a desired state. See `order_versions` for `live`."""
         if self._manager is None:
             return
@@ -228,7 +228,7 @@ class StaticFilePublisher:
         )
 
     def _describe_retained(
-        self, desired: DesiredFleet, number: int, current: int | None
+        self, desired: DesiredService, number: int, current: int | None
     ) -> StaticVersion | None:
         """Describe the files of a version that is not serving, as far as its access controls permit."""
         files = self._describe(desired.get_version(number))

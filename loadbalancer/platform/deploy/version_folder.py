@@ -9,7 +9,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.values.data_paths import FormerName, PersistentPath, is_covered
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.fleet.model.container_data import RestartGuard
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.effective_config import EffectiveConfig
 
 MAX_LISTED_FILES = 3
@@ -38,7 +38,9 @@ async def take_over_data(
     return paths
 
 
-def keep_attached(entries: Sequence[str], paths: Sequence[PurePath], desired: DesiredFleet) -> DesiredFleet:
+def keep_attached(
+    entries: Sequence[str], paths: Sequence[PurePath], desired: DesiredService
+) -> DesiredService:
     """Put the `entries` of `persist` for attached paths into effect, so that they outlast a failed change."""
     if desired.config is None:
         return desired

@@ -7,10 +7,12 @@ from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.replica_count import compute_replica_count
 from loadbalancer.fleet.single_writers import Writers, add_limits, is_multiplied, make_scale_command
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 
 
-def refuse_multiplied_writers(replica_set: ReplicaSet, desired: DesiredFleet, target: ServiceVersion) -> None:
+def refuse_multiplied_writers(
+    replica_set: ReplicaSet, desired: DesiredService, target: ServiceVersion
+) -> None:
     """Raise `ConflictError` if a rollback to `target` would multiply one of its marked single writers."""
     writers = list_rollback_writers(replica_set, desired, target)
     marked = desired.single_writers.get(target.number, ())
@@ -28,7 +30,7 @@ def refuse_multiplied_writers(replica_set: ReplicaSet, desired: DesiredFleet, ta
 
 
 def list_rollback_writers(
-    replica_set: ReplicaSet, desired: DesiredFleet, target: ServiceVersion
+    replica_set: ReplicaSet, desired: DesiredService, target: ServiceVersion
 ) -> dict[str, Writers]:
     """Return the process types that a rollback to `target` would multiply, had they run alone in it."""
     current = desired.current_version
@@ -48,7 +50,7 @@ def list_rollback_writers(
     return {process: new for process, new in writers.items() if is_multiplied(Writers(1), new)}
 
 
-def _can_scale(replica_set: ReplicaSet, desired: DesiredFleet, process: str) -> bool:
+def _can_scale(replica_set: ReplicaSet, desired: DesiredService, process: str) -> bool:
     """Return whether `scale` can set a lasting count now. If it cannot, a refusal would leave no way back."""
     spec = get_spec(desired.current_version)
     if process == WEB and (spec.upstream or replica_set.options.scaling is not None):

@@ -81,7 +81,7 @@ def _extend_resume_route(app: Quart, control: Control, exporter: BackupExporter)
     @wraps(resume_service)
     async def resume() -> Response:
         controller = current_controller()
-        was_moved = controller.fleet.replica_set.is_moved
+        was_moved = controller.pool.replica_set.is_moved
 
         try:
             response = await resume_service()

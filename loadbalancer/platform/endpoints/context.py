@@ -1,6 +1,6 @@
 """Gives the platform's routes the service that the current admin request addresses.
 
-The core's routes need only its fleet, which they get from `admin.common.service_context`.
+The core's routes need only its pool, which they get from `admin.common.service_context`.
 """
 
 from collections.abc import Iterator

@@ -201,7 +201,7 @@ def add_deployment_endpoints(app: Quart, control: Control) -> None:
     async def start_rollback(to: int | None, query: PlanQuery) -> Response:
         name, service = current_controller().published.name, current_service()
         rollback = control.rollbacks.make_request(name, to, await read_idempotency_key())
-        service.fleet.replica_set.check_not_closing()
+        service.pool.replica_set.check_not_closing()
 
         findings = await control.rollbacks.check_alone(name, rollback, is_dry_run=query.check)
         if query.check:
@@ -243,7 +243,7 @@ def add_deployment_endpoints(app: Quart, control: Control) -> None:
             state = service.deployer.describe().as_dict()
             return _respond_with_deployment(_mark_waiting(_add_dependents(state, control), control))
 
-        service.fleet.replica_set.check_open()
+        service.pool.replica_set.check_open()
         record = service.desired.find_by_key(key) or service.desired.find_by_id(query.id)
         if record is None:
             command = Command("versions", service=service.name)

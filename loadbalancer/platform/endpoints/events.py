@@ -1,4 +1,4 @@
-"""The endpoint `/lb/events`, which streams fleet events as server-sent events (WHATWG HTML, section 9.2).
+"""The endpoint `/lb/events`, which streams pool events as server-sent events (WHATWG HTML, section 9.2).
 
 A reconnecting client sends `Last-Event-ID` and receives the events that it missed. If those are no longer in
 the history, or the load balancer has restarted, the client receives the current state of all replicas
@@ -68,7 +68,7 @@ class _SseStream:
     """Generates the server-sent events of `/lb/events` for one connected client."""
 
     def __init__(self, controller: ServiceController, query: EventsQuery) -> None:
-        self._fleet = controller.fleet
+        self._pool = controller.pool
         self._events = controller.events
         self._sampler = controller.sampler
         self._query = query
@@ -132,7 +132,7 @@ class _SseStream:
         missed = self._events.get_after(last_event_id)
         past = self._events.get_recent(self._query.recent) if missed is None else missed
         last_number = self._events.last_number
-        state = await self._fleet.describe() if missed is None else None
+        state = await self._pool.describe() if missed is None else None
         for numbered in past:
             yield self._encode_numbered(numbered)
         if state is not None:

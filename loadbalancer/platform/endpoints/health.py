@@ -34,22 +34,20 @@ def _collect_readiness(controllers: Mapping[str, ServiceController]) -> list[Rea
     # Healthy workers must not hide that no request can be served.
     routed = [controller for controller in selected if _takes_requests(controller)]
     if routed:
-        return [
-            get_readiness(controller.fleet.publisher, controller.service.problem) for controller in routed
-        ]
+        return [get_readiness(controller.pool.publisher, controller.service.problem) for controller in routed]
     return [_get_worker_readiness(controller) for controller in selected]
 
 
 def _get_worker_readiness(controller: ServiceController) -> Readiness:
     # A Swarm would keep restarting an unhealthy load balancer, so that `resume` could not reach it.
-    if controller.fleet.replica_set.is_moved:
-        return get_readiness(controller.fleet.publisher)
-    return get_worker_readiness(controller.fleet.describe_processes(), controller.service.problem)
+    if controller.pool.replica_set.is_moved:
+        return get_readiness(controller.pool.publisher)
+    return get_worker_readiness(controller.pool.describe_processes(), controller.service.problem)
 
 
 def _takes_requests(controller: ServiceController) -> bool:
     """Return whether a service is meant to serve requests. Its Procfile may turn out to have no `web`."""
-    spec = controller.fleet.running_spec
+    spec = controller.pool.running_spec
     return controller.published.settings.web and (spec.has_web or bool(spec.static))
 
 

@@ -69,7 +69,7 @@ class _Terminal(_StrictModel):
 
 class _RunRequest(StartJobRequest):
     replica: str | None = Field(None, max_length=255)
-    """For `exec`, the argument of `Fleet.find_exec_instance`."""
+    """For `exec`, the argument of `ReplicaPool.find_exec_instance`."""
     input: bool = False
     terminal: _Terminal | None = None
     term: str = Field("xterm", pattern=r"^[\w.+-]{1,64}$")

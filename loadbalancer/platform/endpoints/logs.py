@@ -71,7 +71,7 @@ def add_log_endpoints(app: Quart) -> None:
         """Get the output of the replicas and jobs, past and present. Each line starts with the hostname."""
         query = parse_query(LogsQuery, _ERROR_MESSAGES)
         service = current_service()
-        check_own_replicas(service.fleet.version, "reading logs")
+        check_own_replicas(service.pool.version, "reading logs")
 
         output = service.log_reader
         since = 0 if query.since is None else parse_since(query.since, wall_time())
@@ -86,7 +86,7 @@ def add_log_endpoints(app: Quart) -> None:
         if query.hostname is not None and not await _is_replica_or_job(service, query.hostname):
             raise UnknownReplicaError(query.hostname)
         if query.process is not None and not await output.is_known(OutputFilter(process=query.process)):
-            service.fleet.check_process(query.process)
+            service.pool.check_process(query.process)
 
         is_range = query.since is not None or query.version is not None
         tail = None if is_range and "tail" not in query.model_fields_set else query.tail

@@ -15,7 +15,7 @@ from loadbalancer.admin.common.response_schemas import MembersResponse, document
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import (
     check_saved,
-    current_fleet,
+    current_pool,
 )
 from loadbalancer.admin.common.validation import code_for, format_validation_error
 from loadbalancer.admin.endpoints.replicas import TOO_MANY_TO_REMOVE_MESSAGE
@@ -23,7 +23,7 @@ from loadbalancer.api.findings import Finding, to_notes
 from loadbalancer.api.replicas import MemberList, ProcessList
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.errors import BadRequestError
-from loadbalancer.fleet.command_queue import CommandKind, FleetCommand
+from loadbalancer.fleet.command_queue import CommandKind, PoolCommand
 from loadbalancer.platform.control.control import Control
 from loadbalancer.platform.endpoints.consent import PlanQuery, read_query, respond_with_plan
 from loadbalancer.platform.endpoints.context import current_controller
@@ -57,14 +57,14 @@ _ERROR_MESSAGES = {
 
 
 def _list_hostnames(process: str) -> list[str]:
-    return [replica.hostname for replica in current_fleet().replica_set.select(process) if replica.is_member]
+    return [replica.hostname for replica in current_pool().replica_set.select(process) if replica.is_member]
 
 
 def add_process_endpoints(app: Quart, control: Control) -> None:
 
     async def plan_and_run(
         trigger: Trigger,
-        command: FleetCommand,
+        command: PoolCommand,
         describe: Callable[[], ReplicaChange],
         run: Callable[[Sequence[Finding]], Awaitable[Response]],
     ) -> Response:
@@ -82,13 +82,13 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
 
         if query.check:
             return respond_with_plan(await plan())
-        return await current_fleet().run_command(command, run_with_consent)
+        return await current_pool().run_command(command, run_with_consent)
 
     @app.get("/lb/processes")
     @document_response(ProcessesResponse)
     async def processes() -> Response:
         """List the process types with their replicas."""
-        result: ProcessList = {"processes": current_fleet().describe_processes()}
+        result: ProcessList = {"processes": current_pool().describe_processes()}
         return success_response(result)
 
     @app.post("/lb/processes/<name>/scale")
@@ -112,14 +112,14 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
             return ReplicaChange(hostnames if count < len(hostnames) else (), {name: count})
 
         async def scale(findings: Sequence[Finding]) -> Response:
-            result: ProcessList = {"processes": await current_fleet().scale(name, count)}
+            result: ProcessList = {"processes": await current_pool().scale(name, count)}
             check_saved("the new replica count")
 
             if findings:
                 result["notes"] = to_notes(findings)
             return success_response(result)
 
-        command = FleetCommand(f"scale {name}", CommandKind.EXCLUSIVE, name)
+        command = PoolCommand(f"scale {name}", CommandKind.EXCLUSIVE, name)
         return await plan_and_run(Trigger.SCALE, command, describe, scale)
 
     @app.post("/lb/replicas/<hostname>/restart")
@@ -128,18 +128,18 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
     @document_errors(403, 409)
     async def restart_replica(hostname: str) -> Response:
         """Replace a replica with a new one of the same version. Responds once that is in rotation."""
-        fleet = current_fleet()
+        pool = current_pool()
 
         async def restart(_findings: Sequence[Finding]) -> Response:
-            await fleet.restart(hostname)
-            members = await fleet.members()
+            await pool.restart(hostname)
+            members = await pool.members()
 
             result = MemberList(N=len(members), replicas=members)
-            if any(one.hostname == hostname and one.is_finishing_job for one in fleet.replica_set.workers):
+            if any(one.hostname == hostname and one.is_finishing_job for one in pool.replica_set.workers):
                 result["is_finishing_job"] = True
             return success_response(result)
 
-        command = fleet.describe_restart(hostname)
+        command = pool.describe_restart(hostname)
         return await plan_and_run(Trigger.RESTART, command, lambda: ReplicaChange([hostname]), restart)
 
     @app.post("/lb/replicas/remove")
@@ -156,8 +156,8 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
             return ReplicaChange(change.hostnames if names_all else _list_hostnames(WEB))
 
         async def remove(_findings: Sequence[Finding]) -> Response:
-            members = await current_fleet().remove(change.n, change.hostnames)
+            members = await current_pool().remove(change.n, change.hostnames)
             return success_response(MemberList(N=len(members), replicas=members))
 
-        command = FleetCommand(f"remove {change.n}", CommandKind.REMOVE)
+        command = PoolCommand(f"remove {change.n}", CommandKind.REMOVE)
         return await plan_and_run(Trigger.SCALE, command, describe, remove)

@@ -126,7 +126,7 @@ def _add_owner_hint(error: UnknownReplicaError, services: Mapping[str, ServiceCo
     for name, controller in services.items():
         if controller is current_controller():
             continue
-        if any(replica.hostname == error.hostname for replica in controller.fleet.replica_set.all_members()):
+        if any(replica.hostname == error.hostname for replica in controller.pool.replica_set.all_members()):
             return BadRequestError(
                 f"{error}: it belongs to the service '{name}' (--service {name})",
                 code=ErrorCode.REPLICA_IN_OTHER_SERVICE,
@@ -166,14 +166,14 @@ def add_service_endpoints(app: Quart, control: Control) -> None:
 
 
 def _describe_service(controller: ServiceController) -> ServiceState:
-    service, fleet = controller.published, controller.fleet
-    version = describe_version(fleet.version)
+    service, pool = controller.published, controller.pool
+    version = describe_version(pool.version)
     return {
         "service": service.name,
         "host": list(service.hosts),
         "path": list(service.paths),
-        "N": fleet.size,
-        "up": len(fleet.snapshot.upstreams),
+        "N": pool.size,
+        "up": len(pool.snapshot.upstreams),
         "version": version["version"],
         "image": version["image"],
         "trouble": controller.service.problem or None,

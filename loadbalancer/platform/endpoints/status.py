@@ -14,7 +14,7 @@ from loadbalancer import __version__
 from loadbalancer.admin.common.response_schemas import document_errors, make_response_type
 from loadbalancer.admin.common.responses import success_response
 from loadbalancer.admin.common.service_context import (
-    current_fleet,
+    current_pool,
     get_current_service_name,
 )
 from loadbalancer.api.advice import advise_on_drift
@@ -26,7 +26,7 @@ from loadbalancer.api.status import BufferingSummary, StatusReport, TrafficStats
 from loadbalancer.artifacts.disk import LOW_SPACE_BYTES, read_free_space
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.services import ServiceSettings, get_home_path
-from loadbalancer.fleet.core import Fleet
+from loadbalancer.fleet.core import ReplicaPool
 from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.platform.certificates.status import CertificateState, describe_missing_host
 from loadbalancer.platform.control.control import Control
@@ -121,7 +121,7 @@ def add_status_endpoint(app: Quart, control: Control) -> None:
     @document_response(UsageResponse)
     async def usage() -> Response:
         """Measure the memory and CPU of each replica and worker."""
-        measured = await current_fleet().resources.get_usage()
+        measured = await current_pool().resources.get_usage()
         return success_response(UsageReport(replicas=measured))
 
     @app.post("/lb/check-pages")
@@ -130,7 +130,7 @@ def add_status_endpoint(app: Quart, control: Control) -> None:
     async def check_pages() -> Response:
         """Request the `check-paths` from a replica in rotation."""
         service = current_service()
-        checks = await check_serving_pages(service.fleet.replica_set.members(), service.effective_config)
+        checks = await check_serving_pages(service.pool.replica_set.members(), service.effective_config)
         return success_response(PageCheckList(checks=[check.as_dict() for check in checks]))
 
     @app.get("/lb/status")
@@ -200,7 +200,7 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
         judged_rows = [row for row in rows if row.service == name]
     level, verdict = summarize_status(judged_rows, problems)
     if clicked and excused and not diagnoses[0].problem:
-        # The fleet takes a frozen replica for a busy one, which is no problem. The playground knows better.
+        # The pool takes a frozen replica for a busy one, which is no problem. The playground knows better.
         clicked_level = rows[0].level
         if clicked_level is Severity.GOOD and clicked.has_visible_fault:
             clicked_level = Severity.WARN
@@ -264,7 +264,7 @@ def _get_replica_traffic() -> dict[str, TrafficStats]:
         return {}
     return {
         replica.hostname: serialize_traffic(current.sampler.rates.get_replica_traffic(replica.hostname))
-        for replica in current.fleet.replica_set.replicas
+        for replica in current.pool.replica_set.replicas
     }
 
 
@@ -321,7 +321,7 @@ def _find_service_warnings(
     if row.certificate == describe_missing_host():
         yield describe_hostless_service(name)
 
-    if problem := service.fleet.store.problem:
+    if problem := service.pool.store.problem:
         hint = "remove that cause; until then, deployments wait and a restart loses changes"
         yield StatusProblem(Severity.WARN, "the state is not saved", problem, hint, services=(name,))
     if desired.recovery:
@@ -334,23 +334,23 @@ def _find_service_warnings(
     if reverted := find_reverted_rollback(desired):
         yield describe_reverted_rollback(name, service.name, reverted)
 
-    for warning in service.backend.list_warnings(service.fleet.running_spec):
+    for warning in service.backend.list_warnings(service.pool.running_spec):
         yield StatusProblem(Severity.WARN, warning.title, warning.problem, warning.remedy, services=(name,))
 
-    if kept := service.fleet.autoscaler.scale_down_check.list_kept():
+    if kept := service.pool.autoscaler.scale_down_check.list_kept():
         yield describe_kept_replicas(name, kept)
 
     yield from list_cron_problems(name, service.name, row.cron)
 
     # In any other state, the diagnosis has a better explanation.
-    members = [replica for replica in service.fleet.replica_set.members() if replica.hostname not in excused]
+    members = [replica for replica in service.pool.replica_set.members() if replica.hostname not in excused]
     if row.state is ServiceStatus.SERVING and (unanswered := find_unanswered_warning(name, members)):
         yield unanswered
 
-    if failing := find_failing_warning(name, members, service.fleet.replica_set.outliers):
+    if failing := find_failing_warning(name, members, service.pool.replica_set.outliers):
         yield failing
 
-    for replica in service.fleet.replica_set.all_replicas:
+    for replica in service.pool.replica_set.all_replicas:
         if replica.hostname in excused:
             continue
         for instance in replica.instances:
@@ -360,7 +360,7 @@ def _find_service_warnings(
 
     exposed = [
         (replica.hostname, instance.exposed_addresses)
-        for replica in service.fleet.replica_set.replicas
+        for replica in service.pool.replica_set.replicas
         for instance in replica.instances
         if instance.exposed_addresses
     ]
@@ -368,21 +368,21 @@ def _find_service_warnings(
         yield describe_exposure(name, exposed)
 
 
-def _classify_web(service: ServiceSettings, fleet: Fleet) -> ServedBy:
-    version = fleet.version
-    if fleet.running_spec.upstream:
+def _classify_web(service: ServiceSettings, pool: ReplicaPool) -> ServedBy:
+    version = pool.version
+    if pool.running_spec.upstream:
         return ServedBy.UPSTREAM
     if version is None:
         return ServedBy.REPLICAS if service.settings.web else ServedBy.NOTHING
-    if fleet.size or WEB in fleet.versions.process_versions:
+    if pool.size or WEB in pool.versions.process_versions:
         return ServedBy.REPLICAS
     return ServedBy.STATIC if version.spec.static else ServedBy.NOTHING
 
 
-def _summarize_buffering(option: str, fleet: Fleet) -> BufferingSummary | None:
+def _summarize_buffering(option: str, pool: ReplicaPool) -> BufferingSummary | None:
     decisions = [
         is_buffered(option, instance.upstream.server_kind)
-        for replica in fleet.replica_set.replicas
+        for replica in pool.replica_set.replicas
         for instance in replica.instances
         if instance.upstream is not None
     ]
@@ -396,14 +396,14 @@ def _summarize_service(
     all_services: Sequence[ServiceSettings],
 ) -> ServiceSummary:
     service, sampler = controller.published, controller.sampler
-    fleet, desired = controller.fleet, controller.service.desired
+    pool, desired = controller.pool, controller.service.desired
 
-    served_by = _classify_web(service, fleet)
+    served_by = _classify_web(service, pool)
     urls: tuple[str, ...] = ()
     certificate = None
     if served_by is not ServedBy.NOTHING:
         urls = list_urls(service, request.host, all_services, certificates)
-        if home_path := get_home_path(fleet.running_spec):
+        if home_path := get_home_path(pool.running_spec):
             urls = tuple(url.rstrip("/") + home_path for url in urls)
 
         certificate = find_worst_certificate(service, certificates)
@@ -419,24 +419,24 @@ def _summarize_service(
         urls=urls,
         state=state,
         deploying=deployment.target if deployment else None,
-        is_moved=fleet.replica_set.is_moved,
+        is_moved=pool.replica_set.is_moved,
         level=get_severity(state),
-        N=fleet.size,
-        up=fleet.replica_set.count_by_state()["up"],
-        busy=fleet.replica_set.count_busy(),
-        version=fleet.version.number if fleet.version else 0,
+        N=pool.size,
+        up=pool.replica_set.count_by_state()["up"],
+        busy=pool.replica_set.count_busy(),
+        version=pool.version.number if pool.version else 0,
         traffic=sampler.rates.get_traffic(),
         retries=attempts.retries,
         hedges=attempts.hedges,
         certificate=certificate,
         has_web=served_by is not ServedBy.NOTHING,
         served_by=served_by,
-        buffering=_summarize_buffering(service.settings.buffering, fleet),
+        buffering=_summarize_buffering(service.settings.buffering, pool),
         cron=tuple(controller.service.cron.describe()),
-        commit=fleet.version.commit if fleet.version else None,
+        commit=pool.version.commit if pool.version else None,
         project=controller.service.effective_config.project or None,
-        workers=tuple(process for process in fleet.describe_processes() if process["name"] != WEB)
-        if fleet.replica_set.workers or fleet.running_spec.processes
+        workers=tuple(process for process in pool.describe_processes() if process["name"] != WEB)
+        if pool.replica_set.workers or pool.running_spec.processes
         else (),
-        front=summarize_middleware(service, sampler.rejections, maintenance=fleet.snapshot.maintenance),
+        front=summarize_middleware(service, sampler.rejections, maintenance=pool.snapshot.maintenance),
     )

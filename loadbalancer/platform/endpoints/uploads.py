@@ -126,7 +126,7 @@ def add_upload_endpoints(app: Quart) -> None:
         service = _get_deployable_service()
 
         # `deploy --folder` asks here first, and could not use its upload.
-        if service.fleet.running_spec.image:
+        if service.pool.running_spec.image:
             raise BadRequestError(
                 "container replicas get their files from their image; deploy an image instead",
                 code=ErrorCode.UNSUPPORTED_BY_BACKEND,
@@ -143,7 +143,7 @@ def add_upload_endpoints(app: Quart) -> None:
             FolderUpload, parse_json_object(await request.body, example='{"listing": …}')
         )
         service = _get_open_service()
-        is_idle = service.fleet.running_spec.is_static_only
+        is_idle = service.pool.running_spec.is_static_only
         result = await service.backend.folders().import_upload(folder, get_upload_store(), is_idle=is_idle)
         return success_response(serialize_folder_upload(result))
 
@@ -155,12 +155,12 @@ def get_upload_store() -> UploadStore:
 
 def _get_open_service() -> Service:
     service = current_service()
-    service.fleet.replica_set.check_open()
+    service.pool.replica_set.check_open()
     return service
 
 
 def _get_deployable_service() -> Service:
     """Like `_get_open_service`, but spare `deploy` an upload that it could not use. `up` can use any."""
     service = _get_open_service()
-    check_own_replicas(service.fleet.version, "uploading")
+    check_own_replicas(service.pool.version, "uploading")
     return service

@@ -1,6 +1,6 @@
 """Runs the cron jobs of a service's current version. `platform.state.cron` makes the decisions.
 
-The fleet's control loop calls `CronScheduler.step`, so only the leader runs jobs. All jobs that are due
+The pool's control loop calls `CronScheduler.step`, so only the leader runs jobs. All jobs that are due
 together share one write of the desired state.
 """
 
@@ -15,12 +15,12 @@ from loadbalancer.api.jobs import CronJobView, CronRunView
 from loadbalancer.config.service_spec import CronSpec, ServiceVersion, get_spec
 from loadbalancer.errors import BackendError, BadRequestError, ConflictError, LoadBalancerError
 from loadbalancer.fleet.api_views import format_timestamp
-from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
+from loadbalancer.fleet.model.replica_set import PoolPhase, ReplicaSet
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.fleet.state.store import WRITE_RETRY_SECONDS, StateStore
 from loadbalancer.platform.jobs.runner import Job, JobKind, JobRequest
 from loadbalancer.platform.state.cron import CronPlan, CronRecord, CronState, CronStatus, plan_cron
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.util.clock_and_random import WallClock, to_datetime
 
 MIN_DELAY_SECONDS = 0.01
@@ -50,7 +50,7 @@ class CronScheduler:
     def __init__(
         self,
         replica_set: ReplicaSet,
-        store: StateStore[DesiredFleet],
+        store: StateStore[DesiredService],
         get_version: Callable[[], ServiceVersion | None],
         start_job: Callable[[JobRequest], Job],
         observer: CronObserver,
@@ -136,7 +136,7 @@ class CronScheduler:
             self._start(jobs[name], CronRecord(status=CronStatus.RUNNING, time=self._now(), is_manual=True))
             record, job = self._running[name]
 
-            def save(desired: DesiredFleet) -> DesiredFleet:
+            def save(desired: DesiredService) -> DesiredService:
                 states = {name: desired.cron[name].record(record)} if name in desired.cron else {}
                 return desired.model_copy(update={"cron": desired.cron | states})
 
@@ -157,7 +157,7 @@ class CronScheduler:
             await self._save_plan(jobs, may_start=False)
             return False
 
-        if self._replica_set.phase is not FleetPhase.OPEN:
+        if self._replica_set.phase is not PoolPhase.OPEN:
             return True  # A closed store accepts updates without saving them.
 
         for job in jobs:

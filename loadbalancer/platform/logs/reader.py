@@ -62,7 +62,7 @@ class _Follower:
 
 
 class ReplicaLogReader:
-    """Reads and follows the output of a fleet's replicas and jobs, past and present."""
+    """Reads and follows the output of a pool's replicas and jobs, past and present."""
 
     def __init__(self, replica_set: ReplicaSet, archive: LogArchive) -> None:
         self._replica_set = replica_set

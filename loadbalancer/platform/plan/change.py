@@ -13,7 +13,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.platform.plan import projects
 from loadbalancer.platform.plan.effects import Effects, ServingService, compare_services
 from loadbalancer.platform.plan.facts import Facts
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry
 from loadbalancer.platform.state.version_plan import VersionPlan
 
@@ -99,14 +99,14 @@ class ObservedService:
     """What a plan needs to know about an existing service.
 
     Args:
-        desired: The stored state of its fleet, or None until the service has a version.
+        desired: The stored state of its pool, or None until the service has a version.
         is_settled: Whether its last change is done or aborted.
         runs_sample: Whether it runs the sample program.
         has_other_code: The result of `VersionHistory.has_other_code`, if the request is forced.
         image: The image to which the requested tag points, if it was looked up.
     """
 
-    desired: DesiredFleet | None = None
+    desired: DesiredService | None = None
     is_settled: bool = False
     runs_sample: bool = False
     has_other_code: bool = False
@@ -150,7 +150,7 @@ class Removal(NamedTuple):
     """A service that is no longer wanted. Unless it `was_wanted`, an earlier command has removed it."""
 
     entry: ServiceEntry
-    desired: DesiredFleet | None
+    desired: DesiredService | None
     was_wanted: bool
 
 

@@ -2,7 +2,7 @@
 
 Every way to change a service has its plan made here, and `checks` then adds the findings.
 
-A dry run returns the plan. A real run also stores the plan's wanted services. Each fleet then derives its new
+A dry run returns the plan. A real run also stores the plan's wanted services. Each pool then derives its new
 version with the function that the plan has used, `reconfiguration.plan_deployment`.
 
 The planned version itself is not stored. A migration or a restart can come between the two steps, and the
@@ -26,7 +26,7 @@ from loadbalancer.platform.plan.change import ChangePlan, ChangeRequest, Edit, O
 from loadbalancer.platform.plan.effects import ServingService
 from loadbalancer.platform.plan.key_edits import KeyValues, list_key_edits
 from loadbalancer.platform.state.config_merge import mask_fields
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.reconfiguration import (
     ServiceChangeRequest,
     list_operation_keys,
@@ -162,7 +162,7 @@ def _list_key_edits(
     change: ServiceChange,
     former: ServiceEntry,
     entry: ServiceEntry,
-    desired: DesiredFleet,
+    desired: DesiredService,
     planned: VersionPlan | None,
 ) -> list[KeyEdit]:
     running = desired.expected_version
@@ -220,7 +220,7 @@ def _make_change(name: str, action: Action, keys: Sequence[str] = ()) -> Service
     )
 
 
-def _list_reverted_keys(desired: DesiredFleet, request: ServiceChangeRequest) -> set[str]:
+def _list_reverted_keys(desired: DesiredService, request: ServiceChangeRequest) -> set[str]:
     """Return the keys in which the file only catches up with a rollback, as after `git revert`."""
     version = desired.current_version
     if not desired.is_rolled_back or version is None or desired.config is None:

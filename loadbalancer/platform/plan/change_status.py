@@ -1,6 +1,6 @@
 """Derives the status of a service's configuration change, for `apply`, `status` and the log. No I/O.
 
-The stored record (`platform.state.changes`) says whether the fleet has accepted the change. To a user, it is
+The stored record (`platform.state.changes`) says whether the pool has accepted the change. To a user, it is
 done only when the proxy has followed, and when a service that needs a replica has one.
 """
 

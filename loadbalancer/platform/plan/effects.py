@@ -17,7 +17,7 @@ from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.services import is_sample_or_variant
 from loadbalancer.config.settings import Settings
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import ServiceEntry
 
 _SAMPLE_IMAGES = ("", Settings.model_fields["image"].default)
@@ -42,7 +42,7 @@ class ServingService:
     is_built: bool = False
 
     @classmethod
-    def from_fleet(cls, entry: ServiceEntry, desired: DesiredFleet | None) -> Self:
+    def from_state(cls, entry: ServiceEntry, desired: DesiredService | None) -> Self:
         """Return a service as it serves once its running deployment, if any, has ended."""
         if desired is None or desired.is_removed or (version := desired.expected_version) is None:
             return cls(entry)

@@ -9,7 +9,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.platform.plan.checks.containers import InspectedContainers
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.effective_config import EffectiveConfig
 from loadbalancer.platform.state.service_list import ServiceEntry
 
@@ -41,7 +41,7 @@ class RunningService(NamedTuple):
     """A service as it runs. `spec` is that of the version which a new replica would get."""
 
     replica_set: ReplicaSet
-    desired: DesiredFleet
+    desired: DesiredService
     spec: ServiceSpec
     config: EffectiveConfig
 

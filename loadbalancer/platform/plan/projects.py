@@ -23,7 +23,7 @@ from loadbalancer.migrations.specs import select_late_options
 from loadbalancer.platform.plan import renaming
 from loadbalancer.platform.state import config_merge
 from loadbalancer.platform.state.deployment import DeploymentStage
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import (
     DesiredServiceList,
     ServiceEntry,
@@ -129,7 +129,7 @@ def list_dropped(
     ]
 
 
-def find_deployed_code(desired: DesiredFleet, digest: str) -> UploadedCode | None:
+def find_deployed_code(desired: DesiredService, digest: str) -> UploadedCode | None:
     """Return the code with this digest if the next version would build on it, or else None."""
     versions = [desired.expected_version]
     if desired.preparing is not None:
@@ -147,7 +147,7 @@ def find_deployed_code(desired: DesiredFleet, digest: str) -> UploadedCode | Non
     return None
 
 
-def list_rolled_back(desired: DesiredFleet) -> list[ServiceVersion]:
+def list_rolled_back(desired: DesiredService) -> list[ServiceVersion]:
     """Return the retained versions that a user has rolled back, during or after their deployment."""
     aborted = {
         record.new
@@ -159,7 +159,7 @@ def list_rolled_back(desired: DesiredFleet) -> list[ServiceVersion]:
     return [version for version in desired.versions if version.number in numbers]
 
 
-def find_redeployed(desired: DesiredFleet, spec: ServiceSpec, image: ImageRecord | None) -> int | None:
+def find_redeployed(desired: DesiredService, spec: ServiceSpec, image: ImageRecord | None) -> int | None:
     """Return the number of a rolled-back version whose code or settings `spec` brings back, or None.
 
     Args:
@@ -207,7 +207,7 @@ def _describe_route(route: RouteKey) -> str:
     return f"{path} on any host" if path else "any host"
 
 
-def list_kept_variables(desired: DesiredFleet, configured: Collection[str]) -> list[str]:
+def list_kept_variables(desired: DesiredService, configured: Collection[str]) -> list[str]:
     """Return the variables that only `deploy` has set, which `up` leaves alone."""
     applied = desired.expected_spec
     version = desired.expected_version

@@ -1,6 +1,6 @@
 """Tells the faults that a learner has clicked from real ones.
 
-The story explains a clicked fault, so the dashboard's banner leaves it out. The fleet, the log and
+The story explains a clicked fault, so the dashboard's banner leaves it out. The pool, the log and
 `loadbalancer status` report both kinds alike, except that they suspect no request of a clicked crash.
 """
 
@@ -59,7 +59,7 @@ class ClickedFaults:
 
     @contextmanager
     def record(self, replica: Replica, fault: Fault) -> Iterator[None]:
-        """Record a click before the block sends it, because the fleet may notice a crash at once."""
+        """Record a click before the block sends it, because the pool may notice a crash at once."""
         if fault == "none":
             yield
             self._end(replica)

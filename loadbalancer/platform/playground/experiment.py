@@ -34,7 +34,7 @@ class ReplicaResult:
     """One replica's part in an experiment.
 
     Args:
-        number: The ring number, or None if the replica was not in the fleet at the start.
+        number: The ring number, or None if the replica was not in the pool at the start.
         share: Its fraction of the ring's slots at the start, or None if it was on no ring.
         weight: Its weight at the start, or 1 if that had no effect on the routing.
     """
@@ -67,13 +67,13 @@ class Experiment:
 
     def __init__(self, number: int, controller: ServiceController, faults: Mapping[str, Fault]) -> None:
         self.number = number
-        self._publisher = controller.fleet.publisher
-        self._snapshot = controller.fleet.snapshot
+        self._publisher = controller.pool.publisher
+        self._snapshot = controller.pool.snapshot
         self.options = controller.published.settings
         self._picture: RingPicture | None = None
         self._replicas = {
             replica.hostname: ReplicaResult(replica.hostname, replica.number, faults.get(replica.hostname))
-            for replica in controller.fleet.replica_set.members()
+            for replica in controller.pool.replica_set.members()
         }
 
         uses_weights = describe_policy(self.options.policy).uses_weights

@@ -1,6 +1,6 @@
 """Tells replicas of the default sample to misbehave. `server/faults.py` is the other side.
 
-The fleet is not told of a fault, so it has to notice each as it would notice a real one.
+The pool is not told of a fault, so it has to notice each as it would notice a real one.
 """
 
 import asyncio

@@ -1,5 +1,5 @@
 """Reports the present: the requests that wait, the replicas that are avoided, and what the load balancer
-itself is waiting for. All of it is read from the fleet and from the policy in effect.
+itself is waiting for. All of it is read from the pool and from the policy in effect.
 """
 
 import math

@@ -8,8 +8,8 @@ from typing import Any
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.errors import ConflictError
-from loadbalancer.fleet.command_queue import CommandKind, FleetCommand
-from loadbalancer.fleet.core import Fleet
+from loadbalancer.fleet.command_queue import CommandKind, PoolCommand
+from loadbalancer.fleet.core import ReplicaPool
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.util.waiting import wait_for_first
@@ -25,56 +25,56 @@ async def reset_sample(controller: ServiceController) -> None:
         ConflictError: Another change of the replicas is in progress.
         BackendError: A replica has failed to start.
     """
-    fleet = controller.fleet
-    fleet.replica_set.check_open()
-    fleet.pauses.resume("the playground was reset")
+    pool = controller.pool
+    pool.replica_set.check_open()
+    pool.pauses.resume("the playground was reset")
 
     # The removals and additions are one command, so that no other comes between them.
-    await fleet.run_command(FleetCommand("reset", CommandKind.EXCLUSIVE), lambda: _reset_replicas(fleet))
+    await pool.run_command(PoolCommand("reset", CommandKind.EXCLUSIVE), lambda: _reset_replicas(pool))
 
-    fleet.ring_history.changes.clear()
+    pool.ring_history.changes.clear()
     controller.sampler.clear()
 
 
-async def _reset_replicas(fleet: Fleet[Any]) -> None:
-    if fleet.versions.is_running:
+async def _reset_replicas(pool: ReplicaPool[Any]) -> None:
+    if pool.versions.is_running:
         raise ConflictError(
             "the replicas cannot be reset during a deployment; reset again when it has ended",
             code=ErrorCode.DEPLOYMENT_IN_PROGRESS,
         )
-    await _wait_for_membership(fleet)
+    await _wait_for_membership(pool)
 
-    if fleet.replica_set.options.scaling is None:
-        await _restore_replicas(fleet)
+    if pool.replica_set.options.scaling is None:
+        await _restore_replicas(pool)
     else:
         # The autoscaler decides which replicas there are.
-        for replica in fleet.replica_set.members():
+        for replica in pool.replica_set.members():
             if replica.is_member and replica.serving_instance and not _is_unused(replica):
-                await fleet.restart(replica.hostname)
+                await pool.restart(replica.hostname)
 
 
-async def _wait_for_membership(fleet: Fleet[Any]) -> None:
+async def _wait_for_membership(pool: ReplicaPool[Any]) -> None:
     """Wait until no replica is leaving, because such a replica holds a name and a number."""
-    replica_set = fleet.replica_set
+    replica_set = pool.replica_set
     settled = replica_set.wait_until(lambda: replica_set.size == len(replica_set.replicas))
 
     if not await wait_for_first(work=settled, timeout=MEMBERSHIP_TIMEOUT_SECONDS):
         raise ConflictError("replicas are still being removed; reset again when that has ended")
 
 
-async def _restore_replicas(fleet: Fleet[Any]) -> None:
-    replica_set = fleet.replica_set
+async def _restore_replicas(pool: ReplicaPool[Any]) -> None:
+    replica_set = pool.replica_set
     numbers = range(1, replica_set.options.replicas + 1)
     wanted = {number: f"{replica_set.hostname_prefix}-{number}" for number in numbers}
 
     async def replace(replicas: list[Replica]) -> None:
         if replicas:
-            await fleet.remove(len(replicas), [replica.hostname for replica in replicas])
+            await pool.remove(len(replicas), [replica.hostname for replica in replicas])
 
         # New replicas get the lowest free numbers, in the order of their names.
-        present = await fleet.members()
+        present = await pool.members()
         if missing := [hostname for hostname in wanted.values() if hostname not in present]:
-            await fleet.add(len(missing), missing)
+            await pool.add(len(missing), missing)
 
     members = replica_set.members()
     originals = [replica for replica in members if wanted.get(replica.number) == replica.hostname]

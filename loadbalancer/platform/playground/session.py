@@ -108,10 +108,10 @@ def find_sample(control: Control) -> ServiceController | None:
 
     versions = {
         version.number: version.spec
-        for replica in controller.fleet.replica_set.replicas
+        for replica in controller.pool.replica_set.replicas
         for version in (replica.version, replica.target)
     }
-    specs = (controller.fleet.running_spec, controller.service.configured_spec, *versions.values())
+    specs = (controller.pool.running_spec, controller.service.configured_spec, *versions.values())
     return controller if all(map(is_default_sample, specs)) else None
 
 
@@ -143,7 +143,7 @@ class PlaygroundSession:
         self.traffic = TrafficGenerator(
             self._client,
             build_traffic_url(controller.published.settings),
-            lambda user: find_detour(controller.fleet.snapshot, user),
+            lambda user: find_detour(controller.pool.snapshot, user),
         )
         self.faults = FaultClient(self._client, controller.token)
 
@@ -282,14 +282,14 @@ class Playground:
             return None
 
         self._watch(controller)
-        now, session, replica_set = self._watched_at, self._session, controller.fleet.replica_set
+        now, session, replica_set = self._watched_at, self._session, controller.pool.replica_set
         settings = session.settings if session else PlaygroundSettings()
         options, configured = (
             controller.published.settings,
             controller.service.effective_config.stored.settings.options,
         )
         has_user_keys = settings.users and options.hash_on == "request-id"
-        ring = controller.fleet.snapshot.ring if has_user_keys else None
+        ring = controller.pool.snapshot.ring if has_user_keys else None
         members = {replica.number: replica.hostname for replica in replica_set.members()}
 
         policy = policy_table.describe_policy(options.policy)
@@ -317,7 +317,7 @@ class Playground:
             "clicked": sorted(self._story.clicked_faults.hostnames),
             "lanes": describe_lanes(replica_set, USERS if has_user_keys and settings.sending else ()),
             "has_user_keys": has_user_keys,
-            "user_ring": self._user_ring.describe(ring, controller.fleet.ring_history.changes, members),
+            "user_ring": self._user_ring.describe(ring, controller.pool.ring_history.changes, members),
             "queued": self._control.context.registry.metrics.waiting,
             "experiments": [experiment.describe() for experiment in self._experiments],
             "resets": self._resets,
@@ -335,11 +335,11 @@ class Playground:
 
     async def inject(self, hostname: str, fault: Fault) -> None:
         async with self._lock:
-            replica = self._require_sample().fleet.replica_set.get_member(hostname)
+            replica = self._require_sample().pool.replica_set.get_member(hostname)
             session = self._open_session()
             session.check_no_experiment()
 
-            # The step gets its time first, because the fleet may notice a crash before the replica responds.
+            # The step gets its time first, because the pool may notice a crash before the replica responds.
             step = describe_fault(hostname, fault)
             with self._story.clicked_faults.record(replica, fault):
                 await session.faults.inject(replica, fault)
@@ -347,7 +347,7 @@ class Playground:
 
     async def start_experiment(self) -> None:
         async with self._lock:
-            if not self._require_sample().fleet.snapshot.upstreams:
+            if not self._require_sample().pool.snapshot.upstreams:
                 raise ConflictError("no replica is in rotation; add or heal one, or reset the playground")
 
             session = self._open_session()
@@ -384,7 +384,7 @@ class Playground:
         """Note that a page is open. The story begins with the first one."""
         self._watched_at = asyncio.get_running_loop().time()
 
-        observers = controller.fleet.replica_set.observers
+        observers = controller.pool.replica_set.observers
         if self._story not in observers:
             observers.append(self._story)
 
@@ -431,7 +431,7 @@ class Playground:
 
         context.registry.on_change.append(stop_unless_sample)
         try:
-            with session.controller.fleet.replica_set.watch(stop_unless_sample):
+            with session.controller.pool.replica_set.watch(stop_unless_sample):
                 while self._may_continue(session):
                     session.follow_config()
                     async with self._lock:

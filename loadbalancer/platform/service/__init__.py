@@ -1,4 +1,4 @@
-"""One service: a fleet of replicas with versions, jobs and logs.
+"""One service: a pool of replicas with versions, jobs and logs.
 
 The modules, in reading order:
 

@@ -11,7 +11,7 @@ from loadbalancer.artifacts.static.manager import StaticCache
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.config.values.validators import parse_size
 from loadbalancer.fleet.autoscaler import RequestDemand
-from loadbalancer.fleet.core import Fleet, FleetObserver
+from loadbalancer.fleet.core import PoolObserver, ReplicaPool
 from loadbalancer.fleet.health.monitor import HealthProbe
 from loadbalancer.fleet.model.backend import Backend, complete_backend
 from loadbalancer.fleet.model.dependencies import ListDependencies
@@ -34,20 +34,20 @@ from loadbalancer.platform.logs.recorder import LogRecorder
 from loadbalancer.platform.logs.service_logs import ServiceLogs
 from loadbalancer.platform.service.core import Service, save_state
 from loadbalancer.platform.service.startup import ServiceStartup
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.effective_config import EffectiveConfig, ResolveConfig
 from loadbalancer.util.clock_and_random import WallClock, wall_time
 from loadbalancer.util.interfaces import add_defaults
 
 
-class ServiceObserver(ReplicaObserver, FleetObserver, DeploymentObserver, CronObserver, Protocol):
+class ServiceObserver(ReplicaObserver, PoolObserver, DeploymentObserver, CronObserver, Protocol):
     """Observer of all events of a service, implemented by `EventRecorder`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceContext:
     """What a service needs from the load balancer around it. With the defaults, it runs alone, without a
-    proxy. `Fleet` describes the arguments that it shares.
+    proxy. `ReplicaPool` describes the arguments that it shares.
 
     Args:
         static_cache: Where static files are stored, or None if the load balancer stores nothing on disk.
@@ -113,8 +113,8 @@ def build_service(
         return service.start_job(request, env)
 
     # The observed state and the desired state share one lock.
-    replica_set = ReplicaSet(observer, config.fleet, name)
-    store = StateStore(DesiredFleet(), replica_set.lock, apply_state, partial(save_state, backend))
+    replica_set = ReplicaSet(observer, config.pool, name)
+    store = StateStore(DesiredService(), replica_set.lock, apply_state, partial(save_state, backend))
 
     static_files = StaticFilePublisher(
         backend, replica_set.publisher, context.static_cache, name, context.has_static_page
@@ -146,7 +146,7 @@ def build_service(
         lambda spec: check_procfile_hostnames(name, spec, context.list_neighbors()),
         context.list_dependencies,
         context.new_hosts,
-        lambda: hold_requests(service.fleet),
+        lambda: hold_requests(service.pool),
     )
     startup = ServiceStartup(backend, replica_set, switch, jobs, make_preparation, wall_clock)
     deployer = Deployer(replica_set, store, make_preparation, rollouts, observer, wall_clock)
@@ -160,7 +160,7 @@ def build_service(
         lambda: switch.cold_start.is_undecided,
     )
 
-    fleet = Fleet(
+    pool = ReplicaPool(
         backend,
         probe,
         observer,
@@ -177,6 +177,6 @@ def build_service(
     )
 
     service: Service = Service(
-        backend, fleet, startup, deployer, rollouts, static_files, jobs, cron, logs, wall_clock
+        backend, pool, startup, deployer, rollouts, static_files, jobs, cron, logs, wall_clock
     )
     return service

@@ -10,7 +10,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
+from loadbalancer.fleet.model.replica_set import PoolPhase, ReplicaSet
 from loadbalancer.fleet.replica_count import check_capacity, compute_replica_count
 from loadbalancer.fleet.rules.exit_reasons import NOT_STARTED_REASON, strip_log_tail
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
@@ -24,7 +24,7 @@ from loadbalancer.platform.deploy.switch import SettingsSwitch
 from loadbalancer.platform.jobs.runner import JobRunner
 from loadbalancer.platform.state import reconfiguration, recovery
 from loadbalancer.platform.state.changes import ChangeStage
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.effective_config import EffectiveConfig
 from loadbalancer.platform.state.reconfiguration import ServiceChangeRequest
 from loadbalancer.platform.state.shared_replicas import restore_inherited_version
@@ -82,12 +82,12 @@ class ServiceStartup:
         """Record why the service could not open."""
         self._problem = strip_log_tail(str(error))
 
-    def record_missing_version(self, failure: LoadBalancerError, desired: DesiredFleet) -> None:
+    def record_missing_version(self, failure: LoadBalancerError, desired: DesiredService) -> None:
         """Record why the service waits for its first version."""
         self._problem = Reason(Reason.from_source(failure).summary, ReasonCode.AWAITING_DEPLOYMENT)
         self._explained_deployment = desired.latest.id if desired.latest else 0
 
-    def describe_problem(self, desired: DesiredFleet) -> str:
+    def describe_problem(self, desired: DesiredService) -> str:
         """Return why the service has not opened, or has no version yet."""
         latest = desired.latest
         change = desired.change
@@ -99,7 +99,7 @@ class ServiceStartup:
         ):
             return Reason(Reason.from_source(change.reason).summary, ReasonCode.AWAITING_DEPLOYMENT)
 
-        if self._replica_set.phase is FleetPhase.OPENING or latest is None:
+        if self._replica_set.phase is PoolPhase.OPENING or latest is None:
             return self._problem
         if latest is desired.in_progress and not latest.has_failed:
             return NOT_STARTED_REASON
@@ -116,7 +116,7 @@ class ServiceStartup:
         request: ServiceChangeRequest,
         *,
         fresh: bool,
-    ) -> DesiredFleet | None:
+    ) -> DesiredService | None:
         """Return the saved state merged with the instances found, or None if there is nothing to resume."""
         found = await self._find_instances()
         config = self._switch.effective
@@ -126,11 +126,11 @@ class ServiceStartup:
             return None
 
         migrate = self._prepare_migration(request, found, serving)
-        stored = await DesiredFleet.load(self._backend.storage, migrate)
+        stored = await DesiredService.load(self._backend.storage, migrate)
         if stored is None:
             if not found:
                 return None
-            stored = DesiredFleet.from_document({}, migrate)  # This rebuilds it from the instances.
+            stored = DesiredService.from_document({}, migrate)  # This rebuilds it from the instances.
 
         self._recovery = stored.recovery
         if not stored.is_inferred and _has_nothing_to_resume(stored, new_config, found):
@@ -145,14 +145,14 @@ class ServiceStartup:
             instance.complete_version(complete_labelled_version(instance.version, source))
 
         desired = recovery.adopt_instances(stored, found, serving, now)
-        if compute_replica_count(desired, config.fleet) > config.fleet.capacity:
-            check_capacity(compute_replica_count(desired, new_config.fleet), new_config.fleet)
+        if compute_replica_count(desired, config.pool) > config.pool.capacity:
+            check_capacity(compute_replica_count(desired, new_config.pool), new_config.pool)
         return desired
 
-    async def load_history(self) -> DesiredFleet | None:
-        """Return the saved state of a fleet that has no instances left, or None if there is none."""
+    async def load_history(self) -> DesiredService | None:
+        """Return the saved state of a pool that has no instances left, or None if there is none."""
         migrate = self._prepare_migration(reconfiguration.request_options(self._switch.effective))
-        return await DesiredFleet.load(self._backend.storage, migrate)
+        return await DesiredService.load(self._backend.storage, migrate)
 
     def _prepare_migration(
         self, request: ServiceChangeRequest, found: Sequence[Instance] = (), serving: Collection[str] = ()
@@ -160,19 +160,19 @@ class ServiceStartup:
         config = self._switch.effective
         active = reconfiguration.request_options(config)
         now = to_datetime(self._wall_clock())
-        surroundings = describe_surroundings(active, request, config.fleet.size, now, found, serving)
+        surroundings = describe_surroundings(active, request, config.pool.size, now, found, serving)
         return partial(migrate_service_state, surroundings=surroundings)
 
     async def create_state(
         self, config: EffectiveConfig, request: ServiceChangeRequest, *, may_wait: bool
-    ) -> tuple[DesiredFleet, BackendError | None]:
+    ) -> tuple[DesiredService, BackendError | None]:
         """Prepare the first version, remove existing instances, and return (the new state, None).
 
         If the service may wait for a `deploy` that would fix a failure, return (a state without a version,
         the error) instead of raising that error.
         """
-        check_capacity(config.fleet.size, config.fleet)
-        desired = DesiredFleet(recovery=self._recovery, has_run_application=config.has_pre_deploy_command)
+        check_capacity(config.pool.size, config.pool)
+        desired = DesiredService(recovery=self._recovery, has_run_application=config.has_pre_deploy_command)
         failure = None
         now = to_datetime(self._wall_clock())
 
@@ -254,7 +254,9 @@ def explain_missing_version(
     return BackendError(reason, code=error.code)
 
 
-def _has_nothing_to_resume(stored: DesiredFleet, config: EffectiveConfig, found: Sequence[Instance]) -> bool:
+def _has_nothing_to_resume(
+    stored: DesiredService, config: EffectiveConfig, found: Sequence[Instance]
+) -> bool:
     """Return whether the saved state can be discarded because none of its versions has ever served.
 
     The service then starts over with a first version built from the current, possibly corrected, options and

@@ -18,7 +18,7 @@ from loadbalancer.platform.state.version_settings import SettingsByVersion, Vers
 
 
 class DesiredConfiguration(DesiredReplicas):
-    """The replicas of one service, with its configuration. `DesiredFleet` adds the deployments.
+    """The replicas of one service, with its configuration. `DesiredService` adds the deployments.
 
     Args:
         settings: The request settings of each version, by number.

@@ -7,7 +7,7 @@ from loadbalancer.config.options.data import DataOptions
 from loadbalancer.config.options.operation import OperationOptions
 from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import PoolOptions
 from loadbalancer.fleet.rules.page_check import PageRequest
 
 
@@ -17,13 +17,13 @@ class EffectiveConfig:
 
     Args:
         stored: The configuration, from which `ResolveConfig` makes this value again.
-        fleet: What the core needs of it, such as the hash ring.
+        pool: What the core needs of it, such as the hash ring.
         page_requests: The requests with which a new version is checked before it gets traffic.
         project: The project whose `up` has set the configuration, or empty.
     """
 
     stored: ServiceConfig
-    fleet: FleetOptions
+    pool: PoolOptions
     page_requests: tuple[PageRequest, ...] = ()
     project: str = ""
 
@@ -44,7 +44,7 @@ class EffectiveConfig:
         return bool(self.operation.before or self.operation.release_command)
 
     def with_spec(self, spec: ServiceSpec) -> "EffectiveConfig":
-        return replace(self, stored=self.stored.with_spec(spec), fleet=replace(self.fleet, spec=spec))
+        return replace(self, stored=self.stored.with_spec(spec), pool=replace(self.pool, spec=spec))
 
 
 ResolveConfig = Callable[[ServiceConfig], EffectiveConfig]

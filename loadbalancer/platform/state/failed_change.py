@@ -11,11 +11,13 @@ from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.platform.state import reconfiguration
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.deployment import RollbackCause
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.reconfiguration import ServiceChangeRequest, has_failed_while_serving
 
 
-def is_skipped_at_start(desired: DesiredFleet, request: ServiceChangeRequest, *, is_cold_start: bool) -> bool:
+def is_skipped_at_start(
+    desired: DesiredService, request: ServiceChangeRequest, *, is_cold_start: bool
+) -> bool:
     """Return whether a start must leave `request` undeployed, until a user applies it."""
     change = desired.change
     if change is None or request.project or desired.runnable_number not in desired.served:
@@ -34,7 +36,7 @@ def is_skipped_at_start(desired: DesiredFleet, request: ServiceChangeRequest, *,
     return is_cold_start and has_served and is_to_blame and (has_other_spec or request.has_other_code)
 
 
-def resume_retry_as_cold_start(desired: DesiredFleet) -> DesiredFleet:
+def resume_retry_as_cold_start(desired: DesiredService) -> DesiredService:
     """Return the state with which a service starts if none of its replicas has survived.
 
     The stop may have interrupted a user's attempt after a failure. Unless its version has served, that
@@ -60,7 +62,7 @@ def resume_retry_as_cold_start(desired: DesiredFleet) -> DesiredFleet:
     return desired.record(record.update(record.since, is_cold_start=True, canary=100, bake=0.0))
 
 
-def record_skip(desired: DesiredFleet, request: ServiceChangeRequest) -> DesiredFleet:
+def record_skip(desired: DesiredService, request: ServiceChangeRequest) -> DesiredService:
     """Return a copy of `desired` that records `request` as failed, with the reason of the last attempt."""
     failed = desired.change
     if failed is None:
@@ -76,14 +78,14 @@ def record_skip(desired: DesiredFleet, request: ServiceChangeRequest) -> Desired
     return desired.with_change(change and change.fail(reason, failed.deployment))
 
 
-def has_failed_with_build(desired: DesiredFleet, image: ImageRecord) -> bool:
+def has_failed_with_build(desired: DesiredService, image: ImageRecord) -> bool:
     """Return whether the deployment of the latest change had the same build as `image`."""
     deployment = desired.find_by_id(desired.change.deployment) if desired.change else None
     version = desired.find_version(deployment.new) if deployment else None
     return version is not None and image.has_same_content(version.image_record)
 
 
-def explain_next_start(desired: DesiredFleet, project: str) -> str:
+def explain_next_start(desired: DesiredService, project: str) -> str:
     """Return what the next start does with the service's failed change, or "" if there is nothing to say."""
     change = desired.change
     current = desired.find_version(desired.runnable_number)
@@ -98,6 +100,6 @@ def explain_next_start(desired: DesiredFleet, project: str) -> str:
     return explain_retry_at_start(_find_cause(desired))
 
 
-def _find_cause(desired: DesiredFleet) -> str | None:
+def _find_cause(desired: DesiredService) -> str | None:
     deployment = desired.find_by_id(desired.change.deployment) if desired.change else None
     return deployment.cause if deployment else None

@@ -1,6 +1,6 @@
-"""Records a configuration change in a fleet's desired state. No I/O.
+"""Records a configuration change in a pool's desired state. No I/O.
 
-These transitions start a change. `DesiredFleet.record` ends it together with its deployment, in one update.
+These transitions start a change. `DesiredService.record` ends it together with its deployment, in one update.
 
 A change that needs a new version supersedes a running deployment, because it may fix that deployment. An
 unchanged configuration leaves the deployment alone, because it may be a hotfix made with `deploy`.
@@ -15,7 +15,7 @@ from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.service_spec import ServiceSpec, get_spec
 from loadbalancer.platform.state.changes import ChangeStage, ConfigChange, UnversionedChange
 from loadbalancer.platform.state.deployment import DeploymentStage
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.effective_config import EffectiveConfig
 from loadbalancer.platform.state.rollback import ChangeResult, find_last_change
 from loadbalancer.platform.state.version_plan import (
@@ -98,14 +98,14 @@ def request_options(config: EffectiveConfig) -> ServiceChangeRequest:
     return ServiceChangeRequest(config=config.stored, fingerprint="")
 
 
-def find_change(desired: DesiredFleet, request: ServiceChangeRequest) -> ConfigChange | None:
+def find_change(desired: DesiredService, request: ServiceChangeRequest) -> ConfigChange | None:
     """Return the record of the change for `request`, or None if the latest change is another one."""
     change = desired.change
     is_same = change and (change.fingerprint, change.spec) == (request.fingerprint, request.spec)
     return change if is_same else None
 
 
-def needs_attempt(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
+def needs_attempt(desired: DesiredService, request: ServiceChangeRequest) -> bool:
     """Return whether `request` is new or forced, or its change may be tried again now."""
     if request.force:
         return True
@@ -133,7 +133,7 @@ def needs_attempt(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
     )
 
 
-def has_failed_while_serving(desired: DesiredFleet, spec: ServiceSpec) -> bool:
+def has_failed_while_serving(desired: DesiredService, spec: ServiceSpec) -> bool:
     """Return whether the latest change is to `spec`, and is not done although its version has served."""
     change = desired.change
     if change is None or change.spec != spec or change.stage is ChangeStage.DONE:
@@ -141,7 +141,7 @@ def has_failed_while_serving(desired: DesiredFleet, spec: ServiceSpec) -> bool:
     return change.has_served
 
 
-def has_interrupted_force(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
+def has_interrupted_force(desired: DesiredService, request: ServiceChangeRequest) -> bool:
     """Return whether a shutdown has interrupted a forced change whose forced fields do not serve yet."""
     change = find_change(desired, request)
     if change is None or not change.is_waiting_for(None) or not desired.current:
@@ -150,13 +150,13 @@ def has_interrupted_force(desired: DesiredFleet, request: ServiceChangeRequest) 
     return not forced.isdisjoint(desired.list_missing_fields(desired.current))
 
 
-def _list_edited_fields(desired: DesiredFleet, request: ServiceChangeRequest) -> list[str]:
+def _list_edited_fields(desired: DesiredService, request: ServiceChangeRequest) -> list[str]:
     """Return the fields of a version that `request` edits, compared with the last applied configuration."""
     fields = [*diff(desired.config or request.config, request.config).version]
     return [*fields, "image"] if request.follows_tag and request.has_other_code else fields
 
 
-def list_operation_keys(desired: DesiredFleet, request: ServiceChangeRequest) -> list[str]:
+def list_operation_keys(desired: DesiredService, request: ServiceChangeRequest) -> list[str]:
     """Return the scaling, rollout and data settings that `request` edits."""
     if desired.config is None or desired.runnable_number is None:
         return []
@@ -173,7 +173,7 @@ def list_operation_keys(desired: DesiredFleet, request: ServiceChangeRequest) ->
     return keys
 
 
-def has_undeployed_options(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
+def has_undeployed_options(desired: DesiredService, request: ServiceChangeRequest) -> bool:
     """Return whether `request` edits the version in a way that no deployment has covered or is covering."""
     if not desired.current and desired.in_progress is None:
         return True
@@ -183,14 +183,14 @@ def has_undeployed_options(desired: DesiredFleet, request: ServiceChangeRequest)
     return config is None or bool(diff(config, request.config).version)
 
 
-def may_deploy(desired: DesiredFleet, request: ServiceChangeRequest) -> bool:
+def may_deploy(desired: DesiredService, request: ServiceChangeRequest) -> bool:
     """Return whether `request` may need a version, and so must wait for one that is being prepared."""
     if not needs_attempt(desired, request):
         return False
     return request.force or request.has_other_code or has_undeployed_options(desired, request)
 
 
-def is_new_build(desired: DesiredFleet, tag: str, image: ImageRecord) -> bool:
+def is_new_build(desired: DesiredService, tag: str, image: ImageRecord) -> bool:
     """Return whether `tag`, which now refers to `image`, was rebuilt since the service last deployed it.
 
     A build that has failed is still new, as a failed edit is. One that a user has rolled back is not.
@@ -209,7 +209,7 @@ def is_new_build(desired: DesiredFleet, tag: str, image: ImageRecord) -> bool:
     return desired.applied_image not in (image.content_digest, image.id)
 
 
-def plan_deployment(desired: DesiredFleet, request: ServiceChangeRequest) -> VersionPlan | None:
+def plan_deployment(desired: DesiredService, request: ServiceChangeRequest) -> VersionPlan | None:
     """Return the plan of the version that `request` deploys now, or None if it deploys none."""
     if not may_deploy(desired, request):
         return None
@@ -217,7 +217,7 @@ def plan_deployment(desired: DesiredFleet, request: ServiceChangeRequest) -> Ver
     return plan if plan.is_new else None
 
 
-def find_completed_change(desired: DesiredFleet, spec: ServiceSpec) -> ConfigChange | None:
+def find_completed_change(desired: DesiredService, spec: ServiceSpec) -> ConfigChange | None:
     """Return the failed or aborted change whose code a `deploy` of `spec` supplies, if there is one.
 
     The settings of that change were written for this code, so the deployment must bring them too.
@@ -233,8 +233,8 @@ def find_completed_change(desired: DesiredFleet, spec: ServiceSpec) -> ConfigCha
 
 
 def begin_change(
-    desired: DesiredFleet, request: ServiceChangeRequest, now: datetime | None = None
-) -> DesiredFleet:
+    desired: DesiredService, request: ServiceChangeRequest, now: datetime | None = None
+) -> DesiredService:
     """Return a copy of `desired` with a running change for `request`. If it is forced, the fields that
     `deploy` or `rollback` have overridden count as edited too.
     """
@@ -263,7 +263,7 @@ def begin_change(
     return desired.with_change(change)
 
 
-def _list_undecided_fields(desired: DesiredFleet, request: ServiceChangeRequest) -> list[str]:
+def _list_undecided_fields(desired: DesiredService, request: ServiceChangeRequest) -> list[str]:
     """Return the fields that match `request` only if the deployment in progress succeeds.
 
     They need no version of their own, but the change must not be reported as done before they serve.
@@ -275,8 +275,8 @@ def _list_undecided_fields(desired: DesiredFleet, request: ServiceChangeRequest)
 
 
 def record_without_deployment(
-    desired: DesiredFleet, request: ServiceChangeRequest, now: datetime
-) -> DesiredFleet:
+    desired: DesiredService, request: ServiceChangeRequest, now: datetime
+) -> DesiredService:
     """Return a copy of `desired` with a change for `request`, which needs no version of its own."""
     desired = begin_change(_complete_current_settings(desired, request), request, now)
     change = desired.change
@@ -313,7 +313,7 @@ def record_without_deployment(
     return desired
 
 
-def finish_without_deployment(desired: DesiredFleet) -> DesiredFleet:
+def finish_without_deployment(desired: DesiredService) -> DesiredService:
     """Return a copy of `desired` in which a change that needs no version has taken effect."""
     if (change := desired.change) is None:
         return desired
@@ -327,7 +327,7 @@ def finish_without_deployment(desired: DesiredFleet) -> DesiredFleet:
     return desired.attach_configuration(change).finish_change()
 
 
-def _complete_current_settings(desired: DesiredFleet, request: ServiceChangeRequest) -> DesiredFleet:
+def _complete_current_settings(desired: DesiredService, request: ServiceChangeRequest) -> DesiredService:
     current = desired.current_version
     stored = desired.settings.get(desired.current or 0)
     if current is None or stored is None or not stored.is_inherited:
@@ -337,7 +337,7 @@ def _complete_current_settings(desired: DesiredFleet, request: ServiceChangeRequ
 
 
 def record_refusal(
-    desired: DesiredFleet, request: ServiceChangeRequest, reason: str, now: datetime | None = None
-) -> DesiredFleet:
+    desired: DesiredService, request: ServiceChangeRequest, reason: str, now: datetime | None = None
+) -> DesiredService:
     """Return a copy of `desired` in which the change for `request` has failed without a deployment."""
     return begin_change(desired, request, now).fail_change(reason)

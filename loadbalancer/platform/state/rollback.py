@@ -27,7 +27,7 @@ from loadbalancer.platform.state.deployment import (
     DeploymentStage,
     RollbackCause,
 )
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.version_settings import VersionSettings
 
 
@@ -94,7 +94,7 @@ class RollbackRequest:
     expects_reversal: bool = False
 
 
-def find_last_change(desired: DesiredFleet, *, skips_failed: bool = False) -> LastChange:
+def find_last_change(desired: DesiredService, *, skips_failed: bool = False) -> LastChange:
     """Return a service's last change. With `skips_failed`, return the last one that has not failed.
 
     A rollback that has failed is no change. It has left the one before it in effect, in all its services.
@@ -123,17 +123,17 @@ def find_last_change(desired: DesiredFleet, *, skips_failed: bool = False) -> La
     return LastChange(result, started_at, record.group, record, keys, served, keeps_failed_version)
 
 
-def _is_failed_rollback(desired: DesiredFleet, record: Deployment) -> bool:
+def _is_failed_rollback(desired: DesiredService, record: Deployment) -> bool:
     """Return whether `record` was to restore an earlier version, and has left the present one instead."""
     has_returned = record.stage is DeploymentStage.ROLLED_BACK and record.has_failed
     return has_returned and record.new in desired.served and not record.is_config
 
 
-def _is_part_of_failed_change(desired: DesiredFleet, record: Deployment) -> bool:
+def _is_part_of_failed_change(desired: DesiredService, record: Deployment) -> bool:
     return record.is_kept_despite_failure or _classify_deployment(desired, record) is ChangeResult.FAILED
 
 
-def _classify_deployment(desired: DesiredFleet, record: Deployment) -> ChangeResult:
+def _classify_deployment(desired: DesiredService, record: Deployment) -> ChangeResult:
     if record.get_outcome() == "pending":
         return ChangeResult.DEPLOYING
     if record.is_manual_rollback:
@@ -150,7 +150,7 @@ def _classify_deployment(desired: DesiredFleet, record: Deployment) -> ChangeRes
     return ChangeResult.DEPLOYED
 
 
-def _changes_only_start_timeout(desired: DesiredFleet, record: Deployment) -> bool:
+def _changes_only_start_timeout(desired: DesiredService, record: Deployment) -> bool:
     """`start-timeout` is the one rollout setting that is stored in a version, and so creates one."""
     old = desired.find_version(record.old)
     new = desired.find_version(record.new)
@@ -161,14 +161,14 @@ def _changes_only_start_timeout(desired: DesiredFleet, record: Deployment) -> bo
     return not diff_part(copy_start_timeouts(old, new.spec).spec, new.spec)
 
 
-def find_default_target(desired: DesiredFleet) -> int | None:
+def find_default_target(desired: DesiredService) -> int | None:
     """Return the version to which `rollback` without a number returns once no deployment runs, or None."""
     if find_last_change(desired).result in (ChangeResult.FAILED, ChangeResult.OPERATION_ONLY):
         return None
     return desired.rollback_target
 
 
-def list_unconfirmed_controls(desired: DesiredFleet) -> list[str]:
+def list_unconfirmed_controls(desired: DesiredService) -> list[str]:
     """Return the access controls that a rollback has kept, unless a later change has asked for them too."""
     kept = desired.list_kept_controls()
     change = desired.change
@@ -184,8 +184,8 @@ def list_unconfirmed_controls(desired: DesiredFleet) -> list[str]:
 
 
 def start_rollback(
-    desired: DesiredFleet, request: RollbackRequest, live: int | None, now: datetime, service: str
-) -> DesiredFleet:
+    desired: DesiredService, request: RollbackRequest, live: int | None, now: datetime, service: str
+) -> DesiredService:
     """Return a copy of `desired` in which the rollback has started. If the last change has failed, there is
     nothing to undo, and `desired` itself is returned.
 
@@ -225,8 +225,8 @@ def start_rollback(
 
 
 def begin_rollback(
-    desired: DesiredFleet, request: RollbackRequest, now: datetime, service: str
-) -> DesiredFleet:
+    desired: DesiredService, request: RollbackRequest, now: datetime, service: str
+) -> DesiredService:
     """Return a copy of `desired` in which the replicas have begun to return. It restores no settings.
 
     A deployment that has not ended is aborted. Otherwise the earlier version returns through an ordinary
@@ -279,7 +279,7 @@ def _is_undone_by(last: Deployment | None, number: int) -> bool:
     return last.cause is None and last.old == number
 
 
-def _abort(desired: DesiredFleet, record: Deployment, now: datetime) -> DesiredFleet:
+def _abort(desired: DesiredService, record: Deployment, now: datetime) -> DesiredService:
     """Return a copy of `desired` in which a user aborts the latest deployment, `record`."""
     if record.stage is DeploymentStage.ROLLING_BACK:
         return desired.record(record)
@@ -294,7 +294,7 @@ def _abort(desired: DesiredFleet, record: Deployment, now: datetime) -> DesiredF
     return desired.record(record.update(now, stage=DeploymentStage.ROLLING_BACK))
 
 
-def _keep_start_timeouts(desired: DesiredFleet, number: int | None) -> DesiredFleet:
+def _keep_start_timeouts(desired: DesiredService, number: int | None) -> DesiredService:
     """Return a copy of `desired` in which version `number` has the timeouts of the current version."""
     current = desired.current_version
     if number is None or current is None:
@@ -302,7 +302,7 @@ def _keep_start_timeouts(desired: DesiredFleet, number: int | None) -> DesiredFl
     return desired.copy_with([copy_start_timeouts(desired.get_version(number), current.spec)])
 
 
-def _check_rollback_target(desired: DesiredFleet, to: int | None, service: str) -> int:
+def _check_rollback_target(desired: DesiredService, to: int | None, service: str) -> int:
     """Return the number of the version to roll back to, or raise `BadRequestError`."""
     others = [number for number in desired.served if number != desired.current]
     if (target := desired.rollback_target if to is None else to) is not None and target in others:
@@ -334,8 +334,8 @@ def _check_rollback_target(desired: DesiredFleet, to: int | None, service: str) 
 
 
 def _restore_settings(
-    desired: DesiredFleet, number: int, request: RollbackRequest, live: int | None
-) -> DesiredFleet:
+    desired: DesiredService, number: int, request: RollbackRequest, live: int | None
+) -> DesiredService:
     present = desired.get_settings(live)
     versions = filter(None, map(desired.find_version, (number, live)))
     has_upstream = any(version.spec.upstream for version in versions)
@@ -353,7 +353,7 @@ def _restore_settings(
     return desired.with_settings(number, restored)
 
 
-def make_operation_error(desired: DesiredFleet, last: LastChange, service: str) -> BadRequestError:
+def make_operation_error(desired: DesiredService, last: LastChange, service: str) -> BadRequestError:
     """Return the error for a `rollback` after a change that has succeeded without a new version."""
     message = "nothing to roll back: the last change has only started the service again"
     if last.keys:

@@ -295,7 +295,7 @@ class DesiredServiceList(StoredState):
             find what changed.
         wanted: The services as their owners have last configured them.
         services: The services that exist now, with the routes that they have. The options are only a copy of
-            what each fleet has in effect, for the time until that fleet has started.
+            what each pool has in effect, for the time until that pool has started.
         groups: The unfinished or failed change of each project that has changed several services at once.
         list_changes: The last change of each project, if it has added or removed services.
         withdrawn: The names of the services whose latest removal was a rollback of their addition.

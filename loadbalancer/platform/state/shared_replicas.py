@@ -9,7 +9,7 @@ from loadbalancer.config.diff import KEY_BY_SPEC_FIELD, diff_part
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.settings import VERSION_OPTIONS
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 
 _RESTART_FREE_KEYS = {
     KEY_BY_SPEC_FIELD[trait.field] for trait in VERSION_OPTIONS.values() if not trait.restarts_replicas
@@ -44,7 +44,7 @@ def _has_same_code(new: ServiceVersion, base: ServiceVersion) -> bool:
     return new.has_same_build(base) and dict(new.spec.procfile_commands) == dict(base.spec.procfile_commands)
 
 
-def restore_inherited_version(instance: Instance, desired: DesiredFleet) -> ServiceVersion:
+def restore_inherited_version(instance: Instance, desired: DesiredService) -> ServiceVersion:
     """Return the version of an instance that was found at startup. The backend knows only the version in
     which the instance started, and the instance may have passed to another one since.
     """

@@ -13,7 +13,7 @@ from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.external import assign_ring_numbers
 from loadbalancer.platform.state import config_merge
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,7 +66,7 @@ class VersionPlan:
     settings: RequestSettings = field(default_factory=RequestSettings)
 
 
-def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
+def plan_version(desired: DesiredService, request: VersionRequest) -> VersionPlan:
     """Merge `request` into the version that serves once the running deployment, if any, has succeeded."""
     applied = desired.expected_spec
     base = desired.expected_version
@@ -111,7 +111,7 @@ def plan_version(desired: DesiredFleet, request: VersionRequest) -> VersionPlan:
 
 
 def complete_settings(
-    desired: DesiredFleet, version: ServiceVersion, configured: RequestSettings
+    desired: DesiredService, version: ServiceVersion, configured: RequestSettings
 ) -> RequestSettings:
     """Return the settings of the version on which a request builds.
 
@@ -124,7 +124,7 @@ def complete_settings(
 
 
 def _merge_settings(
-    desired: DesiredFleet,
+    desired: DesiredService,
     present: RequestSettings,
     request: VersionRequest,
     base: ServiceSpec,

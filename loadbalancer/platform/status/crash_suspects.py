@@ -56,7 +56,7 @@ class CrashSuspects:
     """Compares the crashes of one service with the requests that its replicas have dropped."""
 
     def __init__(self, service: Service, counters: Counters) -> None:
-        self._fleet = service.fleet
+        self._pool = service.pool
         self._dropped = counters.dropped_requests
         self._crashes: deque[_Crash] = deque(maxlen=_MAX_RECENT_CRASHES)
         self._logged: set[str] = set()
@@ -98,7 +98,7 @@ class CrashSuspects:
                 code=LogCode.CRASHING_REQUEST_SUSPECTED,
                 reason=_describe(suspects, len(crashes)),
                 remedy=self._suggest_remedy(),
-                **({"service": self._fleet.name} if self._fleet.name else {}),
+                **({"service": self._pool.name} if self._pool.name else {}),
             )
 
     def find_warning(self, service: str) -> StatusProblem | None:
@@ -108,19 +108,19 @@ class CrashSuspects:
         if not suspects:
             return None
 
-        title = f"the same request was in flight at several crashes of {self._fleet.name or 'the service'}"
+        title = f"the same request was in flight at several crashes of {self._pool.name or 'the service'}"
         trouble = _describe(suspects, len(crashes))
         return StatusProblem(Severity.WARN, title, trouble, self._suggest_remedy(), services=(service,))
 
     def _list_recent_crashes(self) -> list[_Crash]:
         """Leave out the crashes of other versions, because the current one may have fixed or blocked them."""
-        version, oldest = self._fleet.version, wall_time() - _RECENT_SECONDS
+        version, oldest = self._pool.version, wall_time() - _RECENT_SECONDS
         if version is None:
             return []
         return [crash for crash in self._crashes if crash.version == version.number and crash.at > oldest]
 
     def _suggest_remedy(self) -> str:
-        logs = Command("logs", service=self._fleet.name)
+        logs = Command("logs", service=self._pool.name)
         return Remedies(
             Remedy("a popular or slow page may only have been in flight by chance; to check, run", logs),
             "until it is fixed, the option `private` can block the path and all below it; a final /* blocks "

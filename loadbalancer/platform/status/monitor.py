@@ -76,12 +76,12 @@ class StatusMonitor:
 
     def __init__(self, service: Service, rates: RateTracker, counters: Counters) -> None:
         self._service = service
-        self._fleet = service.fleet
+        self._pool = service.pool
         self._rates = rates
         self._counters = counters
         self.retries = RetryWindow(counters.retries)
         self.crash_suspects = CrashSuspects(service, counters)
-        self._routing_failures = RoutingFailureReporter(service.fleet.name, counters)
+        self._routing_failures = RoutingFailureReporter(service.pool.name, counters)
         self._clock = asyncio.get_running_loop().time
 
         self._crashes: dict[str, list[float]] = {}
@@ -164,7 +164,7 @@ class StatusMonitor:
         self._routing_failures.log_new()
         self.crash_suspects.log_new()
 
-        fingerprint = self._fleet.replica_set.changed, self._counters.failure_count
+        fingerprint = self._pool.replica_set.changed, self._counters.failure_count
         # This is the common case, and skipping it matters with hundreds of services.
         if fingerprint == self._healthy_fingerprint and self._skipped_checks < STABLE_CHECK_COUNT:
             self._skipped_checks += 1
@@ -173,7 +173,7 @@ class StatusMonitor:
         diagnosis = self.get_diagnosis()
 
         # A first `up` adds its service before it uploads the code, which is nothing to warn about.
-        is_uploading = self._fleet.version is None and self._service.configured_spec.awaits_upload
+        is_uploading = self._pool.version is None and self._service.configured_spec.awaits_upload
         self._recent_checks.append(_is_problem(diagnosis) and not is_uploading)
         self._healthy_fingerprint = None if any(self._recent_checks) else fingerprint
         self._skipped_checks = 0
@@ -193,7 +193,7 @@ class StatusMonitor:
     def _log_problem(self, diagnosis: Diagnosis) -> None:
         """Log a lasting problem, unless it has been logged, or is only that a replica is starting again."""
         restarting = {
-            each.hostname for each in self._fleet.replica_set.all_replicas if _is_only_restarting(each)
+            each.hostname for each in self._pool.replica_set.all_replicas if _is_only_restarting(each)
         }
         if restarting:
             other = diagnose(_ignore_restarts(self._collect_inputs(), restarting))
@@ -211,7 +211,7 @@ class StatusMonitor:
 
     def _list_log_fields(self, diagnosis: Diagnosis) -> dict[str, str]:
         details = {
-            "service": self._fleet.name,
+            "service": self._pool.name,
             "reason": diagnosis.problem,
             "output": diagnosis.output,
             "remedy": diagnosis.hint,
@@ -233,34 +233,33 @@ class StatusMonitor:
         return self._clock() - max([*ages, UNCHECKED_SECONDS if is_truncated else 0.0])
 
     def _collect_inputs(self) -> DiagnosisInputs:
-        fleet, snapshot = self._fleet, self._fleet.snapshot
-        members, spec = fleet.replica_set.members(), fleet.running_spec
-        workers = [worker for worker in fleet.replica_set.workers if worker.is_member]
+        pool, snapshot = self._pool, self._pool.snapshot
+        members, spec = pool.replica_set.members(), pool.running_spec
+        workers = [worker for worker in pool.replica_set.workers if worker.is_member]
         wait_reasons = {
             ServiceStatus.MAINTENANCE: snapshot.maintenance,
-            ServiceStatus.ASLEEP: fleet.publisher.asleep
-            and not any(replica.is_in_gap for replica in members),
+            ServiceStatus.ASLEEP: pool.publisher.asleep and not any(replica.is_in_gap for replica in members),
             ServiceStatus.PAUSED: snapshot.paused,
             ServiceStatus.BUSY: snapshot.busy,
         }
 
         blocker = self._service.problem or ""
-        if blocker == fleet.replica_set.problem:
+        if blocker == pool.replica_set.problem:
             blocker = ""
 
         # The plan also exists if only an earlier version has static files.
         has_static_files = snapshot.static is not None and bool(snapshot.static.serving)
         has_web = spec.has_web or not (spec.processes or spec.cron) or has_static_files
-        is_stopped = fleet.version is not None and bool(spec.processes) and not (has_web or workers)
+        is_stopped = pool.version is not None and bool(spec.processes) and not (has_web or workers)
 
         return DiagnosisInputs(
-            service=fleet.name,
+            service=pool.name,
             desired=len(members),
             up=len(snapshot.upstreams),
             wait_reason=next((state for state, applies in wait_reasons.items() if applies), None),
-            is_frozen=fleet.freezer.is_holding_requests,
+            is_frozen=pool.freezer.is_holding_requests,
             blocker=blocker,
-            blocker_output="" if fleet.version else Reason.from_source(self._service.version_problem).output,
+            blocker_output="" if pool.version else Reason.from_source(self._service.version_problem).output,
             replica_problems=[
                 self._build_problem(replica, reason)
                 for replica in members
@@ -288,7 +287,7 @@ class StatusMonitor:
                 if (reason := get_display_reason(worker)) and not self._is_returning(worker)
             ],
             has_web=has_web,
-            is_moved=fleet.replica_set.is_moved,
+            is_moved=pool.replica_set.is_moved,
             stopped_process=spec.processes[0].name if is_stopped else "",
             is_external=bool(spec.upstream),
             has_static_files=has_static_files,
@@ -299,7 +298,7 @@ class StatusMonitor:
             failing_worker_healthchecks=_list_failing_healthchecks(workers),
             suspects=_list_suspects(members),
             is_shared_outage=not spec.upstream and _is_shared_outage(members),
-            fail_open=fleet.replica_set.options.fail_open,
+            fail_open=pool.replica_set.options.fail_open,
             may_fail_open=any(may_fail_open(replica) for replica in members),
             is_unready_after_restart=any(
                 is_unready_after_restart(replica, replica.instance) for replica in members
@@ -326,7 +325,7 @@ class StatusMonitor:
         if all(_has_inherited_ejection(replica) for replica in ejected):
             failing += ejected
 
-        spec = self._fleet.running_spec
+        spec = self._pool.running_spec
         down = [origin.url for replica in failing if (origin := spec.get_origin(replica.number))]
         earlier = next((version.spec for version in desired.versions if version.number == target), None)
         if not down or earlier is None or any(url not in earlier.upstream for url in down):

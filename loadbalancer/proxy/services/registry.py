@@ -2,8 +2,8 @@
 have one.
 
 Each service has its own metrics and a routing snapshot, which lists the replicas that may receive requests.
-In the active load balancer's main process, the service's `Fleet` publishes the snapshots. Proxy processes and
-standbys receive copies of them.
+In the active load balancer's main process, the service's `ReplicaPool` publishes the snapshots. Proxy
+processes and standbys receive copies of them.
 """
 
 import asyncio

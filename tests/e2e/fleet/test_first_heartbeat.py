@@ -12,7 +12,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.health.probe.prober import HeartbeatConfig, HeartbeatProber
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import PoolOptions
 from loadbalancer.fleet.model.output_tail import read_instance_tail
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
@@ -46,7 +46,7 @@ class ReplicaStarter:
         version = ServiceVersion(
             spec=ServiceSpec(command=f'{PYTHON} -c "{SERVER}{program}"', start_timeout=START_TIMEOUT)
         )
-        board = ReplicaSet(FakeEventRecorder(), FleetOptions(make_snapshot))
+        board = ReplicaSet(FakeEventRecorder(), PoolOptions(make_snapshot))
         runner = InstanceRunner(self.backend, self.prober, board, check_pages=mock.AsyncMock())
         self.instance = Instance(IDENTITY, version)
         timeouts: list[asyncio.Timeout] = []

@@ -353,12 +353,12 @@ class ChangeMachine:
 
     def _is_settled(self, name: str) -> bool:
         controller = self.world.controllers[name]
-        fleet = controller.fleet
+        pool = controller.pool
         if controller.service.deployer.is_running or controller.status.stage == "running":
             return False
-        if any(member.serving_instance is None for member in fleet.replica_set.all_members()):
+        if any(member.serving_instance is None for member in pool.replica_set.all_members()):
             return False
-        return len(self.world.engines[name].running) <= len(fleet.replica_set.all_members())
+        return len(self.world.engines[name].running) <= len(pool.replica_set.all_members())
 
     async def _expect(self, project: model.Project) -> None:
         await self._settle()

@@ -15,7 +15,7 @@ from loadbalancer.config.procfile import strip_procfile
 from loadbalancer.config.service_spec import WEB, ServiceSpec
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.platform.control.service_settings import build_fleet_options
+from loadbalancer.platform.control.service_settings import build_pool_options
 from loadbalancer.routing.upstream import Upstream
 from tests.support.control.change_keys import TableWriter
 from tests.support.control.change_model import WORKER_COUNT, File, Table
@@ -27,7 +27,7 @@ _NOT_OF_REPLICAS = {"cron", "start_timeout", "pull", "processes", "files", "proc
 """The fields of a spec that can change under a running replica, or that follow from other fields."""
 
 _FLEET_FIELDS = ("replicas", "capacity", "timing", "weights", "scaling", "copies_state")
-"""The fields of `FleetOptions` through which keys act."""
+"""The fields of `PoolOptions` through which keys act."""
 
 _DEPLOYMENT_FIELDS = (
     *("keep_versions", "log_size", "before", "build_command", "release_command", "persist", "shared_volume"),
@@ -220,7 +220,7 @@ class Observer:
         expected = self._writer.load(name, table)
         spec = expected.settings.service_spec()
         registered = self._world.lb.directory.services[name]
-        fleet = self._world.controllers[name].fleet
+        pool = self._world.controllers[name].pool
 
         # What visitors meet.
         yield from diff_facts({"routes": set(registered.service.routes)}, {"routes": set(expected.routes)})
@@ -235,24 +235,24 @@ class Observer:
             yield from diff_facts(
                 *({key: getattr(one.settings, key)} for one in (registered.service, expected))
             )
-        options = build_fleet_options(expected.settings, self._world.rng)
+        options = build_pool_options(expected.settings, self._world.rng)
         in_effect = self._world.controllers[name].service.effective_config
         for key in _DEPLOYMENT_FIELDS:
             pair = ServiceOptions.select(in_effect.operation, in_effect.data), expected.settings
             yield from diff_facts(*({f"service.{key}": getattr(source, key)} for source in pair))
         for key in _FLEET_FIELDS:
             yield from diff_facts(
-                *({f"fleet.{key}": getattr(source, key)} for source in (in_effect.fleet, options))
+                *({f"fleet.{key}": getattr(source, key)} for source in (in_effect.pool, options))
             )
         for key in ("cron", "start_timeout"):
-            yield from diff_facts(*({key: getattr(one, key)} for one in (fleet.running_spec, spec)))
+            yield from diff_facts(*({key: getattr(one, key)} for one in (pool.running_spec, spec)))
         grace = self._world.lb.backends[name].grace
         yield from diff_facts({"grace": grace}, {"grace": expected.settings.effective_stop_timeout})
 
         # What runs.
         counts = Counter({WEB: len(snapshot.upstreams)} if spec.upstream else {})
         if spec.upstream:
-            yield from diff_facts(describe_code(fleet.running_spec), describe_code(spec))
+            yield from diff_facts(describe_code(pool.running_spec), describe_code(spec))
         for container in self._world.engines[name].running.values():
             process = container.identity.process
             counts[process] += 1

@@ -32,7 +32,7 @@ def shop(**options):
 
 
 def get_id(world, hostname):
-    return world.controllers["shop"].fleet.replica_set.get_member(hostname, or_worker=True).instance.id
+    return world.controllers["shop"].pool.replica_set.get_member(hostname, or_worker=True).instance.id
 
 
 def list_restarts(world):

@@ -11,7 +11,7 @@ class BlockingRequest:
 
     def __init__(self, service: Service, backend: FakeBackend, hostname: str = "Server-1") -> None:
         self.upstream = next(
-            upstream for upstream in service.fleet.snapshot.upstreams if upstream.hostname == hostname
+            upstream for upstream in service.pool.snapshot.upstreams if upstream.hostname == hostname
         )
         self.engine, self.container = backend.engine, backend.container(hostname).id
         self.upstream.work.held[mock.Mock()] = now()

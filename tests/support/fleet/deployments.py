@@ -1,7 +1,7 @@
 """Follows a deployment of a simulated fleet."""
 
 from loadbalancer.fleet.api_views import DeploymentState
-from loadbalancer.fleet.core import Fleet
+from loadbalancer.fleet.core import ReplicaPool
 from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.rollback import RollbackRequest
@@ -14,8 +14,8 @@ def get_stage(service: Service) -> str:
     return service.deployer.describe().state
 
 
-def get_versions(fleet: Fleet) -> list[int]:
-    return [replica.version.number for replica in fleet.replica_set.sorted_replicas()]
+def get_versions(pool: ReplicaPool) -> list[int]:
+    return [replica.version.number for replica in pool.replica_set.sorted_replicas()]
 
 
 async def start_rollback(service: Service, to: int | None = None) -> DeploymentState:

@@ -5,11 +5,11 @@ from contextlib import asynccontextmanager
 
 from loadbalancer.config.service_spec import WEB, ProcessSpec, ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.identity import ReplicaIdentity
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import PoolOptions
 from loadbalancer.fleet.model.replica import Replica
-from loadbalancer.fleet.model.replica_set import FleetPhase, ReplicaSet
+from loadbalancer.fleet.model.replica_set import PoolPhase, ReplicaSet
 from loadbalancer.fleet.reconcile.reconciler import Reconciler
-from loadbalancer.fleet.rules.timing import FleetTiming, RestartBackoff
+from loadbalancer.fleet.rules.timing import PoolTiming, RestartBackoff
 from tests.support.fleet.fakes import FakeBackend, FakeEventRecorder, advance_time, make_snapshot
 
 SPEC = ServiceSpec(image="shop", processes=(ProcessSpec(name="mail"),))
@@ -32,7 +32,7 @@ class ReconcilerRig:
         self.backend, self.engine = backend, backend.engine
         self.recorder = FakeEventRecorder()
         self.replica_set = ReplicaSet(self.recorder, options)
-        self.replica_set.phase = FleetPhase.OPEN
+        self.replica_set.phase = PoolPhase.OPEN
         self.failed_replacements = []
 
         self.reconciler = Reconciler(
@@ -96,10 +96,10 @@ class ReconcilerRig:
 
 @asynccontextmanager
 async def reconciler_rig(*hostnames, backend=None, spec=SPEC, timing=None, **options):
-    """Yield a rig whose replicas have had the time to come up. `options` are those of `FleetOptions`."""
-    fleet_timing = FleetTiming(**{"min_uptime": 0.01, **(timing or {})})
+    """Yield a rig whose replicas have had the time to come up. `options` are those of `PoolOptions`."""
+    fleet_timing = PoolTiming(**{"min_uptime": 0.01, **(timing or {})})
     rig = ReconcilerRig(
-        backend or FakeBackend(), FleetOptions(make_snapshot, spec, timing=fleet_timing, **options)
+        backend or FakeBackend(), PoolOptions(make_snapshot, spec, timing=fleet_timing, **options)
     )
 
     await rig.backend.open()

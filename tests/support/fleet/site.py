@@ -21,18 +21,20 @@ class Site:
     """`behave(is_suspect, path)` returns the delay and the status of a response. None closes instead."""
 
     def __init__(self, service, recorder, rig, behave):
-        self.service, self.fleet, self.rig, self.behave = service, service.fleet, rig, behave
+        self.service, self.pool, self.rig, self.behave = service, service.pool, rig, behave
         self.recorder, self.events = recorder, recorder.hostnames_for
-        self.suspect = self.fleet.snapshot.upstreams[1]
+        self.suspect = self.pool.snapshot.upstreams[1]
 
     def follow_fleet(self):
-        for upstream in self.fleet.snapshot.upstreams:
-            pool = self.rig.server.get_pool(self.rig.service, upstream)
-            pool.open = partial(self._connect, pool, upstream)
-        self.rig.source.publish(self.fleet.snapshot)
+        for upstream in self.pool.snapshot.upstreams:
+            connections = self.rig.server.get_pool(self.rig.service, upstream)
+            connections.open = partial(self._connect, connections, upstream)
+        self.rig.source.publish(self.pool.snapshot)
 
-    async def _connect(self, pool, upstream):
-        connection = self.rig.http2_connection(pool) if upstream.http2 else self.rig.connection(pool)
+    async def _connect(self, connections, upstream):
+        connection = (
+            self.rig.http2_connection(connections) if upstream.http2 else self.rig.connection(connections)
+        )
         wire = self.rig.upstream_transports[-1]
 
         wire.on_write = partial(self.respond, upstream, wire)
@@ -58,7 +60,7 @@ class Site:
 
     def list_paths_of_suspect(self, prefix):
         paths = (f"{prefix}/{number}" for number in range(100))
-        return [path for path in paths if self.fleet.snapshot.ring.owner(path) == self.suspect.number]
+        return [path for path in paths if self.pool.snapshot.ring.owner(path) == self.suspect.number]
 
     async def visit(self, seconds, paths=None, *, patience=3, method="GET", header="", rate=5):
         """Send `rate` requests per second, and return how many have failed."""
@@ -84,12 +86,12 @@ async def running_site(behave, policy="consistent-hash", backend=None, proxy=Non
         proxy_rig(0, **(proxy or {})) as rig,
     ):
         rig.service.accounting.clock = now
-        fleet = service.fleet
+        pool = service.pool
         site = Site(service, recorder, rig, behave)
         limit = (proxy or {}).get("max_concurrency", 0)
         make_snapshot = snapshot_maker(policy, "default", 1.25, random.Random(1), limit, clock=now)
-        fleet.replica_set.options = replace(fleet.replica_set.options, make_snapshot=make_snapshot)
-        fleet.publisher.on_change.append(site.follow_fleet)
-        fleet.replica_set.publish()
+        pool.replica_set.options = replace(pool.replica_set.options, make_snapshot=make_snapshot)
+        pool.publisher.on_change.append(site.follow_fleet)
+        pool.replica_set.publish()
         yield site
-        fleet.publisher.on_change.remove(site.follow_fleet)
+        pool.publisher.on_change.remove(site.follow_fleet)

@@ -26,8 +26,8 @@ async def visited_service(get_delay, *, replicas=3, patience=3, seed=1, **proxy_
     """
     loop, rng = asyncio.get_running_loop(), random.Random(seed)
 
-    async def connect(pool, upstream):
-        connection = rig.connection(pool)
+    async def connect(connections, upstream):
+        connection = rig.connection(connections)
         wire = rig.upstream_transports[-1]
 
         def respond(request):
@@ -39,10 +39,10 @@ async def visited_service(get_delay, *, replicas=3, patience=3, seed=1, **proxy_
         return connection
 
     def follow_fleet():
-        for upstream in fleet.snapshot.upstreams:
-            pool = rig.server.get_http1_pool(rig.service, upstream)
-            pool.open = partial(connect, pool, upstream)
-        rig.source.publish(fleet.snapshot)
+        for upstream in pool.snapshot.upstreams:
+            connections = rig.server.get_http1_pool(rig.service, upstream)
+            connections.open = partial(connect, connections, upstream)
+        rig.source.publish(pool.snapshot)
 
     async def visit():
         while True:
@@ -57,14 +57,14 @@ async def visited_service(get_delay, *, replicas=3, patience=3, seed=1, **proxy_
         running_service(FakeBackend(), replicas=replicas) as (service, _),
         proxy_rig(0, **proxy_options) as rig,
     ):
-        fleet, sampler = service.fleet, TrafficSampler(service, ServiceMetrics())
+        pool, sampler = service.pool, TrafficSampler(service, ServiceMetrics())
         sampler.start()
         rig.service.accounting.clock = now
 
         make_snapshot = snapshot_maker("consistent-hash", "default", 1.25, random.Random(seed), clock=now)
-        fleet.replica_set.options = replace(fleet.replica_set.options, make_snapshot=make_snapshot)
-        fleet.publisher.on_change.append(follow_fleet)
-        fleet.replica_set.publish()
+        pool.replica_set.options = replace(pool.replica_set.options, make_snapshot=make_snapshot)
+        pool.publisher.on_change.append(follow_fleet)
+        pool.replica_set.publish()
 
         visitors = asyncio.create_task(visit())
         try:
@@ -72,4 +72,4 @@ async def visited_service(get_delay, *, replicas=3, patience=3, seed=1, **proxy_
         finally:
             visitors.cancel()
             await advance_time(patience + 1)
-            fleet.publisher.on_change.remove(follow_fleet)
+            pool.publisher.on_change.remove(follow_fleet)

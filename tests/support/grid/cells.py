@@ -34,7 +34,7 @@ class Cell(NamedTuple):
     traffic: str
     keys: str
     fault: str
-    fleet: str
+    pool: str
     files: str = "no-files"
 
     def __str__(self):
@@ -42,7 +42,7 @@ class Cell(NamedTuple):
 
     def make_rng(self, purpose, seed, *details):
         """Return random numbers that do not depend on `files`, so that both variants get the same pages."""
-        parts = purpose, seed, self.traffic, self.keys, self.fault, self.fleet, *details
+        parts = purpose, seed, self.traffic, self.keys, self.fault, self.pool, *details
         return random.Random(" ".join(map(str, parts)))
 
     @property
@@ -59,12 +59,12 @@ class Cell(NamedTuple):
 
     @property
     def replicas(self):
-        return {"two": 2, "primary+backup": 2, "three+backup": 4}.get(self.fleet, 3)
+        return {"two": 2, "primary+backup": 2, "three+backup": 4}.get(self.pool, 3)
 
     @property
     def backup(self):
         """The number of the replica with weight 0, or None."""
-        return self.replicas if self.fleet.endswith("backup") else None
+        return self.replicas if self.pool.endswith("backup") else None
 
     @property
     def sick_replicas(self):
@@ -81,7 +81,7 @@ class Cell(NamedTuple):
             return False
 
         # A change would replace the sick replica, and a kill rightly ends its streams.
-        if self.fleet == "three+changes":
+        if self.pool == "three+changes":
             return self.fault in HARMLESS_FAULTS and not self.has_tokens
 
         # A sticky client waits a minute for a stuck replica on purpose, because its session may be there.

@@ -142,7 +142,7 @@ class Product:
 
     def _expect_owner(self, key, call):
         """Note the key's owner, if the replica's own records put it below the load bound."""
-        snapshot = self._site.fleet.snapshot
+        snapshot = self._site.pool.snapshot
         has_settled = now() >= self._pages_began_at + RECOGNITION_SECONDS
         if not key or snapshot.ring is None or not has_settled or self._cell.fault not in HARMLESS_FAULTS:
             return
@@ -157,23 +157,23 @@ class Product:
 
         if call.expectation is not None:
             key, owner, snapshot = call.expectation
-            if hostname != owner and snapshot is self._site.fleet.snapshot:
+            if hostname != owner and snapshot is self._site.pool.snapshot:
                 self.violations.append(f"at {now():.1f} s, the key {key} left {owner}")
 
     # Changes of the fleet
 
     async def change(self, name):
-        fleet = self._site.fleet
+        pool = self._site.pool
         match name:
             case "add":
-                await fleet.add(1)
+                await pool.add(1)
             case "add-and-remove":
-                await fleet.add(1)
-                await fleet.remove(1, [fleet.snapshot.upstreams[0].hostname])
+                await pool.add(1)
+                await pool.remove(1, [pool.snapshot.upstreams[0].hostname])
             case "deploy":
                 await self._site.service.deployer.deploy(DeploymentRequest(env={"RELEASE": "2"}, bake=1))
             case "kill":
-                await self._kill(self._rng.choice(fleet.snapshot.upstreams))
+                await self._kill(self._rng.choice(pool.snapshot.upstreams))
             case "stall":
                 await self._stall()
 
@@ -218,7 +218,7 @@ def _end_call(call):
 async def running_product(cell, seed, policy, replicas, settings):
     """Run the load balancer of a cell. `settings` has values for some of `TUNABLE_OPTIONS`."""
     proxy = {name.replace("-", "_"): value for name, value in settings.items()}
-    if cell.keys == "sticky" or cell.fleet == "three+changes":
+    if cell.keys == "sticky" or cell.pool == "three+changes":
         proxy["sticky"] = "seat"
 
     options = {"replicas": cell.replicas, "drain": 3}

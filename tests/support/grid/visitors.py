@@ -78,7 +78,7 @@ class Visitors:
         await advance_time(3)
 
         # In some runs, the fleet changes before any page has followed the open requests.
-        if self._cell.fleet == "three+changes" and self._rng.random() < 0.3:
+        if self._cell.pool == "three+changes" and self._rng.random() < 0.3:
             await self._balancer.change("add")
 
         async with asyncio.TaskGroup() as group:
@@ -109,9 +109,9 @@ class Visitors:
 
     async def _change_fleet(self):
         changes = []
-        if self._cell.fleet == "three+add":
+        if self._cell.pool == "three+add":
             changes = ["add"]
-        elif self._cell.fleet == "three+changes":
+        elif self._cell.pool == "three+changes":
             rng = self._cell.make_rng("changes", self._seed)
             changes = rng.sample(["add", "kill", "deploy", "add-and-remove", "stall"], 3)
 

@@ -15,7 +15,7 @@ from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.services import runs_only_sample_code
 from loadbalancer.config.settings import Settings
 from loadbalancer.platform.service.sample_check import has_run_only_samples
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from tests.support.admin.credentials import BEARER, TOKEN
 from tests.support.admin.rig import DirectPeer
 
@@ -116,7 +116,7 @@ def test_which_versions_run_only_the_code_of_a_sample(fields, expected):
 
 def make_service(*commands, env=()):
     versions = tuple(ServiceVersion(spec=ServiceSpec(command=command, env=env)) for command in commands)
-    return SimpleNamespace(desired=DesiredFleet(versions=versions))
+    return SimpleNamespace(desired=DesiredService(versions=versions))
 
 
 async def test_a_server_without_a_version_has_run_no_sample():

@@ -9,7 +9,7 @@ from quart import Quart
 
 from loadbalancer.api.error_codes import ERROR_CODE_HEADER, ErrorCode
 from loadbalancer.fleet import ring_history
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import PoolOptions
 from loadbalancer.platform.service.builder import build_service
 from loadbalancer.routing.snapshot import Snapshot, snapshot_maker
 from loadbalancer.routing.upstream import Upstream
@@ -32,7 +32,7 @@ def make_app(
     service, _ = make_service(FakeBackend())
     upstreams = [Upstream(f"Server-{number}", number, "a", 1) for number in range(1, replicas + 1)]
     snapshot = snapshot_maker(policy, ring, 1.25, random.Random(1))(upstreams)
-    service.fleet.publisher.publish(snapshot)
+    service.pool.publisher.publish(snapshot)
     return create_admin(
         service, ServiceMetrics(), EventStream(), None, policy=policy, hash_on="path", load_factor=1.25
     ), snapshot
@@ -124,18 +124,18 @@ async def test_details_list_the_arcs_of_a_small_ring_and_around_a_key(ring: str,
 async def test_details_list_the_latest_changes_but_not_the_start(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ring_history, "MERGE_SECONDS", math.inf)
     backend = FakeBackend()
-    options = FleetOptions(
+    options = PoolOptions(
         snapshot_maker("consistent-hash", "classic", 1.25, random.Random(1)), replicas=3, capacity=5
     )
     service = build_service(backend, backend, FakeEventRecorder(), make_options(options))
     app = create_admin(service, ServiceMetrics(), EventStream(), None)
     await service.open()
     try:
-        await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 3, 60)
-        await service.fleet.add(1, ["blue"])
-        await service.fleet.add(1, ["green"])  # Quick steps in one direction are one change.
+        await wait_until(lambda: len(service.pool.snapshot.upstreams) == 3, 60)
+        await service.pool.add(1, ["blue"])
+        await service.pool.add(1, ["green"])  # Quick steps in one direction are one change.
         (added,) = (await get_ring(app, "?details=true"))["changes"]
-        await service.fleet.remove(2, ["blue", "green"])
+        await service.pool.remove(2, ["blue", "green"])
         first, removed = (await get_ring(app, "?details=true"))["changes"]
     finally:
         await service.close()
@@ -149,13 +149,13 @@ async def test_details_list_the_latest_changes_but_not_the_start(monkeypatch: py
 
 async def test_shares_and_moved_keys_follow_weights() -> None:
     service, _ = make_service(FakeBackend())
-    service.fleet.ring_history.start()
+    service.pool.ring_history.start()
     app = create_admin(service, ServiceMetrics(), EventStream(), None)
     make_snapshot = snapshot_maker("consistent-hash", "default", 1.25, random.Random(1))
 
     for weights in ([1, 1, 1], [1, 1, 8], [1, 1]):
         upstreams = [Upstream(f"S{n}", n, "a", 1, weight) for n, weight in enumerate(weights, 1)]
-        service.fleet.publisher.publish(make_snapshot(upstreams))
+        service.pool.publisher.publish(make_snapshot(upstreams))
         report = await get_ring(app, "?details=true&key=a")
 
         shares = [replica["share"] for replica in report["replicas"]]

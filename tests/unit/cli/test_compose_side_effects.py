@@ -13,7 +13,7 @@ from loadbalancer.cli.output.consent import Consent
 from loadbalancer.cli.project.deployment import ProjectDeployment
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.version_settings import VersionSettings
 from tests.support.harness import LoadBalancer, free_port, loadbalancer
 from tests.support.middleware_rig import ANN_ENTRY
@@ -39,7 +39,7 @@ def deploy(plan, web, table):
         name: table.options[name] for name in table.options.keys() & {"allow", "basic_auth", "private"}
     }
     settings = VersionSettings(effective=RequestSettings(options=options))
-    return DesiredFleet(versions=(version,), current=1, settings={1: settings})
+    return DesiredService(versions=(version,), current=1, settings={1: settings})
 
 
 @pytest.mark.parametrize(

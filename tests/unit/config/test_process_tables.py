@@ -11,7 +11,7 @@ from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.sources import load_configuration
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import ServiceSettings
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import ServiceEntry
 
 WORKER = '[service.shop.process.worker]\ncommand = "work"\n'
@@ -84,6 +84,6 @@ def test_environment_is_stored_but_stays_out_of_labels_and_proxy_workers(tmp_pat
 def test_service_without_process_types_is_stored_as_before() -> None:
     settings = load('[service.shop]\ncommand = "serve"').settings
     spec = settings.service_spec()
-    desired = DesiredFleet(current=1).copy_with([ServiceVersion(spec=spec)]).apply_worker_counts(spec)
+    desired = DesiredService(current=1).copy_with([ServiceVersion(spec=spec)]).apply_worker_counts(spec)
     text = desired.model_dump_json(exclude_defaults=True) + json.dumps(settings.dump_service_options())
     assert not [key for key in ("process", "worker", "web", "update_order") if key in text]

@@ -10,7 +10,7 @@ from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.health.probe.prober import HeartbeatOutcome
 from loadbalancer.fleet.model.backend import ArtifactSupport, Backend, complete_backend
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import PoolOptions
 from loadbalancer.fleet.rules.reason_codes import Reason
 from loadbalancer.platform.service.builder import ServiceContext, build_service
 from loadbalancer.platform.service.core import Service
@@ -51,7 +51,7 @@ def make_minimal_fleet(backend: MinimalBackend, recorder: FakeEventRecorder, rep
         backend,
         backend,
         recorder,
-        make_options(FleetOptions(make_snapshot, replicas=replicas, capacity=9)),
+        make_options(PoolOptions(make_snapshot, replicas=replicas, capacity=9)),
         ServiceContext(rng=random.Random(1)),
     )
 
@@ -61,10 +61,10 @@ async def test_minimal_backend_runs_fleet() -> None:
     backend = MinimalBackend()
     service = make_minimal_fleet(backend, FakeEventRecorder(), replicas=3)
     await service.open()
-    await wait_until(lambda: len(upstream_names(service.fleet)) == 3, within=5)
-    present = upstream_names(service.fleet)
+    await wait_until(lambda: len(upstream_names(service.pool)) == 3, within=5)
+    present = upstream_names(service.pool)
     backend.running[0].mark_exited("killed by SIGKILL")
-    await wait_until(lambda: backend.started == 4 and upstream_names(service.fleet) == present, within=5)
+    await wait_until(lambda: backend.started == 4 and upstream_names(service.pool) == present, within=5)
     await service.close()
     assert backend.running == []
 

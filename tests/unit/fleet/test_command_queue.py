@@ -130,33 +130,33 @@ def test_concurrent_commands_match_a_sequential_model(steps, stop_seconds):
     async def main():
         backend, model = ScriptedBackend(), Model()
         backend.stop_time = stop_seconds
-        async with running_fleet(backend, capacity=CAPACITY) as (fleet, _):
+        async with running_fleet(backend, capacity=CAPACITY) as (pool, _):
             served = []
-            fleet.replica_set.on_change.append(lambda: served.append(len(fleet.snapshot.upstreams)))
+            pool.replica_set.on_change.append(lambda: served.append(len(pool.snapshot.upstreams)))
 
             tasks, expected, sizes = [], [], [len(model.members)]
             for step, pause in steps:
                 match step:
                     case "add", new:
                         expected.append(model.add(new, backend))
-                        command = fleet.add(len(new), list(new))
+                        command = pool.add(len(new), list(new))
                     case "rm", unnamed, named:
                         expected.append(model.remove(unnamed + len(named), named))
-                        command = fleet.remove(unnamed + len(named), named)
+                        command = pool.remove(unnamed + len(named), named)
                     case "restart", name:
                         expected.append(model.restart(name, backend))
-                        command = fleet.restart(name)
+                        command = pool.restart(name)
                 sizes.append(len(model.members))
                 tasks.append(asyncio.create_task(get_code(command)))
                 await advance_time(pause)
 
             assert await asyncio.gather(*tasks) == expected
-            assert sorted(await fleet.members()) == sorted(upstream_names(fleet)) == sorted(model.members)
+            assert sorted(await pool.members()) == sorted(upstream_names(pool)) == sorted(model.members)
             assert min(served, default=CAPACITY) >= min(sizes)
 
             # An addition gets its numbers before it is known whether the one beside it fails.
             if ErrorCode.REPLICA_START_FAILED not in expected:
-                assert {new.hostname: new.number for new in fleet.snapshot.upstreams} == model.members
+                assert {new.hostname: new.number for new in pool.snapshot.upstreams} == model.members
 
     run(main())
 
@@ -166,27 +166,27 @@ def test_concurrent_commands_match_a_sequential_model(steps, stop_seconds):
 
 @pytest.mark.virtual_time
 async def test_additions_and_removals_in_turn_each_report_their_own_outcome():
-    async with running_fleet(FakeBackend()) as (fleet, _):
-        replies = await asyncio.gather(*(change(1) for change in [fleet.add, fleet.remove] * 25))
+    async with running_fleet(FakeBackend()) as (pool, _):
+        replies = await asyncio.gather(*(change(1) for change in [pool.add, pool.remove] * 25))
 
         assert [len(members) for members in replies] == [4, 3] * 25
-        assert upstream_names(fleet) == ORIGINALS
+        assert upstream_names(pool) == ORIGINALS
 
 
 @pytest.mark.parametrize(("capacity", "name"), [(100, "SLOW"), (4, "other")], ids=["name", "capacity"])
 @pytest.mark.virtual_time
 async def test_addition_gets_what_a_failed_one_had_reserved(capacity, name):
-    async with running_fleet(ScriptedBackend(slow=(5, True)), capacity=capacity) as (fleet, _):
-        failing = await submit(fleet.add(1, ["slow"]))
+    async with running_fleet(ScriptedBackend(slow=(5, True)), capacity=capacity) as (pool, _):
+        failing = await submit(pool.add(1, ["slow"]))
 
-        assert await fleet.add(1, [name]) == [*ORIGINALS, name]
+        assert await pool.add(1, [name]) == [*ORIGINALS, name]
         assert isinstance(failing.exception(), BackendError)
 
 
 @pytest.mark.virtual_time
 async def test_scale_counts_the_earlier_commands_and_not_the_later_ones():
-    async with running_fleet(FakeBackend()) as (fleet, _):
-        _, (web,), members = await asyncio.gather(fleet.add(2), fleet.scale(WEB, 4), fleet.add(1))
+    async with running_fleet(FakeBackend()) as (pool, _):
+        _, (web,), members = await asyncio.gather(pool.add(2), pool.scale(WEB, 4), pool.add(1))
 
         assert (web["desired"], len(members)) == (4, 5)
 
@@ -194,61 +194,61 @@ async def test_scale_counts_the_earlier_commands_and_not_the_later_ones():
 @pytest.mark.parametrize("is_awaited", [True, False], ids=["apply", "control loop"])
 @pytest.mark.virtual_time
 async def test_configured_count_includes_an_earlier_addition(is_awaited):
-    async with running_fleet(ScriptedBackend(slow=(5, False))) as (fleet, _):
-        adding = await submit(fleet.add(1, ["slow"]))
-        fleet.replica_set.options = replace(fleet.replica_set.options, replicas=5)
-        await (fleet.replica_count.update_after_scaling() if is_awaited else fleet.follow_versions())
+    async with running_fleet(ScriptedBackend(slow=(5, False))) as (pool, _):
+        adding = await submit(pool.add(1, ["slow"]))
+        pool.replica_set.options = replace(pool.replica_set.options, replicas=5)
+        await (pool.replica_count.update_after_scaling() if is_awaited else pool.follow_versions())
         await adding
         await advance_time(0.5)
 
-        assert upstream_names(fleet) == [*ORIGINALS, "slow", "Server-4"]
+        assert upstream_names(pool) == [*ORIGINALS, "slow", "Server-4"]
 
 
 @pytest.mark.virtual_time
 async def test_restart_waits_for_the_addition_that_has_generated_its_hostname():
-    async with running_fleet(FakeBackend()) as (fleet, recorder):
-        await submit(fleet.add(1))
+    async with running_fleet(FakeBackend()) as (pool, recorder):
+        await submit(pool.add(1))
         hostname = recorder.hostnames_for("starting")[-1]
-        await fleet.restart(hostname)
+        await pool.restart(hostname)
 
         assert recorder.hostnames_for("replaced") == [hostname]
 
 
 @pytest.mark.virtual_time
 async def test_worker_commands_keep_their_order():
-    async with running_fleet(FakeBackend(), spec=WITH_WORKERS, min_uptime=1) as (fleet, recorder):
+    async with running_fleet(FakeBackend(), spec=WITH_WORKERS, min_uptime=1) as (pool, recorder):
         await advance_time(2)
-        await asyncio.gather(fleet.scale("worker", 0), fleet.scale("worker", 3), fleet.restart("worker-3"))
+        await asyncio.gather(pool.scale("worker", 0), pool.scale("worker", 3), pool.restart("worker-3"))
 
-        assert [worker.hostname for worker in fleet.replica_set.workers] == [f"worker-{n}" for n in (1, 2, 3)]
+        assert [worker.hostname for worker in pool.replica_set.workers] == [f"worker-{n}" for n in (1, 2, 3)]
         assert recorder.hostnames_for("replaced") == ["worker-3"]
 
 
 @pytest.mark.virtual_time
 async def test_playground_reset_is_one_command():
-    async with running_fleet(FakeBackend()) as (fleet, _):
-        controller = SimpleNamespace(fleet=fleet, sampler=mock.Mock())
-        await fleet.remove(1, ["Server-2"])
-        await asyncio.gather(fleet.add(1, ["before"]), reset_sample(controller), fleet.add(1, ["after"]))
+    async with running_fleet(FakeBackend()) as (pool, _):
+        controller = SimpleNamespace(pool=pool, sampler=mock.Mock())
+        await pool.remove(1, ["Server-2"])
+        await asyncio.gather(pool.add(1, ["before"]), reset_sample(controller), pool.add(1, ["after"]))
 
-        assert upstream_names(fleet) == [*ORIGINALS, "after"]
+        assert upstream_names(pool) == [*ORIGINALS, "after"]
 
 
 @pytest.mark.virtual_time
 async def test_only_a_waiting_command_is_withdrawn_when_its_client_leaves():
-    async with running_fleet(ScriptedBackend(slow=(5, False))) as (fleet, _):
+    async with running_fleet(ScriptedBackend(slow=(5, False))) as (pool, _):
         with capture_logs() as logs:
-            commands = [fleet.add(1, ["slow"]), fleet.remove(1), fleet.scale(WEB, 1), fleet.add(1)]
+            commands = [pool.add(1, ["slow"]), pool.remove(1), pool.scale(WEB, 1), pool.add(1)]
             for task in reversed([await submit(command) for command in commands]):
                 task.cancel()
 
             # A withdrawn command holds up no later one.
-            assert await fleet.add(1, ["quick"]) == [*ORIGINALS, "quick"]
+            assert await pool.add(1, ["quick"]) == [*ORIGINALS, "quick"]
 
         codes = [line["code"] for line in logs]
         assert codes.count(LogCode.CHANGE_WITHDRAWN) == 3
         await advance_time(10)
-        assert await fleet.members() == [*ORIGINALS, "slow", "quick"]
+        assert await pool.members() == [*ORIGINALS, "slow", "quick"]
 
 
 @pytest.mark.parametrize(
@@ -261,14 +261,14 @@ async def test_command_with_a_key_runs_once_unless_all_its_clients_leave_before_
 ):
     backend, cache = ScriptedBackend(slow=(5, False)), IdempotencyCache()
     backend.stop_time = 2
-    async with running_fleet(backend) as (fleet, _):
-        remove = mock.Mock(side_effect=lambda: fleet.remove(1))
+    async with running_fleet(backend) as (pool, _):
+        remove = mock.Mock(side_effect=lambda: pool.remove(1))
 
         async def send(delay):
             await advance_time(delay)
             return await cache.run_once("key", b"rm", remove)
 
-        await submit(fleet.add(1, ["slow"]))
+        await submit(pool.add(1, ["slow"]))
         first = asyncio.create_task(send(0))
         retry = asyncio.create_task(send(retries_at)) if retries_at not in (None, leaves_at) else None
         await advance_time(leaves_at)
@@ -277,7 +277,7 @@ async def test_command_with_a_key_runs_once_unless_all_its_clients_leave_before_
             retry = asyncio.create_task(cache.run_once("key", b"rm", remove))
         await advance_time(30)
 
-        assert len(await fleet.members()) == 4 - removed
+        assert len(await pool.members()) == 4 - removed
         assert retry is None or retry.result() == ORIGINALS
 
         # An attempt that is still connected keeps the command's place.
@@ -287,8 +287,8 @@ async def test_command_with_a_key_runs_once_unless_all_its_clients_leave_before_
 
 @pytest.mark.virtual_time
 async def test_shutdown_refuses_the_waiting_commands():
-    async with running_fleet(ScriptedBackend(slow=(50, False))) as (fleet, _):
-        commands = [fleet.add(1, ["slow"]), fleet.remove(1), fleet.scale(WEB, 3), fleet.restart("Server-1")]
+    async with running_fleet(ScriptedBackend(slow=(50, False))) as (pool, _):
+        commands = [pool.add(1, ["slow"]), pool.remove(1), pool.scale(WEB, 3), pool.restart("Server-1")]
         tasks = [await submit(command) for command in commands]
         stopped_at = now()
 
@@ -303,10 +303,10 @@ async def test_shutdown_refuses_the_waiting_commands():
 @pytest.mark.virtual_time
 async def test_additions_start_side_by_side_up_to_the_limit(pause):
     backend = FakeBackend(start_time=1.0)
-    async with running_fleet(backend, capacity=13) as (fleet, _):
+    async with running_fleet(backend, capacity=13) as (pool, _):
         tasks = []
         for _ in range(10):
-            tasks.append(asyncio.create_task(fleet.add(1)))
+            tasks.append(asyncio.create_task(pool.add(1)))
             await advance_time(pause)
         await asyncio.gather(*tasks)
 
@@ -315,20 +315,20 @@ async def test_additions_start_side_by_side_up_to_the_limit(pause):
 
 @pytest.mark.virtual_time
 async def test_removals_drain_side_by_side():
-    async with running_fleet(FakeBackend()) as (fleet, _):
-        fleet.snapshot.upstreams[2].acquire()
-        draining = await submit(fleet.remove(1))
+    async with running_fleet(FakeBackend()) as (pool, _):
+        pool.snapshot.upstreams[2].acquire()
+        draining = await submit(pool.remove(1))
 
-        assert await fleet.remove(1) == ["Server-1"]
+        assert await pool.remove(1) == ["Server-1"]
         assert not draining.done()
 
 
 @pytest.mark.virtual_time
 async def test_slow_addition_delays_no_restart_and_no_other_process_type():
-    async with running_fleet(ScriptedBackend(slow=(20, False)), spec=WITH_WORKERS) as (fleet, _):
-        adding = await submit(fleet.add(1, ["slow"]))
-        await fleet.restart("Server-1")
-        await fleet.scale("worker", 1)
+    async with running_fleet(ScriptedBackend(slow=(20, False)), spec=WITH_WORKERS) as (pool, _):
+        adding = await submit(pool.add(1, ["slow"]))
+        await pool.restart("Server-1")
+        await pool.scale("worker", 1)
 
         assert not adding.done()
         await adding
@@ -340,18 +340,18 @@ def test_waiting_commands_delay_no_repair_ejection_or_autoscaling(fault):
         backend, demand = ScriptedBackend(slow=(50, False)), RequestDemand()
         scaling = AutoscaleOptions(target=5, min_replicas=3, max_replicas=10)
         async with running_fleet(backend, scaling=scaling, demand=lambda: demand, eject_after=5) as running:
-            fleet, recorder = running
-            commands = [fleet.add(1, ["slow"]), fleet.remove(1), fleet.add(1)] if has_commands else []
+            pool, recorder = running
+            commands = [pool.add(1, ["slow"]), pool.remove(1), pool.add(1)] if has_commands else []
             tasks = [*map(asyncio.create_task, commands)]
             await advance_time(0.1)
             recorder.lines.clear()
 
             started_at = now()
-            assert await fleet.members() == ORIGINALS
+            assert await pool.members() == ORIGINALS
             if fault == "errors":
                 for _ in range(5):
-                    fleet.snapshot.upstreams[1].record_failure()
-                await wait_until(lambda: "Server-2" not in upstream_names(fleet), within=30)
+                    pool.snapshot.upstreams[1].record_failure()
+                await wait_until(lambda: "Server-2" not in upstream_names(pool), within=30)
             else:
                 if fault == "load":
                     demand = RequestDemand(40)

@@ -37,7 +37,7 @@ async def deploy_with_failure(fault: str, hostname: str, *, engine_outage: bool)
         outcome = service.deployer.describe()
         versions = [container.version.number for container in backend.engine.running.values()]
         assert versions == [2 if outcome.state == "done" else 1] * 3
-        assert len(service.fleet.snapshot.upstreams) == 3
+        assert len(service.pool.snapshot.upstreams) == 3
         return outcome.state, outcome.cause
 
 

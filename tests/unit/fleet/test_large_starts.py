@@ -32,9 +32,9 @@ def share_one_core(backend):
 @pytest.mark.virtual_time
 async def test_waiting_for_a_turn_uses_none_of_the_start_timeout():
     backend = FakeBackend()
-    async with running_fleet(backend, replicas=1, start=30.0) as (fleet, _):
+    async with running_fleet(backend, replicas=1, start=30.0) as (pool, _):
         share_one_core(backend)
-        assert len(await fleet.add(50)) == 51
+        assert len(await pool.add(50)) == 51
 
 
 @pytest.mark.slow
@@ -46,22 +46,22 @@ async def test_a_large_first_start_needs_no_second_attempt():
     await service.open()
     await advance_time(60)
 
-    assert len(service.fleet.snapshot.upstreams) == len(backend.started) == 50
+    assert len(service.pool.snapshot.upstreams) == len(backend.started) == 50
     await service.close()
 
 
 @pytest.mark.virtual_time
 async def test_a_hopeless_add_fails_after_one_timeout_and_delays_no_replacement():
     backend = FakeBackend()
-    async with running_fleet(backend, replicas=1, start=30.0) as (fleet, _):
+    async with running_fleet(backend, replicas=1, start=30.0) as (pool, _):
         backend.engine.never_ready = lambda container: container.identity.number != 1
         started_at = now()
-        adding = asyncio.create_task(fleet.add(50))
+        adding = asyncio.create_task(pool.add(50))
         await advance_time(5)
 
         backend.crash("Server-1")
-        await wait_until(lambda: not upstream_names(fleet), within=1)
-        await wait_until(lambda: upstream_names(fleet) == ["Server-1"], within=2)
+        await wait_until(lambda: not upstream_names(pool), within=1)
+        await wait_until(lambda: upstream_names(pool) == ["Server-1"], within=2)
 
         with pytest.raises(BackendError) as failure:
             await adding
@@ -76,5 +76,5 @@ class QuorumBackend(FakeBackend):
 
 @pytest.mark.virtual_time
 async def test_replicas_that_wait_for_their_peers_let_them_boot():
-    async with running_fleet(QuorumBackend(), replicas=20) as (fleet, _):
-        assert len(upstream_names(fleet)) == 20
+    async with running_fleet(QuorumBackend(), replicas=20) as (pool, _):
+        assert len(upstream_names(pool)) == 20

@@ -34,14 +34,14 @@ async def test_outage_retry_rate_is_independent_of_fleet_size() -> None:
         backend.started.clear()
         await advance_time(600)
     assert 40 < len(backend.started) < 120, "about eight times a minute"
-    assert len(await service.fleet.members()) == 60
+    assert len(await service.pool.members()) == 60
     assert get_reason_code(service.problem) is ReasonCode.EXITED
     assert_mentions(service.problem, "Server-1", describe_exit(1))
     errors = [line for line in logs if line["log_level"] == "error"]
     assert [(line.get("code"), line["replicas"]) for line in errors] == [(LogCode.ALL_REPLICAS_FAILED, 60)]
     backend.engine.start_normally()
-    await wait_until(lambda: bool(service.fleet.snapshot.upstreams), within=60)
-    await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 60, within=10)
+    await wait_until(lambda: bool(service.pool.snapshot.upstreams), within=60)
+    await wait_until(lambda: len(service.pool.snapshot.upstreams) == 60, within=10)
     assert not service.problem
     await service.close()
 
@@ -54,7 +54,7 @@ async def test_retry_rate_holds_after_scaling_down() -> None:
     service, _ = make_service(backend, replicas=60)
     await service.open()
     await advance_time(600)
-    await service.fleet.remove(57)
+    await service.pool.remove(57)
     await advance_time(1200)
     backend.started.clear()
     await advance_time(600)
@@ -70,8 +70,8 @@ async def test_good_deployment_ends_outage() -> None:
     await service.open()
     await advance_time(300)
     await service.deployer.deploy(DeploymentRequest(command="fixed", bake=5))
-    await wait_until(lambda: upstream_names(service.fleet) == ["Server-1"], within=1)
-    await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 3, within=10)
+    await wait_until(lambda: upstream_names(service.pool) == ["Server-1"], within=1)
+    await wait_until(lambda: len(service.pool.snapshot.upstreams) == 3, within=10)
     await wait_until(lambda: service.deployer.describe().state == "done", within=1)
     await service.close()
 

@@ -14,7 +14,7 @@ from loadbalancer.fleet.rules import exit_reasons
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.platform.deploy.rollout import RolloutStateMachine
 from loadbalancer.platform.state.deployment import Deployment, RollbackCause
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.status.diagnosis import Diagnosis, ServiceStatus
 from loadbalancer.platform.status.problems import ServiceConfigProblem, list_problems
 from tests.support.fleet.deployment_records import make_deployment
@@ -33,7 +33,7 @@ STORED_BY_DEA37D5 = {
 
 
 def read(**changes: Any) -> Deployment:
-    stored = DesiredFleet.parse(json.dumps({"deployment": {**STORED_BY_DEA37D5, **changes}}))
+    stored = DesiredService.parse(json.dumps({"deployment": {**STORED_BY_DEA37D5, **changes}}))
     return stored.deployments[-1]
 
 

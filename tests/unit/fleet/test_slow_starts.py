@@ -32,11 +32,11 @@ async def test_slow_starter_can_be_deployed_restarted_and_added() -> None:
     backend = make_slow_backend(45)
     service, _ = make_service(backend, replicas=1, start=30.0)
     await service.open()
-    await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 1, within=100)  # at the second try
-    await service.fleet.restart("Server-1")
+    await wait_until(lambda: len(service.pool.snapshot.upstreams) == 1, within=100)  # at the second try
+    await service.pool.restart("Server-1")
     await service.deployer.deploy(QUICK_DEPLOYMENT)
     await wait_for_stage(service, "done")
-    assert len(await service.fleet.add(1)) == 2
+    assert len(await service.pool.add(1)) == 2
     await service.close()
 
 
@@ -54,10 +54,10 @@ async def test_deployment_start_timeout_persists() -> None:
         assert "--start-timeout" in reason
         await service.deployer.deploy(QUICK_DEPLOYMENT.model_copy(update={"start_timeout": 120.0}))
         await wait_for_stage(service, "done", within=200)
-        assert service.fleet.running_spec.start_timeout == 120
+        assert service.pool.running_spec.start_timeout == 120
         backend.crash("Server-1")
         await advance_time(1)
-        await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 1, within=101)
+        await wait_until(lambda: len(service.pool.snapshot.upstreams) == 1, within=101)
 
 
 @pytest.mark.virtual_time
@@ -92,7 +92,7 @@ async def test_logs_why_replica_is_not_ready() -> None:
         await service.open()
         await advance_time(7)
         (record,) = [record for record in logs if record.get("code") == LogCode.REPLICA_NOT_READY]
-        shown = (await service.fleet.describe())["replicas"][0]
+        shown = (await service.pool.describe())["replicas"][0]
         assert (record["replica"], shown["state"]) == ("Server-1", "starting")
         for reason in (record["reason"], shown["reason"], service.problem):
             assert get_reason_code(reason) is ReasonCode.HEALTH_CHECK_TIMEOUT
@@ -101,6 +101,6 @@ async def test_logs_why_replica_is_not_ready() -> None:
         await advance_time(10)
         assert sum(record.get("code") == LogCode.REPLICA_NOT_READY for record in logs) == 1, "it is said once"
         await advance_time(5)
-        shown = (await service.fleet.describe())["replicas"][0]
+        shown = (await service.pool.describe())["replicas"][0]
         assert (shown["state"], shown["reason"]) == ("up", None)
     await service.close()

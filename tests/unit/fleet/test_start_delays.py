@@ -27,10 +27,10 @@ class PullingBackend(FakeBackend):
 @pytest.mark.virtual_time
 async def test_start_timeout_begins_after_the_delay() -> None:
     backend = PullingBackend()
-    async with running_fleet(backend, start=5.0) as (fleet, _):
-        await fleet.add(1, ["slow"])
+    async with running_fleet(backend, start=5.0) as (pool, _):
+        await pool.add(1, ["slow"])
         assert len(backend.engine.running) == 4
         started_at = now()
         with raises_code(BackendError, ErrorCode.START_TIMEOUT, "stuck", "5 s"):
-            await fleet.add(1, ["stuck"])
+            await pool.add(1, ["stuck"])
         assert PULL_SECONDS < now() - started_at < PULL_SECONDS + 10

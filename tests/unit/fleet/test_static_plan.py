@@ -12,7 +12,7 @@ from loadbalancer.artifacts.static.manager import StaticCache
 from loadbalancer.artifacts.static.store import StaticStore
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.platform.deploy.static_files import StaticFilePublisher
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.snapshot_publisher import SnapshotPublisher
 from tests.support.fleet.fakes import FakeBackend, make_snapshot
 from tests.support.folders import write_files
@@ -40,7 +40,7 @@ async def test_service_without_members_is_ready_only_if_it_needs_none(
 ) -> None:
     site = write_files(tmp_path / "dist", {"index.html": "home"})
     version = ServiceVersion(spec=ServiceSpec(static=(("", str(site)),), **fields))
-    desired = DesiredFleet(members=(), current=version.number, applied_replicas=configured_replicas)
+    desired = DesiredService(members=(), current=version.number, applied_replicas=configured_replicas)
     publisher = SnapshotPublisher(make_snapshot([]), lambda: False)
 
     with closing(StaticCache(tmp_path / "cache")) as cache:

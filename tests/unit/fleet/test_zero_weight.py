@@ -51,15 +51,15 @@ async def test_autoscaler_neither_counts_nor_removes_it():
     scaling = AutoscaleOptions(5.0, min_replicas=0, max_replicas=9, window=4, panic_window=1, sleep_after=10)
     async with running_fleet(
         FakeBackend(), replicas=2, scaling=scaling, demand=lambda: demand, weights={"Server-2": 0}
-    ) as (fleet, _):
-        await wait_until(lambda: len(upstream_names(fleet)) == 3, within=5)
+    ) as (pool, _):
+        await wait_until(lambda: len(upstream_names(pool)) == 3, within=5)
 
         demand = RequestDemand(1)
         await advance_time(15)
-        assert await fleet.members() == ["Server-1", "Server-2"]
+        assert await pool.members() == ["Server-1", "Server-2"]
 
         demand = RequestDemand(0)
-        await wait_until(lambda: fleet.size == 0, within=15)
+        await wait_until(lambda: pool.size == 0, within=15)
 
 
 @pytest.mark.virtual_time
@@ -67,7 +67,7 @@ async def test_is_not_the_canary():
     async with running_service(FakeBackend(), weights={"Server-1": 0}) as (service, _):
         await service.deployer.deploy(DeploymentRequest())
         await wait_until(lambda: service.deployer.describe().state == "baking", within=30)
-        assert [upstream.version for upstream in service.fleet.snapshot.upstreams] == [1, 2, 1]
+        assert [upstream.version for upstream in service.pool.snapshot.upstreams] == [1, 2, 1]
 
         await wait_until(lambda: service.deployer.describe().state == "done", within=60)
-        assert {upstream.version for upstream in service.fleet.snapshot.upstreams} == {2}
+        assert {upstream.version for upstream in service.pool.snapshot.upstreams} == {2}

@@ -8,13 +8,13 @@ import pytest
 
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.storage import StateCorruptedError
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 MANUAL = "a user asked for it"
 
 
-def read_earlier(stage: str, old: int, new: int, reason: str | None = None) -> DesiredFleet:
+def read_earlier(stage: str, old: int, new: int, reason: str | None = None) -> DesiredService:
     deployment = {"id": 7, "stage": stage, "since": "2026-01-01T00:00:00Z", "reason": reason}
     stored = {
         "members": [{"hostname": "a", "number": 1, "version": old}],
@@ -27,7 +27,7 @@ def read_earlier(stage: str, old: int, new: int, reason: str | None = None) -> D
         "maintenance": True,
         "deployment": {**deployment, "old": old, "new": new, "batch": 2, "canary": 50, "bake": 3.0},
     }
-    return DesiredFleet.parse(json.dumps(stored))
+    return DesiredService.parse(json.dumps(stored))
 
 
 @pytest.mark.parametrize(
@@ -53,10 +53,10 @@ def test_earlier_state_opens_whole(deployment: tuple[Any, ...], expected: tuple[
     assert (record.config and record.config.spec) == (
         ServiceSpec(command="bringing") if record.is_running else None
     )
-    assert DesiredFleet.parse(desired.serialize()) == desired
+    assert DesiredService.parse(desired.serialize()) == desired
 
 
 @pytest.mark.parametrize("text", ['{"deployment": {"id": 1}}', '{"versions": [3]}', '{"good": 3}'])
 def test_malformed_earlier_state_is_rejected(text: str) -> None:
     with pytest.raises(StateCorruptedError):
-        DesiredFleet.parse(text)
+        DesiredService.parse(text)

@@ -15,10 +15,10 @@ from loadbalancer.migrations.formats import (
     is_outdated,
     migrate,
 )
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import DesiredServiceList
 
-each_kind = pytest.mark.parametrize("kind", [DesiredFleet, DesiredServiceList])
+each_kind = pytest.mark.parametrize("kind", [DesiredService, DesiredServiceList])
 
 
 @pytest.mark.parametrize(("number", "applied"), [({}, [1, 2]), ({"format": 2}, [2]), ({"format": 3}, [])])

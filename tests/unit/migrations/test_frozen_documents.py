@@ -11,7 +11,7 @@ from loadbalancer.cli.compose.reading.choices import ComposeOptions, parse_choic
 from loadbalancer.migrations.compose import lacks_compose_services
 from loadbalancer.migrations.service_list import migrate_entry
 from loadbalancer.platform.state.changes import ChangeStage
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, index_by_name
 from tests.support.frozen.backups import thaw_backup
 from tests.support.frozen.documents import EXAMPLE_VALUES, FROZEN, list_releases, read_document
@@ -27,7 +27,7 @@ def test_each_change_is_still_recognized_by_its_fingerprint(release):
     wanted = index_by_name(DesiredServiceList.from_document(documents["default._plan"]).wanted)
 
     for name, stage in (("shop", ChangeStage.DONE), ("blog", ChangeStage.FAILED)):
-        change = DesiredFleet.from_document(documents[f"default.{name}"]).change
+        change = DesiredService.from_document(documents[f"default.{name}"]).change
         assert (change.stage, change.fingerprint) == (stage, wanted[name].compute_fingerprint())
 
 
@@ -36,7 +36,7 @@ def find_documents(value):
     if isinstance(value, dict) and {"given", "wanted"} <= value.keys():
         yield DesiredServiceList, value
     elif isinstance(value, dict) and {"members", "versions"} <= value.keys():
-        yield DesiredFleet, value
+        yield DesiredService, value
     elif isinstance(value, dict | list):
         for item in value.values() if isinstance(value, dict) else value:
             yield from find_documents(item)
@@ -84,15 +84,15 @@ def assert_has_services(states, view):
 
     for name, shown in view["services"].items():
         # Reading what was just written must change nothing.
-        state = DesiredFleet.from_document(states[name])
-        assert DesiredFleet.parse(state.serialize()) == state
+        state = DesiredService.from_document(states[name])
+        assert DesiredService.parse(state.serialize()) == state
 
         versions, replicas = describe(state)
         assert versions == shown["versions"], name
         assert replicas == shown.get("replicas", replicas), name
 
     [shop] = [name for name in states if name.startswith("shop")]
-    versions = DesiredFleet.from_document(states[shop]).versions
+    versions = DesiredService.from_document(states[shop]).versions
     assert {version.number: dict(version.spec.env)["APP_KEY"] for version in versions} == {
         1: "key-1",
         2: "key-2",
@@ -187,8 +187,8 @@ def test_a_compose_project_has_its_choices_and_its_templates(release):
     assert choices.applies_to(ComposeOptions())
     assert not choices.applies_to(ComposeOptions(files=("other.yaml",)))
 
-    state = DesiredFleet.from_document(frozen["documents"]["shop-notes.notes"])
-    assert DesiredFleet.parse(state.serialize()) == state
+    state = DesiredService.from_document(frozen["documents"]["shop-notes.notes"])
+    assert DesiredService.parse(state.serialize()) == state
     assert (state.current, state.rollback_target) == (2, 1)
 
     for number, stage in ((1, "first"), (2, "second")):

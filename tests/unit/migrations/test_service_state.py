@@ -15,12 +15,12 @@ from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.instance import Instance
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import PoolOptions
 from loadbalancer.migrations.service_state import migrate_service_state
 from loadbalancer.platform.state import reconfiguration
 from loadbalancer.platform.state.changes import ChangeStage
 from loadbalancer.platform.state.deployment import DeploymentStage
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.effective_config import EffectiveConfig
 from loadbalancer.platform.state.reconfiguration import ServiceChangeRequest, request_options
 from loadbalancer.platform.state.rollback import RollbackRequest, start_rollback
@@ -31,7 +31,7 @@ NOW = datetime(2026, 1, 1, tzinfo=UTC)
 SPEC = ServiceSpec(image="shop:1", heartbeat_path="/up", upstream_protocol="h2c", start_timeout=8)
 SETTINGS = RequestSettings(hosts=("shop",), options={"allow": ["10.0.0.0/8"]})
 OPTIONS = replace(
-    make_options(FleetOptions(mock.Mock(), SPEC)), stored=ServiceConfig(spec=SPEC, settings=SETTINGS)
+    make_options(PoolOptions(mock.Mock(), SPEC)), stored=ServiceConfig(spec=SPEC, settings=SETTINGS)
 )
 VERSIONS = [{"number": number, "spec": {"image": f"shop:{number}"}} for number in (1, 2)]
 
@@ -40,18 +40,18 @@ def make_request(options: EffectiveConfig) -> ServiceChangeRequest:
     return replace(request_options(options), fingerprint="abc")
 
 
-def load(text: str, *running_versions: int, options: EffectiveConfig = OPTIONS) -> DesiredFleet:
+def load(text: str, *running_versions: int, options: EffectiveConfig = OPTIONS) -> DesiredService:
     found = [
         Instance(ReplicaIdentity(f"shop-{number}", number), ServiceVersion(number=version))
         for number, version in enumerate(running_versions, 1)
     ]
 
     request = make_request(options)
-    surroundings = describe_surroundings(request, request, options.fleet.size, NOW, found)
-    return DesiredFleet.parse(text, partial(migrate_service_state, surroundings=surroundings))
+    surroundings = describe_surroundings(request, request, options.pool.size, NOW, found)
+    return DesiredService.parse(text, partial(migrate_service_state, surroundings=surroundings))
 
 
-def load_format_2(*, options: EffectiveConfig = OPTIONS, **fields: Any) -> DesiredFleet:
+def load_format_2(*, options: EffectiveConfig = OPTIONS, **fields: Any) -> DesiredService:
     stored = {"format": 2, "members": [], "replica_headers": [], "versions": VERSIONS, "current": 1}
     return load(json.dumps(stored | fields), options=options)
 
@@ -60,12 +60,12 @@ def load_format_2(*, options: EffectiveConfig = OPTIONS, **fields: Any) -> Desir
 async def test_instances_are_the_members_of_a_state_that_lists_none(text: str) -> None:
     desired = load(text, 3, 2, 3)
     assert [member.version for member in desired.members] == [3, 2, 3]
-    assert (desired.current, desired.applied_replicas) == (3, OPTIONS.fleet.size)
+    assert (desired.current, desired.applied_replicas) == (3, OPTIONS.pool.size)
     assert {version.spec.heartbeat_path for version in desired.versions} == {"/up"}
 
 
 async def test_state_without_members_stays_so() -> None:
-    assert load(DesiredFleet().serialize(), 1).members == ()
+    assert load(DesiredService().serialize(), 1).members == ()
 
 
 async def test_only_a_rebuilt_state_counts_as_inferred() -> None:
@@ -91,7 +91,7 @@ def test_aborted_change_of_an_earlier_release_stays_aborted() -> None:
     assert not reconfiguration.needs_attempt(desired, make_request(OPTIONS))
 
 
-def load_with_controls(applied: dict[str, Any], by_version: dict[int, Any]) -> DesiredFleet:
+def load_with_controls(applied: dict[str, Any], by_version: dict[int, Any]) -> DesiredService:
     """Load the state in which release 1.2.0 leaves a service at version 2."""
     stored = {
         "format": 2,
@@ -150,12 +150,12 @@ def test_equal_settings_are_stored_once() -> None:
 
 async def test_current_state_does_not_depend_on_the_options_or_the_instances() -> None:
     desired = reconfiguration.record_without_deployment(load("{}", 1), make_request(OPTIONS), NOW)
-    other = FleetOptions(mock.Mock(), ServiceSpec(heartbeat_path="/other", upstream_protocol="http1"))
+    other = PoolOptions(mock.Mock(), ServiceSpec(heartbeat_path="/other", upstream_protocol="http1"))
     assert load(desired.serialize(), 5, 5, options=make_options(other)).serialize() == desired.serialize()
 
 
 def test_first_deployment_is_stored_as_coming_from_version_0() -> None:
-    text = DesiredFleet().begin(ServiceVersion(spec=SPEC), DeploymentStage.REPLACING, NOW).serialize()
+    text = DesiredService().begin(ServiceVersion(spec=SPEC), DeploymentStage.REPLACING, NOW).serialize()
     stored = json.loads(text)["state"]
     assert (stored.get("current", 0), stored["deployments"][0]["old"]) == (0, 0)
     desired = load(text)
@@ -243,7 +243,7 @@ def test_a_change_that_still_lacked_its_routes_is_resumed() -> None:
     change = {"id": 1, "stage": "done", "fingerprint": "abc", "spec": {}}
     stored = {"format": 2, "members": [], "versions": VERSIONS, "current": 1, "change": change}
 
-    desired = DesiredFleet.from_document(stored, partial(migrate_service_state, surroundings=surroundings))
+    desired = DesiredService.from_document(stored, partial(migrate_service_state, surroundings=surroundings))
 
     assert (desired.change.stage, desired.change.fields) == (ChangeStage.RUNNING, ("host", "allow"))
     assert (desired.get_settings(1).hosts, desired.change.config.settings) == (("old",), SETTINGS)

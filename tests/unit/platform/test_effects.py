@@ -9,7 +9,7 @@ from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.platform.plan.checks.sites import check_effects
 from loadbalancer.platform.plan.effects import ServingService, compare_services
 from loadbalancer.platform.plan.key_edits import KeyValues, list_key_edits
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from tests.support import planned_server
 from tests.support.planned_server import PlannedServer
 
@@ -219,10 +219,10 @@ def test_requests_may_move_from_one_sample_to_another():
 def test_a_service_without_a_version_has_no_web_process_to_lose():
     site = up(PlannedServer("docker"), shop=IMAGE).server
     (entry,), fleet = site.entries, site.fleets["shop"]
-    serving = {"shop": ServingService.from_fleet(entry, fleet)}
+    serving = {"shop": ServingService.from_state(entry, fleet)}
 
-    for desired in (None, DesiredFleet(), fleet.retire()):
-        state = ServingService.from_fleet(entry, desired)
+    for desired in (None, DesiredService(), fleet.retire()):
+        state = ServingService.from_state(entry, desired)
         assert (state.spec, state.serves_sample) == (None, False)
 
         assert not [*check_effects(compare_services({"shop": state}, serving))]

@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.errors import BadRequestError
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import PoolOptions
 from loadbalancer.fleet.model.output_feed import TimedLine
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.platform.endpoints.logs import parse_since
@@ -194,7 +194,7 @@ async def test_commands_of_deployments_are_told_apart(tmp_path: Path) -> None:
     async with open_archive(tmp_path) as archive:
         for version in (7, 8):
             archive.append(make_chunk(f"migrated {version}", process="release", version=version))
-        reader = ReplicaLogReader(ReplicaSet(FakeEventRecorder(), FleetOptions(make_snapshot)), archive)
+        reader = ReplicaLogReader(ReplicaSet(FakeEventRecorder(), PoolOptions(make_snapshot)), archive)
 
         async def show(selection: OutputFilter) -> list[str]:
             return [line.partition(" | ")[2] async for lines in reader.read(selection, 100) for line in lines]

@@ -27,7 +27,7 @@ from loadbalancer.fleet.model.update_order import demands_stop_first
 from loadbalancer.fleet.single_writers import IF_SINGLE_WRITER
 from loadbalancer.migrations.compose import find_former_hostname
 from loadbalancer.platform.state.config_merge import add_deployed_variables
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.shared_replicas import restarts_replicas
 
 
@@ -274,7 +274,7 @@ def keeps_replicas(web: WebPlan, observed: ObservedProject, spec: ServiceSpec) -
     return not _needs_new_replicas(saved, spec)
 
 
-def _needs_new_replicas(saved: DesiredFleet, spec: ServiceSpec) -> bool:
+def _needs_new_replicas(saved: DesiredService, spec: ServiceSpec) -> bool:
     current = saved.current_version
     if current is None:
         return True

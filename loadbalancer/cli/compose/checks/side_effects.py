@@ -11,18 +11,18 @@ from loadbalancer.cli.project.file import ServiceTable
 from loadbalancer.config.access_controls import ACCESS_CONTROLS, list_control_keys, select_access
 from loadbalancer.config.options.access_rules import Exemption, HiddenEndpoint, PerRoute
 from loadbalancer.config.service_spec import get_spec
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 
 
 def check_side_effects(
-    plan: Plan, web: WebPlan, table: ServiceTable, saved: DesiredFleet | None
+    plan: Plan, web: WebPlan, table: ServiceTable, saved: DesiredService | None
 ) -> list[str]:
     """Return the notices for what a change to a web service newly does. `saved` is its present state."""
-    saved = saved or DesiredFleet()
+    saved = saved or DesiredService()
     return [*_check_callers(plan, web, table, saved), *_check_variables(plan, web, table, saved)]
 
 
-def _check_callers(plan: Plan, web: WebPlan, table: ServiceTable, saved: DesiredFleet) -> Iterator[str]:
+def _check_callers(plan: Plan, web: WebPlan, table: ServiceTable, saved: DesiredService) -> Iterator[str]:
     """Yield a notice for new access controls, because the service's name leads to its load balancer."""
     if web.settings.uses_https:  # The connections of the other services are relayed, and meet no control.
         return
@@ -50,7 +50,7 @@ def _check_callers(plan: Plan, web: WebPlan, table: ServiceTable, saved: Desired
         )
 
 
-def _check_variables(plan: Plan, web: WebPlan, table: ServiceTable, saved: DesiredFleet) -> Iterator[str]:
+def _check_variables(plan: Plan, web: WebPlan, table: ServiceTable, saved: DesiredService) -> Iterator[str]:
     """Yield a notice if `env-file` overrides `environment`, which Compose's own `env_file` never does."""
     sources = table.extras.get("env_sources")
     if not sources:

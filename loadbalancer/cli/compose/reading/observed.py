@@ -27,7 +27,7 @@ from loadbalancer.cli.compose.reading.project import ComposeProject, Container
 from loadbalancer.cli.errors import CommandError
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.fleet.model.storage import StateCorruptedError
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 
 LABEL_DIRECTORY = "com.docker.compose.project.working_dir"
 
@@ -46,7 +46,7 @@ class ObservedProject:
 
     containers: Sequence[Container] = ()
     replicas: Sequence[Container] = ()
-    saved: Mapping[str, DesiredFleet] = field(default_factory=dict)
+    saved: Mapping[str, DesiredService] = field(default_factory=dict)
     other_projects: Sequence[Container] = ()
 
     def list_plain(self, service: str | None = None) -> list[Container]:
@@ -175,7 +175,7 @@ def _observe(project: ComposeProject, fleets: Collection[str]) -> ObservedProjec
         if fleet not in saved:
             path = f"{STATE_COPY_FOLDER}/{fleet}.{get_labels(container)[SERVICE_LABEL]}/state.json"
             with suppress(CommandError, StateCorruptedError):
-                desired = DesiredFleet.parse(read_state_file(get_name(container), path))
+                desired = DesiredService.parse(read_state_file(get_name(container), path))
                 if desired.current:
                     saved[fleet] = desired
 
@@ -187,7 +187,7 @@ def _observe(project: ComposeProject, fleets: Collection[str]) -> ObservedProjec
     )
 
 
-def _read_saved_states(fleets: Collection[str]) -> dict[str, DesiredFleet]:
+def _read_saved_states(fleets: Collection[str]) -> dict[str, DesiredService]:
     """Read the states from the engine, because the load balancer may be stopped or gone."""
     command = ("volume", "ls", f"--filter=label={state_store.LABEL_DOCUMENT}")
     labels = (state_store.LABEL_DOCUMENT, state_store.LABEL_ORDER, state_store.LABEL_TEXT)
@@ -205,11 +205,11 @@ def _read_saved_states(fleets: Collection[str]) -> dict[str, DesiredFleet]:
     return saved
 
 
-def _parse_intact_state(revisions: list[state_store.EngineStateObject]) -> DesiredFleet | None:
+def _parse_intact_state(revisions: list[state_store.EngineStateObject]) -> DesiredService | None:
     """Return the copy that the load balancer would load. It reports any damage itself."""
     for text in (state_store.decode_newest(revisions), state_store.decode_fallback(revisions)):
         with suppress(StateCorruptedError):
-            return DesiredFleet.parse(text or "")
+            return DesiredService.parse(text or "")
     return None
 
 

@@ -22,7 +22,7 @@ from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
 from loadbalancer.routing.work import STALL_SECONDS
 
 CHECK_INTERVAL_SECONDS = 0.25
-"""The minimum time between two checks. The rollout of a large fleet takes many more steps than that."""
+"""The minimum time between two checks. The rollout of a large pool takes many more steps than that."""
 
 MIN_CANARY_UNANSWERED = 5
 """A rollback needs more unanswered requests than a warning does."""

@@ -52,7 +52,7 @@ def check_postponed_commands(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]
 
 
 def check_manual_settings(_plan: ChangePlan, removal: Removal) -> Iterator[Finding]:
-    """Yield a note about what commands have set for a service, and what `DesiredFleet.retire` discards."""
+    """Yield a note about what commands have set for a service, and what `DesiredService.retire` discards."""
     if (desired := removal.desired) is None:
         return
 

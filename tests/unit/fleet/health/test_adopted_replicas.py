@@ -24,28 +24,28 @@ async def adopted_replica(backend_type=FakeBackend):
     first_backend = FakeBackend()
     previous, _ = make_service(first_backend, replicas=1)
     await previous.open()
-    await wait_until(lambda: previous.fleet.snapshot.upstreams, within=5)
-    (upstream,) = previous.fleet.snapshot.upstreams
+    await wait_until(lambda: previous.pool.snapshot.upstreams, within=5)
+    (upstream,) = previous.pool.snapshot.upstreams
     await previous.close(keep=True)
 
     backend = backend_type(engine=first_backend.engine)
     service, _ = make_service(backend, replicas=1)
     await service.open([upstream.address])
     try:
-        yield backend, service.fleet
+        yield backend, service.pool
     finally:
         await service.close()
 
 
 @pytest.mark.virtual_time
 async def test_replica_leaves_the_rotation_and_returns_without_a_restart():
-    async with adopted_replica() as (backend, fleet):
+    async with adopted_replica() as (backend, pool):
         backend.hang("Server-1")
         await advance_time(25)
-        assert not fleet.snapshot.upstreams
+        assert not pool.snapshot.upstreams
 
         backend.engine.hung.clear()
-        await wait_until(lambda: fleet.snapshot.upstreams, within=3)
+        await wait_until(lambda: pool.snapshot.upstreams, within=3)
         assert backend.started == backend.stops == []
 
 
@@ -66,7 +66,7 @@ async def test_replica_that_hangs_after_a_passed_heartbeat_is_replaced_at_once()
 
 @pytest.mark.virtual_time
 async def test_paused_replica_leaves_the_rotation_before_a_heartbeat_times_out():
-    async with adopted_replica(PausedBackend) as (_, fleet):
+    async with adopted_replica(PausedBackend) as (_, pool):
         await advance_time(0.1)
-        assert not fleet.snapshot.upstreams
-        assert fleet.replica_set.get_member("Server-1").reason.code is ReasonCode.CONTAINER_PAUSED
+        assert not pool.snapshot.upstreams
+        assert pool.replica_set.get_member("Server-1").reason.code is ReasonCode.CONTAINER_PAUSED

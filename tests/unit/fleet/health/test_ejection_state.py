@@ -8,7 +8,7 @@ from loadbalancer.fleet.rules.health.ejection_state import EjectionStateMachine
 from loadbalancer.fleet.rules.health.ejection_verdict import Eject, EjectionEvidence, Keep
 from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.fleet.rules.reason_codes import Reason
-from loadbalancer.fleet.rules.timing import FleetTiming
+from loadbalancer.fleet.rules.timing import PoolTiming
 
 NOTHING = RequestOutcomes()
 WORKING = RequestOutcomes(successes=10)
@@ -74,16 +74,16 @@ SEQUENCES = {
 
 @pytest.mark.parametrize(("ejections", "lengths"), SEQUENCES.values(), ids=SEQUENCES)
 def test_lengths_of_ejections(ejections, lengths):
-    assert list_lengths(ejections, FleetTiming(eject=5, eject_max=30)) == lengths
+    assert list_lengths(ejections, PoolTiming(eject=5, eject_max=30)) == lengths
 
 
 def test_a_trial_without_requests_counts_once_it_is_as_long_as_an_ejection():
-    assert list_lengths([QUIET] * 3, FleetTiming(eject=4)) == "2? 4? 8"
+    assert list_lengths([QUIET] * 3, PoolTiming(eject=4)) == "2? 4? 8"
 
 
 def test_a_trial_and_its_memory_are_no_longer_than_those_of_an_ejection():
     ejections = [BACKED, BACKED._replace(after=10, successes=1)]
-    assert list_lengths(ejections, FleetTiming(eject=1)) == "1? 1?"
+    assert list_lengths(ejections, PoolTiming(eject=1)) == "1? 1?"
 
 
 @pytest.mark.parametrize(

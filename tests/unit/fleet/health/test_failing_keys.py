@@ -94,10 +94,10 @@ async def test_redirect_of_a_hedge_wins_only_without_a_key(header, status):
 async def test_operator_sees_why_a_replica_is_avoided(symptom, reason):
     async with running_site(lambda is_suspect, _: symptom if is_suspect else QUICK) as site:
         metrics = ServiceMetrics()
-        metrics.attach_fleet(site.fleet.describe_gauges, list)
+        metrics.attach_pool(site.pool.describe_gauges, list)
         await site.visit(6, rate=10)
 
-        replicas = describe_fleet(site.fleet.replica_set)["replicas"]
+        replicas = describe_fleet(site.pool.replica_set)["replicas"]
         assert [replica["avoided"] for replica in replicas] == [None, reason, None]
         assert [line.partition(":")[0] for line in list_avoided(replicas)] == ["Server-2"]
         assert metrics.registry.get_sample_value(
@@ -105,7 +105,7 @@ async def test_operator_sees_why_a_replica_is_avoided(symptom, reason):
         )
 
         await advance_time(PENALTY_SECONDS)
-        assert site.fleet.describe_gauges().avoided == {}
+        assert site.pool.describe_gauges().avoided == {}
 
 
 @pytest.mark.virtual_time
@@ -114,7 +114,7 @@ async def test_round_robin_avoids_nobody():
         lambda is_suspect, _: (0.001, 429) if is_suspect else QUICK, "round-robin"
     ) as site:
         assert await site.visit(3) == 5
-        assert site.fleet.describe_gauges().avoided == {}
+        assert site.pool.describe_gauges().avoided == {}
 
 
 @pytest.mark.virtual_time

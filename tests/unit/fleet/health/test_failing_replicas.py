@@ -22,7 +22,7 @@ async def test_the_only_working_replica_gets_the_requests_until_the_others_recov
 
         site.behave = lambda *_: (1, 200)
         assert await site.visit(12, rate=20) == 0
-        assert [upstream.successes > 10 for upstream in site.fleet.snapshot.upstreams] == [True] * 3
+        assert [upstream.successes > 10 for upstream in site.pool.snapshot.upstreams] == [True] * 3
 
 
 @pytest.mark.virtual_time
@@ -41,7 +41,7 @@ async def test_failing_page_leaves_the_load_of_slow_pages_even():
         peak = 0
         for _ in range(40):
             await advance_time(0.25)
-            peak = max(peak, *[upstream.in_flight for upstream in site.fleet.snapshot.upstreams])
+            peak = max(peak, *[upstream.in_flight for upstream in site.pool.snapshot.upstreams])
 
         assert (await visits)[0] == 0
         assert peak <= 20, "twice the mean"
@@ -57,8 +57,8 @@ async def test_retries_of_a_broken_page_eject_and_starve_no_replica(status):
         await asyncio.gather(site.visit(40, rate=4), site.visit(40, ["/bad"], rate=2))
 
         assert site.events("ejected") == []
-        assert sum(upstream.failures for upstream in site.fleet.snapshot.upstreams) == 80
-        assert min(upstream.successes for upstream in site.fleet.snapshot.upstreams) >= 20
+        assert sum(upstream.failures for upstream in site.pool.snapshot.upstreams) == 80
+        assert min(upstream.successes for upstream in site.pool.snapshot.upstreams) >= 20
 
 
 @pytest.mark.parametrize("status", [500, 429])

@@ -11,18 +11,18 @@ from tests.support.fleet.fakes import FakeBackend, advance_time, running_service
 async def test_new_replica_gets_only_the_share_that_it_asks_for(load, share):
     backend = FakeBackend()
     async with running_service(backend, replicas=1) as (service, recorder):
-        fleet, seen = service.fleet, set()
-        first_port = fleet.snapshot.upstreams[0].port
+        pool, seen = service.pool, set()
+        first_port = pool.snapshot.upstreams[0].port
 
         def list_shares():
-            return {upstream.number: upstream.share for upstream in fleet.snapshot.upstreams}
+            return {upstream.number: upstream.share for upstream in pool.snapshot.upstreams}
 
         async def probe(_host, port):
             return None if port == first_port else load
 
         backend.engine.probe = probe
-        fleet.publisher.on_change.append(lambda: seen.add(list_shares().get(2)))
-        await fleet.add(1)
+        pool.publisher.on_change.append(lambda: seen.add(list_shares().get(2)))
+        await pool.add(1)
         await advance_time(3)
 
         assert seen <= {None, share}

@@ -22,10 +22,10 @@ def send_reads(upstream, count):
     return reads
 
 
-def move_read(read, source, fleet):
+def move_read(read, source, pool):
     del source.work.held[read]
     source.release()
-    send_reads(fleet.snapshot.upstreams[0], 1)
+    send_reads(pool.snapshot.upstreams[0], 1)
 
 
 def end_reads(upstream):
@@ -41,7 +41,7 @@ def end_reads(upstream):
 async def test_reads_move_unless_the_other_replica_has_a_long_queue_too(other_work, do_reads_move):
     backend = FakeBackend()
     async with running_service(backend, replicas=2) as (service, _):
-        busy, other = service.fleet.snapshot.upstreams
+        busy, other = service.pool.snapshot.upstreams
 
         async def probe(_host, port):
             if port == busy.port or (port == other.port and "queue" in other_work):
@@ -55,7 +55,7 @@ async def test_reads_move_unless_the_other_replica_has_a_long_queue_too(other_wo
 
         # A replica with a queue completes requests, so it stays in rotation even with late heartbeats.
         for _ in range(20):
-            if busy not in service.fleet.snapshot.upstreams:
+            if busy not in service.pool.snapshot.upstreams:
                 break
             if "queue" in other_work:
                 other.record_answer(200)
@@ -64,7 +64,7 @@ async def test_reads_move_unless_the_other_replica_has_a_long_queue_too(other_wo
                 send_reads(other, 9)
             await advance_time(0.5)
 
-        assert service.fleet.snapshot.upstreams == (other,)
+        assert service.pool.snapshot.upstreams == (other,)
         assert [read.move.called for read in reads] == [False, do_reads_move, do_reads_move]
         end_reads(busy)
         end_reads(other)
@@ -79,7 +79,7 @@ async def test_temporary_replacement_takes_the_reads_of_its_own_replica_first(
 ):
     backend = FakeBackend()
     async with running_service(backend, replicas=2) as (service, _):
-        first, second = service.fleet.snapshot.upstreams
+        first, second = service.pool.snapshot.upstreams
 
         async def probe(_host, port):
             if port in (first.port, second.port):
@@ -91,10 +91,10 @@ async def test_temporary_replacement_takes_the_reads_of_its_own_replica_first(
         own, others = send_reads(first, own_reads), send_reads(second, 3)
         if can_move:
             for read in own:
-                read.move.side_effect = partial(move_read, read, first, service.fleet)
+                read.move.side_effect = partial(move_read, read, first, service.pool)
         await advance_time(15)
 
-        (replacement,) = service.fleet.snapshot.upstreams
+        (replacement,) = service.pool.snapshot.upstreams
         assert replacement.hostname == first.hostname
         if has_completed_one:
             replacement.record_answer(200)

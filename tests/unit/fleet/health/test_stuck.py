@@ -39,13 +39,13 @@ def stuck(is_suspect, path):
 async def test_stuck_replica_is_restarted(options):
     async with running_site(stuck, **options) as site:
         metrics = ServiceMetrics()
-        site.fleet.replica_set.observers.append(EventRecorder(EventStream(), metrics))
+        site.pool.replica_set.observers.append(EventRecorder(EventStream(), metrics))
 
         assert await site.visit(300, rate=2) <= 12
         assert set(site.events("ejected")) == {"Server-2"}
         assert site.events("replaced") == ["Server-2"]
-        assert site.fleet.replica_set.get_member("Server-2").reason.code is ReasonCode.STUCK
-        assert site.fleet.replica_set.get_member("Server-2").restarts == 1
+        assert site.pool.replica_set.get_member("Server-2").reason.code is ReasonCode.STUCK
+        assert site.pool.replica_set.get_member("Server-2").restarts == 1
         assert metrics.registry.get_sample_value("lb_replacements_total") == 1
         assert await site.visit(5) == 0
 
@@ -54,7 +54,7 @@ async def test_stuck_replica_is_restarted(options):
 async def test_restart_that_has_helped_does_not_delay_the_next_one():
     async with running_site(stuck, "round-robin", response=30) as site:
         for restarts in (1, 2, 3):
-            site.suspect = site.fleet.replica_set.get_member("Server-2").upstream
+            site.suspect = site.pool.replica_set.get_member("Server-2").upstream
             await site.visit(70)
             assert site.events("replaced") == ["Server-2"] * restarts
 
@@ -102,7 +102,7 @@ async def test_stuck_replica_that_holds_a_lock_is_stopped():
         backend.engine.refuse = lambda identity: "locked" if holder.running else None
         await site.visit(130)
         assert not holder.running
-        assert len(site.fleet.snapshot.upstreams) == 3
+        assert len(site.pool.snapshot.upstreams) == 3
 
 
 SEAT = f"Cookie: seat={compute_cookie_value('Server-2').decode()}\r\n"
@@ -164,7 +164,7 @@ async def test_replica_that_loads_a_model_gets_more_time_after_each_restart(load
         site.respond = load_model
         await site.visit(40 + 130 * restarts, rate=2)
         assert site.events("replaced") == ["Server-2"] * restarts
-        assert site.fleet.replica_set.get_member("Server-2").upstream.successes
+        assert site.pool.replica_set.get_member("Server-2").upstream.successes
 
 
 @pytest.mark.parametrize(("proxy", "stall_seconds"), [({"hedge_after": 0.5}, 0), ({}, 12)], ids=str)

@@ -59,16 +59,16 @@ def network(monkeypatch):
     return network
 
 
-def list_hosts(fleet):
-    return [upstream.host for upstream in fleet.snapshot.upstreams]
+def list_hosts(pool):
+    return [upstream.host for upstream in pool.snapshot.upstreams]
 
 
 @pytest.mark.usefixtures("no_tracebacks")
 @pytest.mark.virtual_time
 async def test_first_address_that_passes_gets_the_requests(network):
     network.addresses, network.heartbeats = [A, B, C], {A: STATUS_503}
-    async with running_fleet(network, replicas=1, spec=SHOP) as (fleet, _):
-        assert list_hosts(fleet) == [B]
+    async with running_fleet(network, replicas=1, spec=SHOP) as (pool, _):
+        assert list_hosts(pool) == [B]
 
     assert (network.started, network.stops) == ([], []), "the backend has nothing to do with it"
 
@@ -77,9 +77,9 @@ async def test_first_address_that_passes_gets_the_requests(network):
 @pytest.mark.virtual_time
 async def test_ip_address_is_never_looked_up(network):
     spec = ServiceSpec(upstream=(f"http://{C}:8080",))
-    async with running_fleet(network, replicas=1, spec=spec) as (fleet, events):
+    async with running_fleet(network, replicas=1, spec=spec) as (pool, events):
         await advance_time(16)
-        assert (get_status(fleet)["address"], events.hostnames_for("replaced")) == (f"{C}:8080", [])
+        assert (get_status(pool)["address"], events.hostnames_for("replaced")) == (f"{C}:8080", [])
 
 
 @pytest.mark.parametrize(
@@ -95,7 +95,7 @@ async def test_status_shows_the_failure_that_says_the_most(network, less, more, 
     await service.open()
     await advance_time(6)
 
-    assert f"http://shop.test: {more.reason}" in get_status(service.fleet)["reason"]
+    assert f"http://shop.test: {more.reason}" in get_status(service.pool)["reason"]
     await service.close()
 
 
@@ -107,11 +107,11 @@ async def test_name_without_an_address_is_reported_and_retried(network, addresse
     service, _ = make_service(network, replicas=1, spec=SHOP)
     await service.open()
     await advance_time(6.5)
-    assert get_reason_code(get_status(service.fleet)["reason"]) is ReasonCode.NAME_NOT_RESOLVED
+    assert get_reason_code(get_status(service.pool)["reason"]) is ReasonCode.NAME_NOT_RESOLVED
 
     network.addresses = [B]
     await advance_time(1)
-    assert list_hosts(service.fleet) == [B]
+    assert list_hosts(service.pool) == [B]
     await service.close()
 
 
@@ -139,7 +139,7 @@ async def test_fail_open_survives_a_restart_of_the_load_balancer(
     second, events = make_service(network, replicas=1, spec=SHOP, fail_open=fail_open)
     await second.open([f"{was_serving}:80"])
     await advance_time(0.5)
-    assert (list_hosts(second.fleet), len(events.hostnames_for("up"))) == (expected, len(expected))
+    assert (list_hosts(second.pool), len(events.hostnames_for("up"))) == (expected, len(expected))
     await second.close()
 
 
@@ -154,11 +154,11 @@ async def test_fail_open_survives_a_restart_of_the_load_balancer(
 @pytest.mark.usefixtures("no_tracebacks")
 @pytest.mark.virtual_time
 async def test_address_is_given_up_when_three_lookups_in_a_row_lack_it(network, lookups, expected):
-    async with running_fleet(network, replicas=1, spec=SHOP) as (fleet, events):
+    async with running_fleet(network, replicas=1, spec=SHOP) as (pool, events):
         await advance_time(0.5)
         for network.addresses, host in zip(lookups, expected, strict=True):
             await advance_time(5)
-            assert list_hosts(fleet) == [host]
+            assert list_hosts(pool) == [host]
 
         assert [reason.code for reason in list_reasons(events, "replaced")] == [ReasonCode.ADDRESS_CHANGED]
 
@@ -169,27 +169,27 @@ async def test_address_is_given_up_when_three_lookups_in_a_row_lack_it(network, 
 @pytest.mark.usefixtures("no_tracebacks")
 @pytest.mark.virtual_time
 async def test_address_that_is_not_ready_gives_way_only_to_one_that_is(network, own, other, expected):
-    async with running_fleet(network, replicas=1, spec=SHOP) as (fleet, events):
+    async with running_fleet(network, replicas=1, spec=SHOP) as (pool, events):
         network.heartbeats = {A: own, B: other}
         await advance_time(5.5)
 
-        assert list_hosts(fleet) == expected
-        assert fleet.replica_set.get_member("Server-1").successor_version is None
+        assert list_hosts(pool) == expected
+        assert pool.replica_set.get_member("Server-1").successor_version is None
         assert len(events.hostnames_for("replaced")) == (expected == [B])
 
 
 @pytest.mark.usefixtures("no_tracebacks")
 @pytest.mark.virtual_time
 async def test_address_that_has_just_recovered_keeps_its_connections(network):
-    async with running_fleet(network, replicas=1, spec=SHOP, interval=3.0) as (fleet, events):
+    async with running_fleet(network, replicas=1, spec=SHOP, interval=3.0) as (pool, events):
         network.heartbeats = {A: STATUS_503, B: REFUSED}
         await advance_time(4.9)
-        assert not list_hosts(fleet)
+        assert not list_hosts(pool)
 
         # The lookup comes before the next heartbeat.
         network.heartbeats = {B: REFUSED}
         await advance_time(4)
-        assert (list_hosts(fleet), events.hostnames_for("replaced")) == ([A], [])
+        assert (list_hosts(pool), events.hostnames_for("replaced")) == ([A], [])
 
 
 @pytest.mark.usefixtures("no_tracebacks")

@@ -18,7 +18,7 @@ from loadbalancer.fleet.health.probe.prober import make_refused_miss
 from loadbalancer.fleet.model.dependencies import DependencyState
 from loadbalancer.fleet.model.identity import ReplicaIdentity
 from loadbalancer.fleet.model.inspector import Healthcheck
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import PoolOptions
 from loadbalancer.fleet.model.replica import Replica
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.reconcile.instance_runner import InstanceRunner
@@ -67,10 +67,10 @@ OVERLAY_PORTS, OUTPUT = "4789/udp", "KeyError"
 async def fail_to_add(program, **options):
     """Add a replica whose program does not start. Return the reason, and the seconds that it took."""
     backend = ProgramBackend()
-    async with running_fleet(backend, replicas=1, **options) as (fleet, _):
+    async with running_fleet(backend, replicas=1, **options) as (pool, _):
         backend.next_program, started_at = program, now()
         with pytest.raises(BackendError) as raised:
-            await fleet.add(1)
+            await pool.add(1)
         return Reason.from_source(raised.value), now() - started_at
 
 
@@ -171,7 +171,7 @@ async def test_adopted_instance_that_the_network_does_not_reach_is_kept(is_known
     second, _ = make_service(Backend(previous=backend), replicas=1, start=3.0)
     await second.open()
     await advance_time(1.5)
-    assert get_status(second.fleet)["id"] == "Server-1#2", "a temporary replacement takes over at once"
+    assert get_status(second.pool)["id"] == "Server-1#2", "a temporary replacement takes over at once"
 
     await advance_time(10)
     assert program.removed_at is None
@@ -182,7 +182,7 @@ async def test_adopted_instance_that_the_network_does_not_reach_is_kept(is_known
 @pytest.mark.virtual_time
 async def test_started_and_adopted_instances_are_passed_on_for_their_output():
     backend, reported = ProgramBackend(), []
-    replica_set = ReplicaSet(FakeEventRecorder(), FleetOptions(make_snapshot))
+    replica_set = ReplicaSet(FakeEventRecorder(), PoolOptions(make_snapshot))
     runner = InstanceRunner(backend, backend, replica_set, reported.append, check_pages=mock.AsyncMock())
 
     replica = Replica(ReplicaIdentity("Server-1", 1))
@@ -205,9 +205,9 @@ async def test_start_waits_for_a_dependency_and_says_so(monkeypatch):
     service, _ = make_service(backend, replicas=0, start=1.0)
     await service.open()
 
-    adding = asyncio.create_task(service.fleet.add(1, ["new"]))
+    adding = asyncio.create_task(service.pool.add(1, ["new"]))
     await advance_time(2)
-    assert ("database" in get_status(service.fleet, "new")["reason"], backend.started) == (True, [])
+    assert ("database" in get_status(service.pool, "new")["reason"], backend.started) == (True, [])
 
     database.clear()
     assert await adding == ["new"]
@@ -240,7 +240,7 @@ async def test_command_does_not_wait_for_the_network_of_a_volume(command):
         backend.next_program = Program(TIMED_OUT, inspector=LOST_NODE)
         if command == "restart":
             with raises_code(BackendError, ErrorCode.START_TIMEOUT, OVERLAY_PORTS):
-                await asyncio.wait_for(service.fleet.restart("Server-1"), 9)
+                await asyncio.wait_for(service.pool.restart("Server-1"), 9)
         else:
             await service.deployer.deploy(QUICK_DEPLOYMENT)
             await advance_time(9)
@@ -269,9 +269,9 @@ async def test_exit_during_the_start_is_reported_with_its_output(host, output, c
 @pytest.mark.virtual_time
 async def test_add_fails_if_a_ready_replica_exits_while_another_starts():
     backend = ProgramBackend()
-    async with running_fleet(backend, replicas=1) as (fleet, _):
+    async with running_fleet(backend, replicas=1) as (pool, _):
         backend.next_program = Program(TIMED_OUT, output=[OUTPUT])
-        adding = asyncio.create_task(fleet.add(2, ["quick", "slow"]))
+        adding = asyncio.create_task(pool.add(2, ["quick", "slow"]))
         await advance_time(0.5)
         backend.program("quick").heartbeat = None
         await advance_time(2)
@@ -302,7 +302,7 @@ async def test_process_that_listens_only_on_ipv6_is_found_there(host, own, on_ip
     await service.open()
     await advance_time(0.02)
 
-    status = get_status(service.fleet)
+    status = get_status(service.pool)
     is_up = (on_ipv6 if address.startswith("[") else own) is None
     assert (status["address"], status["state"]) == (address, "up" if is_up else "starting")
     await service.close()
@@ -331,13 +331,13 @@ async def test_start_timeout_doubles_three_times():
 @pytest.mark.virtual_time
 async def test_start_may_take_twice_as_long_as_the_slowest_recent_one():
     backend = ProgramBackend()
-    async with running_fleet(backend, replicas=1, start=2.0) as (fleet, _):
+    async with running_fleet(backend, replicas=1, start=2.0) as (pool, _):
         backend.next_program = Program(boot_seconds=1.48)
-        await fleet.add(1)
+        await pool.add(1)
 
         backend.next_program = Program(TIMED_OUT)
         with raises_code(BackendError, ErrorCode.START_TIMEOUT, "within 3 s"):
-            await fleet.add(1)
+            await pool.add(1)
 
 
 @pytest.mark.parametrize("cause", ["unsent heartbeats", "freeze"])
@@ -345,14 +345,14 @@ async def test_start_may_take_twice_as_long_as_the_slowest_recent_one():
 @pytest.mark.virtual_time
 async def test_start_timeout_does_not_count_what_is_not_the_fault_of_the_program(cause):
     backend = ProgramBackend()
-    async with running_fleet(backend, replicas=1, start=1.0) as (fleet, _):
+    async with running_fleet(backend, replicas=1, start=1.0) as (pool, _):
         backend.next_program = Program(REFUSED)
-        adding = asyncio.create_task(fleet.add(1, ["new"]))
+        adding = asyncio.create_task(pool.add(1, ["new"]))
         await advance_time(0.5)
         program = backend.program("new")
 
         if cause == "freeze":
-            async with freeze([fleet.freezer]):
+            async with freeze([pool.freezer]):
                 await advance_time(2)
         else:
             program.heartbeat = UNSENT
@@ -406,13 +406,13 @@ async def test_successor_gets_the_hostname_although_the_first_attempts_fail(host
 
     backend = Backend()
     backend.attempts = []
-    async with running_fleet(backend, replicas=1, spec=with_worker(), min_uptime=0.5) as (fleet, _):
+    async with running_fleet(backend, replicas=1, spec=with_worker(), min_uptime=0.5) as (pool, _):
         await advance_time(1)
         with capture_logs() as logs:
-            await fleet.restart(hostname)
+            await pool.restart(hostname)
             await advance_time(3)
 
-        assert backend.container(hostname).id == get_status(fleet, hostname)["id"]
+        assert backend.container(hostname).id == get_status(pool, hostname)["id"]
         assert backend.attempts[1] > backend.attempts[0]
         assert sum(record["code"] == LogCode.HOSTNAME_TRANSFER_FAILED for record in logs) == 2
 
@@ -442,7 +442,7 @@ async def test_slow_start_is_reported_once_after_five_seconds(program, is_restar
             await advance_time(seconds)
             assert sum(record["code"] == LogCode.REPLICA_NOT_READY for record in logs) == count
 
-    assert ("not ready yet" in get_status(service.fleet)["reason"]) == is_reported
+    assert ("not ready yet" in get_status(service.pool)["reason"]) == is_reported
     await service.close()
 
 
@@ -458,12 +458,12 @@ CLOSED_PORT = {"check_ready": returning(Reason("its port is closed", ReasonCode.
 @pytest.mark.virtual_time
 async def test_closed_port_gets_its_advice_and_the_output_only_at_the_timeout(options):
     backend = ProgramBackend()
-    async with running_fleet(backend, replicas=1, start=10.0) as (fleet, _):
+    async with running_fleet(backend, replicas=1, start=10.0) as (pool, _):
         backend.next_program = Program(**options, output=[OUTPUT])
-        adding = asyncio.create_task(fleet.add(1))
+        adding = asyncio.create_task(pool.add(1))
 
         await advance_time(9)
-        (starting,) = fleet.replica_set.replicas[-1].instances
+        (starting,) = pool.replica_set.replicas[-1].instances
         assert "not ready yet" in starting.problem
         assert "0.0.0.0" not in starting.problem
 
@@ -482,8 +482,8 @@ async def test_closed_port_gets_its_advice_and_the_output_only_at_the_timeout(op
 async def test_warns_about_a_process_that_others_can_reach(addresses):
     backend = ProgramBackend(Program(inspector={"find_exposed_addresses": returning(addresses)}))
     with capture_logs() as logs:
-        async with running_fleet(backend, replicas=1) as (fleet, _):
-            assert fleet.snapshot.upstreams[0].server_kind is ServerKind.KEEP_ALIVE
+        async with running_fleet(backend, replicas=1) as (pool, _):
+            assert pool.snapshot.upstreams[0].server_kind is ServerKind.KEEP_ALIVE
 
     warnings = [record["addresses"] for record in logs if record["code"] == LogCode.REPLICA_EXPOSED]
     assert warnings == ([addresses] if addresses else [])
@@ -500,10 +500,10 @@ async def test_fifth_internal_error_ends_a_start(faults):
         if remaining:
             raise remaining.pop()
 
-    async with running_fleet(backend, replicas=1) as (fleet, _):
+    async with running_fleet(backend, replicas=1) as (pool, _):
         backend.next_program = Program(respond)
         with capture_logs():
-            (result,) = await asyncio.gather(fleet.add(1, ["new"]), return_exceptions=True)
+            (result,) = await asyncio.gather(pool.add(1, ["new"]), return_exceptions=True)
 
     if faults == 5:
         assert isinstance(result, BackendError)
@@ -526,7 +526,7 @@ async def test_status_shows_what_delays_a_start():
     service, events = make_service(PullingBackend(), replicas=1, start=2.0)
     await service.open()
     await advance_time(1)
-    assert get_status(service.fleet)["reason"] == "its node is pulling the image"
+    assert get_status(service.pool)["reason"] == "its node is pulling the image"
 
     await advance_time(1.1)
     assert [reason.code for reason in list_reasons(events, "down")] == [ErrorCode.START_TIMEOUT]
@@ -542,7 +542,7 @@ async def test_worker_is_up_after_its_minimum_uptime_without_heartbeats():
 
     for seconds, state in ((4.9, "starting"), (0.2, "up"), (10, "up")):
         await advance_time(seconds)
-        assert get_status(service.fleet, "worker-1")["state"] == state
+        assert get_status(service.pool, "worker-1")["state"] == state
     assert len(backend.started) == 1
     await service.close()
 
@@ -594,7 +594,7 @@ async def test_new_version_must_pass_the_healthcheck_that_the_old_one_passes(ord
 
         # With `stop-first`, nothing else could take the requests meanwhile.
         is_serving = check is PASSING_CHECK or order == "stop-first"
-        assert [upstream.version for upstream in service.fleet.snapshot.upstreams] == [2 if is_serving else 1]
+        assert [upstream.version for upstream in service.pool.snapshot.upstreams] == [2 if is_serving else 1]
 
         await advance_time(10)
         assert get_stage(service) == stage
@@ -610,10 +610,10 @@ async def test_serving_instance_that_fails_its_required_healthcheck_finishes_its
         await service.deployer.deploy(QUICK_DEPLOYMENT)
         await advance_time(1)
 
-        program, (upstream,) = backend.program(), service.fleet.snapshot.upstreams
+        program, (upstream,) = backend.program(), service.pool.snapshot.upstreams
         upstream.acquire()
         await advance_time(3)
-        assert (service.fleet.snapshot.upstreams, program.signaled_at) == ((), None)
+        assert (service.pool.snapshot.upstreams, program.signaled_at) == ((), None)
 
         upstream.release()
         await advance_time(0.1)
@@ -637,18 +637,18 @@ async def test_version_that_fails_the_checks_of_its_deployment_gets_no_requests(
 @pytest.mark.virtual_time
 async def test_added_compose_replica_waits_for_the_healthcheck_that_its_peer_passes(lifetime):
     backend = ProgramBackend(Program(inspector=PASSING_CHECK))
-    async with running_fleet(backend, replicas=1, spec=COMPOSE, start=3.0) as (fleet, _):
+    async with running_fleet(backend, replicas=1, spec=COMPOSE, start=3.0) as (pool, _):
         backend.instance().record_healthcheck("")
         backend.next_program = Program(output=[OUTPUT], inspector=FAILING_CHECK, lifetime=lifetime)
 
         started_at = now()
         if lifetime:
             with raises_code(BackendError, ErrorCode.REPLICA_START_FAILED, OUTPUT):
-                await fleet.add(1)
+                await pool.add(1)
         else:
-            await fleet.add(1)
+            await pool.add(1)
         assert now() - started_at == pytest.approx(lifetime or 3, abs=0.02)
-        await fleet.remove(fleet.size)
+        await pool.remove(pool.size)
 
 
 @pytest.mark.usefixtures("no_tracebacks")

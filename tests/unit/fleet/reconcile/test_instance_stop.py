@@ -61,8 +61,8 @@ OUT_OF_MEMORY = describe_container_exit(137, True, 0)
 @pytest.mark.virtual_time
 async def test_stop_signal_waits_for_the_drain_and_for_streams_to_close(kind, duration, signaled_at, is_cut):
     backend = ProgramBackend()
-    async with running_fleet(backend, replicas=1, drain=10.0) as (fleet, _):
-        program, (upstream,), started_at = backend.program(), fleet.snapshot.upstreams, now()
+    async with running_fleet(backend, replicas=1, drain=10.0) as (pool, _):
+        program, (upstream,), started_at = backend.program(), pool.snapshot.upstreams, now()
         loop, closed_at = asyncio.get_running_loop(), []
         upstream.on_retired.append(lambda: closed_at.append(now() - started_at))
 
@@ -75,7 +75,7 @@ async def test_stop_signal_waits_for_the_drain_and_for_streams_to_close(kind, du
         if kind == "stream":
             upstream.on_drain_end.add(lambda: None)
 
-        await fleet.remove(1)
+        await pool.remove(1)
         await advance_time(20)
         assert program.signaled_at - started_at == pytest.approx(signaled_at)
         assert (upstream.drain_expired, upstream.silent, upstream.has_stopped) == (is_cut, False, False)
@@ -97,8 +97,8 @@ async def test_requests_leave_a_failed_instance_only_if_it_cannot_respond(
     fault, is_cut, moves_reads, moves_writes
 ):
     backend = ProgramBackend(Program(confirms_stop=fault != "hang on a lost node"))
-    async with running_fleet(backend, replicas=1, drain=60.0) as (fleet, _):
-        (upstream,), container = fleet.snapshot.upstreams, backend.container("Server-1")
+    async with running_fleet(backend, replicas=1, drain=60.0) as (pool, _):
+        (upstream,), container = pool.snapshot.upstreams, backend.container("Server-1")
         closed = asyncio.Event()
         upstream.on_retired.append(closed.set)
         upstream.acquire()
@@ -117,7 +117,7 @@ async def test_requests_leave_a_failed_instance_only_if_it_cannot_respond(
             moves_reads,
             moves_writes,
         )
-        assert [replica.instances for replica in fleet.replica_set.replicas] == [[backend.instance()]]
+        assert [replica.instances for replica in pool.replica_set.replicas] == [[backend.instance()]]
 
         upstream.release()
         assert closed.is_set()
@@ -140,12 +140,12 @@ async def test_hung_instance_is_killed_at_once_only_if_waiting_is_useless_or_har
     spec, state, stop_timeout
 ):
     backend = ProgramBackend(Program(inspector={"is_stopped": returning(state == "suspended")}))
-    async with running_fleet(backend, replicas=1, spec=spec, stop=5.0) as (fleet, _):
+    async with running_fleet(backend, replicas=1, spec=spec, stop=5.0) as (pool, _):
         program = backend.program()
         program.stop_seconds = 60
 
         if state == "healthy":
-            await fleet.restart("Server-1")
+            await pool.restart("Server-1")
         else:
             program.heartbeat = TIMED_OUT
             backend.instance().set_paused(state == "paused")
@@ -182,13 +182,13 @@ async def test_worker_gets_the_longer_of_its_old_and_its_new_stop_timeout(old, n
 @pytest.mark.virtual_time
 async def test_output_that_follows_a_crash_is_added_to_its_reason(output, delay, is_explained):
     backend = ProgramBackend(Program(output=output, output_delay=delay))
-    async with running_fleet(backend, replicas=1) as (fleet, events):
+    async with running_fleet(backend, replicas=1) as (pool, events):
         program = backend.program()
         backend.crash("Server-1", OUT_OF_MEMORY)
         await advance_time(3.05)
 
         assert [reason.output for reason in list_reasons(events, "explained")] == output * is_explained
-        assert ("KeyError" in get_status(fleet)["reason"]) == is_explained
+        assert ("KeyError" in get_status(pool)["reason"]) == is_explained
         assert program.removed_at is not None
 
 
@@ -196,13 +196,13 @@ async def test_output_that_follows_a_crash_is_added_to_its_reason(output, delay,
 @pytest.mark.virtual_time
 async def test_late_output_does_not_replace_a_newer_reason():
     backend = ProgramBackend(Program(output=["first"], output_delay=2))
-    async with running_fleet(backend, replicas=1, backoff=0.1, backoff_max=0.1) as (fleet, _):
+    async with running_fleet(backend, replicas=1, backoff=0.1, backoff_max=0.1) as (pool, _):
         backend.next_program = Program(output=["second"])
         backend.crash("Server-1")
         await advance_time(1)
         backend.crash("Server-1")
         await advance_time(2)
-        assert get_status(fleet)["reason"].output == "second"
+        assert get_status(pool)["reason"].output == "second"
 
 
 @pytest.mark.parametrize(
@@ -218,11 +218,11 @@ async def test_late_output_does_not_replace_a_newer_reason():
 @pytest.mark.virtual_time
 async def test_hang_is_explained_by_its_output(heartbeat, output, keeps_summary):
     backend = ProgramBackend(Program(output=output))
-    async with running_fleet(backend, replicas=1) as (fleet, events):
+    async with running_fleet(backend, replicas=1) as (pool, events):
         backend.program().heartbeat = heartbeat
         await advance_time(8)
 
-        (symptom,), reason = list_reasons(events, "down"), get_status(fleet)["reason"]
+        (symptom,), reason = list_reasons(events, "down"), get_status(pool)["reason"]
         assert list_reasons(events, "explained") == [reason] * len(output)
         assert (reason.code, reason.output) == (symptom.code, "".join(output))
         assert (reason.summary == symptom.summary) == keeps_summary
@@ -238,7 +238,7 @@ async def test_hang_is_explained_by_its_output(heartbeat, output, keeps_summary)
 @pytest.mark.virtual_time
 async def test_crash_of_a_hung_instance_becomes_the_reason(earlier_output, exit_reason, is_cause):
     backend = ProgramBackend(Program(output=earlier_output, stop_seconds=2, exit_reason=exit_reason))
-    async with running_fleet(backend, replicas=1) as (fleet, _):
+    async with running_fleet(backend, replicas=1) as (pool, _):
         program = backend.program()
         program.heartbeat = BROKEN
         await advance_time(4)
@@ -246,7 +246,7 @@ async def test_crash_of_a_hung_instance_becomes_the_reason(earlier_output, exit_
 
         program.output = [*earlier_output, "the heap is full"]
         await advance_time(2)
-        reason = get_status(fleet)["reason"]
+        reason = get_status(pool)["reason"]
         assert reason.code is (exit_reason.code if is_cause else ReasonCode.HEALTH_CHECK_BROKEN)
         assert ("the heap is full" in reason) == is_cause
 
@@ -312,11 +312,11 @@ async def test_handover_ends_the_heartbeats_and_leaves_the_instance_running():
 @pytest.mark.virtual_time
 async def test_removal_does_not_wait_for_a_docker_restart():
     backend = ProgramBackend()
-    async with running_fleet(backend, replicas=1) as (fleet, _):
+    async with running_fleet(backend, replicas=1) as (pool, _):
         container, started_at = backend.stop_externally("Server-1"), now()
         asyncio.get_running_loop().call_later(1, backend.engine.terminate, container, describe_exit(0))
 
-        await fleet.remove(1)
+        await pool.remove(1)
         assert now() - started_at == pytest.approx(1)
 
 
@@ -331,10 +331,10 @@ async def test_each_request_to_stop_gets_three_attempts():
 
     with capture_logs() as logs:
         with raises_code(BackendError, ErrorCode.REPLICA_STOP_FAILED):
-            await service.fleet.remove(1)
+            await service.pool.remove(1)
         assert sum(record["code"] == LogCode.REPLICA_STOP_FAILED for record in logs) == 3
 
-        assert await service.fleet.drain()
+        assert await service.pool.drain()
         assert sum(record["code"] == LogCode.REPLICA_STOP_FAILED for record in logs) == 6
 
     backend.engine.reconnect()
@@ -346,10 +346,10 @@ async def test_each_request_to_stop_gets_three_attempts():
 @pytest.mark.virtual_time
 async def test_start_that_fails_leaves_nothing_to_stop():
     backend = ProgramBackend()
-    async with running_fleet(backend, replicas=1) as (fleet, _):
+    async with running_fleet(backend, replicas=1) as (pool, _):
         backend.engine.refuse = lambda _: "no room"
         with pytest.raises(BackendError, match="no room"):
-            await fleet.add(1)
+            await pool.add(1)
         assert (len(backend.started), backend.stops) == (2, [])
 
 
@@ -360,12 +360,12 @@ async def test_replaced_version_serves_its_assets_for_the_skew_window(bake, stop
     backend = ProgramBackend()
     async with running_service(backend, replicas=1, skew=3.0) as (service, _):
         program, started_at = backend.program(), now()
-        service.fleet.snapshot.upstreams[0].record_answer(200)
+        service.pool.snapshot.upstreams[0].record_answer(200)
         await service.deployer.deploy(DeploymentRequest(bake=bake))
 
         for seconds, versions in ((2.9, [2, 1]), (0.2, [])):
             await advance_time(seconds)
-            assert [upstream.version for upstream in service.fleet.snapshot.fallbacks] == versions
+            assert [upstream.version for upstream in service.pool.snapshot.fallbacks] == versions
 
         await advance_time(3)
         assert program.signaled_at - started_at == pytest.approx(stopped_at, abs=0.5)
@@ -391,7 +391,7 @@ async def test_rollback_does_not_return_to_an_instance_that_has_ended_in_reserve
 
         await start_rollback(service)
         await advance_time(2)
-        assert (get_status(service.fleet)["version"], events.hostnames_for("down")) == (1, [])
+        assert (get_status(service.pool)["version"], events.hostnames_for("down")) == (1, [])
 
 
 def list_kept_versions(backend):
@@ -402,13 +402,13 @@ def list_kept_versions(backend):
 @pytest.mark.virtual_time
 async def test_compose_container_is_kept_until_its_replica_is_removed():
     backend = ProgramBackend()
-    async with running_fleet(backend, replicas=1, spec=COMPOSE) as (fleet, _):
+    async with running_fleet(backend, replicas=1, spec=COMPOSE) as (pool, _):
         backend.engine.refuse = lambda _: "no room"
         backend.crash("Server-1")
         await advance_time(1)
         assert list_kept_versions(backend) == [1]
 
-        await fleet.remove(1)
+        await pool.remove(1)
         await advance_time(1)
         assert not backend.suspended
 
@@ -444,8 +444,8 @@ async def test_shutdown_keeps_only_compose_containers(spec, kept):
 @pytest.mark.virtual_time
 async def test_removed_compose_replica_leaves_no_container_that_an_earlier_run_has_kept():
     backend = ProgramBackend()
-    async with running_fleet(backend, replicas=1, spec=COMPOSE) as (fleet, _):
+    async with running_fleet(backend, replicas=1, spec=COMPOSE) as (pool, _):
         backend.suspended[backend.instance().id] = backend.instance()
-        await fleet.remove(1)
+        await pool.remove(1)
         await advance_time(1)
         assert not backend.suspended

@@ -32,11 +32,11 @@ from loadbalancer.fleet.rules.health.busy_detection import ProbeHistory
 from loadbalancer.fleet.rules.health.request_outcomes import RequestOutcomes
 from loadbalancer.fleet.rules.health.shared_outage import OutageRecord
 from loadbalancer.fleet.rules.reason_codes import Reason, ReasonCode
-from loadbalancer.fleet.rules.timing import FleetTiming
+from loadbalancer.fleet.rules.timing import PoolTiming
 from tests.support.assertions import assert_mentions, get_reason_code
 from tests.support.fleet.fakes import run
 
-TIMING = FleetTiming(stand_in=10, response=77)
+TIMING = PoolTiming(stand_in=10, response=77)
 
 PLAIN = ServiceSpec(
     image="shop", start_timeout=30, processes=(ProcessSpec(name="mail"), ProcessSpec(name="sms"))
@@ -456,12 +456,12 @@ def test_concurrent_starts_are_limited(descriptions, options, expected):
 
 @pytest.mark.virtual_time
 async def test_quiescing_stops_every_instance_and_still_removes_replicas():
-    fleet = [
+    pool = [
         replica("reserve 1", "serving 2", "ending 2"),
         replica("starting 1"),
         replica(membership=LEAVING),
     ]
-    assert summarize(plan_quiescing(make_replicas(fleet))) == "end S1a, stop-first S1b, end S2a, remove S3"
+    assert summarize(plan_quiescing(make_replicas(pool))) == "end S1a, stop-first S1b, end S2a, remove S3"
 
 
 @pytest.mark.virtual_time

@@ -20,9 +20,9 @@ def count_records(logs, code):
     return sum(record["code"] == code for record in logs)
 
 
-def cut_after(seconds, fleet):
+def cut_after(seconds, pool):
     if seconds is not None:
-        asyncio.get_running_loop().call_later(seconds, fleet.replica_set.cut_unattended_restarts, OPERATION)
+        asyncio.get_running_loop().call_later(seconds, pool.replica_set.cut_unattended_restarts, OPERATION)
 
 
 @pytest.mark.parametrize(
@@ -43,17 +43,17 @@ async def test_request_in_flight_extends_the_drain_to_the_response_timeout(
     duration, causes_downtime, cut_at, signaled_at, is_cut_logged
 ):
     backend = ProgramBackend()
-    async with running_fleet(backend, replicas=1, drain=2.0, response=6.0) as (fleet, _):
-        program, (upstream,), started_at = backend.program(), fleet.snapshot.upstreams, now()
+    async with running_fleet(backend, replicas=1, drain=2.0, response=6.0) as (pool, _):
+        program, (upstream,), started_at = backend.program(), pool.snapshot.upstreams, now()
         upstream.acquire()
         upstream.work.reported["a proxy process"] = now()
         asyncio.get_running_loop().call_later(duration, upstream.work.reported.clear)
         asyncio.get_running_loop().call_later(duration, upstream.release)
-        cut_after(cut_at, fleet)
+        cut_after(cut_at, pool)
 
         with capture_logs() as logs:
             terms = UnattendedRestart(causes_downtime=causes_downtime)
-            await fleet.restart_unattended(backend.instance(), terms)
+            await pool.restart_unattended(backend.instance(), terms)
             await advance_time(2.1)
             assert upstream.is_closing_websockets == (duration > 2), "WebSockets get no extension"
             await advance_time(8)
@@ -70,7 +70,7 @@ async def restart_busy_worker(backend, job_seconds, limit=30):
 
     program = backend.program("worker-1")
     program.stop_seconds = job_seconds
-    await service.fleet.restart_unattended(backend.instance("worker-1"), UnattendedRestart(limit))
+    await service.pool.restart_unattended(backend.instance("worker-1"), UnattendedRestart(limit))
     return service, events, program
 
 
@@ -90,7 +90,7 @@ async def test_worker_may_finish_its_job_until_an_operation_cannot_wait(
     job_seconds, cut_at, ended_at, kill_reason, is_cut_logged
 ):
     service, events, program = await restart_busy_worker(ProgramBackend(), job_seconds)
-    cut_after(cut_at, service.fleet)
+    cut_after(cut_at, service.pool)
     with capture_logs() as logs:
         await advance_time(40)
 
@@ -123,7 +123,7 @@ async def test_next_load_balancer_waits_for_the_job_without_a_second_signal(
     backend = ProgramBackend(previous=backend)
     second, events = make_service(backend, replicas=0, spec=with_worker(), stop=5.0)
     await second.open()
-    cut_after(cut_at, second.fleet)
+    cut_after(cut_at, second.pool)
 
     container = backend.engine.containers["worker-1#1"]
     if exit_reason:
@@ -145,6 +145,6 @@ async def test_next_load_balancer_waits_for_the_job_without_a_second_signal(
 @pytest.mark.virtual_time
 async def test_freeze_waits_for_a_job_only_if_its_time_is_short(limit, frozen_at):
     service, _, program = await restart_busy_worker(ProgramBackend(), 10, limit)
-    async with freeze([service.fleet.freezer]):
+    async with freeze([service.pool.freezer]):
         assert now() - program.signaled_at == pytest.approx(frozen_at, abs=0.2)
     await service.close()

@@ -47,7 +47,7 @@ def shop(**options):
 
 
 def list_members(world):
-    return world.controllers["shop"].fleet.replica_set.members()
+    return world.controllers["shop"].pool.replica_set.members()
 
 
 def list_hostnames(world):

@@ -299,8 +299,8 @@ async def test_rollback_brings_a_removed_process_type_back_with_its_count(world,
             await machine.change("up")
 
         await machine.roll_back("web")
-        assert len(world.controllers["web"].fleet.replica_set.workers) == count
+        assert len(world.controllers["web"].pool.replica_set.workers) == count
 
         machine.set_table("web", with_workers)
         await machine.change("up")
-        assert len(world.controllers["web"].fleet.replica_set.workers) == 1
+        assert len(world.controllers["web"].pool.replica_set.workers) == 1

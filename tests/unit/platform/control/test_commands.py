@@ -45,7 +45,7 @@ async def test_rollback_uses_batch_of_last_deployment(world: ControlPlaneRig) ->
             most,
             sum(
                 replica.successor_version is not None
-                for replica in world.controllers["shop"].fleet.replica_set.replicas
+                for replica in world.controllers["shop"].pool.replica_set.replicas
             ),
         )
     assert (most, world.running_images()) == (3, {"shop": ["shop:1"] * 4})
@@ -57,7 +57,7 @@ async def test_canary_has_requested_size(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", replicas=4))
     await world.call("POST", "/shop/deploy", {"image": "shop:2", "canary": 50, "bake": 100})
     await advance_time(50)
-    assert sorted(one.version for one in world.controllers["shop"].fleet.snapshot.upstreams) == [1, 1, 2, 2]
+    assert sorted(one.version for one in world.controllers["shop"].pool.snapshot.upstreams) == [1, 1, 2, 2]
     assert sorted(world.running_images()["shop"]) == ["shop:1"] * 4 + ["shop:2"] * 2, "two are in reserve"
 
 
@@ -114,9 +114,9 @@ async def test_keeps_newest_good_versions(world: ControlPlaneRig) -> None:
 async def test_apply_resets_restart_backoff(world: ControlPlaneRig) -> None:
     await world.start(service_table("shop", image="bad"))
     await advance_time(120)
-    (replica,) = world.controllers["shop"].fleet.replica_set.replicas
+    (replica,) = world.controllers["shop"].pool.replica_set.replicas
     downs = replica.down_count
-    await world.controllers["shop"].fleet.replica_set.wait_until(
+    await world.controllers["shop"].pool.replica_set.wait_until(
         lambda: replica.down_count > downs
     )  # A long pause begins.
     world.is_bad_image_fixed = True

@@ -75,11 +75,11 @@ async def start(world: ControlPlaneRig, options: dict[str, Any]) -> None:
 
 
 def list_versions_in_rotation(world: ControlPlaneRig) -> list[int]:
-    return [upstream.version for upstream in world.controllers["web"].fleet.snapshot.upstreams]
+    return [upstream.version for upstream in world.controllers["web"].pool.snapshot.upstreams]
 
 
 def get_serving_instance(world: ControlPlaneRig) -> Instance:
-    instance = world.controllers["web"].fleet.replica_set.members()[0].serving_instance
+    instance = world.controllers["web"].pool.replica_set.members()[0].serving_instance
     assert instance is not None
     return instance
 

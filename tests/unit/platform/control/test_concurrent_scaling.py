@@ -13,7 +13,7 @@ from tests.support.control.rig import ControlPlaneRig, service_table
 async def test_apply_sets_the_count_after_scale_has_finished(world: ControlPlaneRig, configured: int) -> None:
     await world.start(service_table("shop", replicas=2))
     scaling = asyncio.create_task(world.call("POST", "/shop/processes/web/scale", {"replicas": 5}))
-    replica_set = world.controllers["shop"].fleet.replica_set
+    replica_set = world.controllers["shop"].pool.replica_set
     await replica_set.wait_until(lambda: len(replica_set.replicas) == 5)
     assert replica_set.size == 2
     assert not (await world.apply(service_table("shop", replicas=configured)))["failures"]

@@ -82,7 +82,7 @@ async def test_rollback_names_a_worker_that_it_stops(world: ControlPlaneRig) -> 
 async def test_scaling_in_never_leaves_only_a_replica_that_is_down(world: ControlPlaneRig) -> None:
     await world.start("", backend="docker")
     await up(world, build_scaled_options(2))
-    fleet = world.controllers["web"].fleet
+    pool = world.controllers["web"].pool
     engine = world.engines["web"]
     with patch.object(engine, "refuse", lambda _: "not now"):
         for container in [*engine.running.values()]:
@@ -91,16 +91,14 @@ async def test_scaling_in_never_leaves_only_a_replica_that_is_down(world: Contro
         await world.settle()
         for process, advice in (("web", "rm HOSTNAME"), ("celery", "scale web.celery=0")):
             with pytest.raises(BadRequestError, match=advice) as refusal:
-                await fleet.scale(process, 1)
+                await pool.scale(process, 1)
             assert refusal.value.code is ErrorCode.LAST_HEALTHY_REPLICA
         await world.settle()
         assert get_running(world).keys() == {"web-2", "web-celery-2"}
 
         await up(world, build_scaled_options(1))
         assert get_running(world).keys() == {"web-2", "web-celery-2"}
-        assert [
-            replica.hostname for replica in (*fleet.replica_set.members(), *fleet.replica_set.workers)
-        ] == [
+        assert [replica.hostname for replica in (*pool.replica_set.members(), *pool.replica_set.workers)] == [
             "web-2",
             "web-celery-2",
         ]
@@ -116,15 +114,15 @@ async def test_last_healthy_replica_is_removed_only_on_request(
 ) -> None:
     await world.start("", backend="docker")
     await up(world, build_options() | {"replicas": 3})
-    fleet = world.controllers["web"].fleet
+    pool = world.controllers["web"].pool
     engine = world.engines["web"]
     with patch.object(engine, "refuse", lambda _: "not now"):
         (first,) = (one for one in engine.running.values() if one.identity.hostname == "web-1")
         engine.terminate(first, "killed by SIGKILL")
         await world.settle()
-        assert await fleet._replica_manager.resize(1, sampled_size=3) == -1
-        assert await fleet._replica_manager.resize(1, sampled_size=2) == 0
-        assert [*await fleet.remove(2 - len(remaining), hostnames)] == remaining
+        assert await pool._replica_manager.resize(1, sampled_size=3) == -1
+        assert await pool._replica_manager.resize(1, sampled_size=2) == 0
+        assert [*await pool.remove(2 - len(remaining), hostnames)] == remaining
 
 
 @pytest.mark.virtual_time
@@ -228,7 +226,7 @@ async def test_a_container_is_kept_until_its_version_or_its_replica_goes(world: 
         await world.settle()
         assert suspend.call_count == len(engine.running) == 2
 
-        await world.controllers["web"].fleet.scale("celery", 0)
+        await world.controllers["web"].pool.scale("celery", 0)
         await world.restart("stop", backend="docker")
         assert [call.args[1].identity.hostname for call in suspend.call_args_list[2:]] == ["web-1"]
         assert [call.args[0].hostname for call in discard.call_args_list] == ["web-celery-1"]
@@ -280,7 +278,7 @@ async def test_a_replaced_container_outlives_a_restart_during_the_deployment(wor
     await world.start("", backend="docker")
     await up(world, build_options() | {"update-order": "stop-first"})
     engine = world.engines["web"]
-    original = world.controllers["web"].fleet.replica_set.members()[0].instances[0].id
+    original = world.controllers["web"].pool.replica_set.members()[0].instances[0].id
 
     async def suspend(backend: ServiceBackend, instance: Instance, grace: float) -> None:
         if instance.id in engine.running:
@@ -309,7 +307,7 @@ async def test_a_restart_keeps_the_container_of_a_start_first_replica(world: Con
     await world.start("", backend="docker")
     await up(world, build_options() | {"update-order": "start-first"})
     with patch.object(ServiceBackend, "suspend", autospec=True, side_effect=ServiceBackend.stop) as suspend:
-        await world.controllers["web"].fleet.restart("web-1")
+        await world.controllers["web"].pool.restart("web-1")
         await world.settle()
     assert [call.args[1].identity.hostname for call in suspend.call_args_list] == ["web-1"]
     assert "web-1" in get_running(world)
@@ -355,7 +353,7 @@ async def test_a_deployment_replaces_a_worker_that_compose_has_stopped(world: Co
         await start(backend, instance)
 
     with patch.object(ServiceBackend, "start", start_unless_stopped):
-        (worker,) = world.controllers["web"].fleet.replica_set.workers
+        (worker,) = world.controllers["web"].pool.replica_set.workers
         worker.down_count = 1
         worker.instances[0].terminating.set_result(reason)
         await asyncio.sleep(60)

@@ -24,7 +24,7 @@ async def observe(world: ControlPlaneRig) -> tuple[int, set[int], list[str]]:
     await world.settle()
     processes = (await world.call("GET", "/shop/processes"))["processes"]
     versions = {replica["version"] for process in processes for replica in process["replicas"]}
-    assert {upstream.version for upstream in world.controllers["shop"].fleet.snapshot.upstreams} == versions
+    assert {upstream.version for upstream in world.controllers["shop"].pool.snapshot.upstreams} == versions
     jobs: list[Any] = (await world.call("GET", "/shop/cron"))["jobs"]
     current = (await world.call("GET", "/shop/versions"))["current"]
     return current, versions, [job["schedule"] for job in jobs]

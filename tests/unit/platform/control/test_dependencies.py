@@ -87,7 +87,7 @@ async def test_apply_reports_a_dependency_that_keeps_failing(
 async def test_first_start_waits_for_a_dependency_that_keeps_failing(world: ControlPlaneRig) -> None:
     world.unhealthy.add("db-server-1")
     await world.start(SHOP + database())
-    replica = world.controllers["shop"].fleet.replica_set.replicas[0]
+    replica = world.controllers["shop"].pool.replica_set.replicas[0]
     await wait_until(lambda: replica.failure is not None, within=900)
     assert replica.failure is not None
     assert replica.failure.code is ErrorCode.DEPENDENCY_UNAVAILABLE

@@ -9,12 +9,12 @@ from tests.support.fleet.fakes import advance_time, wait_until
 
 
 def in_rotation(world: ControlPlaneRig) -> list[str]:
-    return [upstream.host for upstream in world.controllers["shop"].fleet.snapshot.upstreams]
+    return [upstream.host for upstream in world.controllers["shop"].pool.snapshot.upstreams]
 
 
 def watch_rotation(world: ControlPlaneRig) -> list[list[str]]:
     seen: list[list[str]] = []
-    world.controllers["shop"].fleet.publisher.on_change.append(lambda: seen.append(in_rotation(world)))
+    world.controllers["shop"].pool.publisher.on_change.append(lambda: seen.append(in_rotation(world)))
     return seen
 
 
@@ -49,7 +49,7 @@ async def test_unreachable_server_rolls_the_change_back(world: ControlPlaneRig, 
         seen = watch_rotation(world)
         await apply(world, table(*hosts))
         assert (await world.call("GET", "/shop/deploy"))["state"] == "rolled-back"
-        assert (in_rotation(world), world.controllers["shop"].fleet.size) == ([A, B], 2)
+        assert (in_rotation(world), world.controllers["shop"].pool.size) == ([A, B], 2)
         assert all(rotation and C not in rotation for rotation in seen)
 
 

@@ -29,4 +29,4 @@ async def test_the_first_version_serves_only_after_a_fatal_check(world, monkeypa
     assert status < 300, result
 
     await advance_time(10)
-    assert len(world.controllers["web"].fleet.snapshot.upstreams) == serving
+    assert len(world.controllers["web"].pool.snapshot.upstreams) == serving

@@ -8,7 +8,7 @@ from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.fleet.model.job_streams import LEASE_SECONDS
-from loadbalancer.fleet.model.options import FleetOptions
+from loadbalancer.fleet.model.options import PoolOptions
 from loadbalancer.platform.deploy.preparation import plan_commands
 from loadbalancer.platform.jobs import runner as jobs
 from loadbalancer.platform.state.deployment import RollbackCause
@@ -41,7 +41,7 @@ def test_commands_are_planned_in_order(files: str, configured: str, expected: li
         raise NotImplementedError
 
     release = configured or None
-    options = make_options(FleetOptions(make_snapshot), build_command="install", release_command=release)
+    options = make_options(PoolOptions(make_snapshot), build_command="install", release_command=release)
     version = ServiceVersion(spec=ServiceSpec(files=files, release_command="from procfile"))
     assert [request.command for request in plan_commands(options, version, "seed", {"built"})] == expected
 

@@ -41,7 +41,7 @@ class Shop:
 
     def __init__(self, world, network):
         self.world, self.network = world, network
-        self.fleet = world.controllers["shop"].fleet
+        self.pool = world.controllers["shop"].pool
         self.failing, self.hanging = set(), set()
         self.is_visited = True
         self.capacity = RATE
@@ -55,7 +55,7 @@ class Shop:
 
     @property
     def shares(self):
-        return {upstream.host: upstream.share for upstream in self.fleet.snapshot.upstreams}
+        return {upstream.host: upstream.share for upstream in self.pool.snapshot.upstreams}
 
     def list_times(self, host, since):
         return [at for at, server in self.requests if server == host and at > since]
@@ -69,7 +69,7 @@ class Shop:
                 if not self.is_visited:
                     continue
 
-                upstreams = self.fleet.snapshot.upstreams
+                upstreams = self.pool.snapshot.upstreams
                 upstream = upstreams[next(turns) % len(upstreams)]
                 self.requests.append((now(), upstream.host))
 
@@ -395,7 +395,7 @@ async def test_reported_load_holds_in_every_snapshot(world, hosts, load, share):
         shop.network.loads[A] = load
         await advance_time(2)
         seen = set()
-        shop.fleet.publisher.on_change.append(lambda: seen.add(shop.shares.get(A)))
+        shop.pool.publisher.on_change.append(lambda: seen.add(shop.shares.get(A)))
 
         assert await shop.change(hosts) == "done"
         assert seen == {share}
@@ -420,15 +420,15 @@ async def test_stuck_server_stays_on_probation(world):
         await wait_until(lambda: A not in shop.shares, within=10)
 
         assert await shop.change([D, C, B, A]) == "done"
-        assert shop.fleet.replica_set.members()[3].upstream.is_on_probation
+        assert shop.pool.replica_set.members()[3].upstream.is_on_probation
 
 
 async def test_server_keeps_its_penalty(world):
     async with running_shop(world) as shop:
-        shop.fleet.snapshot.upstreams[0].add_penalty(now, PenaltyCause.RATE_LIMITS)
+        shop.pool.snapshot.upstreams[0].add_penalty(now, PenaltyCause.RATE_LIMITS)
 
         await shop.change([B, A])
-        assert [upstream.host for upstream in shop.fleet.snapshot.upstreams if upstream.penalty] == [A]
+        assert [upstream.host for upstream in shop.pool.snapshot.upstreams if upstream.penalty] == [A]
 
 
 async def test_server_keeps_its_penalty_in_a_proxy_process():
@@ -439,7 +439,7 @@ async def test_server_keeps_its_penalty_in_a_proxy_process():
             Upstream(f"shop-{number}", number, host, 80, origin=make_origin(f"http://{host}"))
             for number, host in enumerate(hosts, 1)
         ]
-        pair.fleet.snapshot = pair.fleet.make(upstreams)
+        pair.pool.snapshot = pair.pool.make(upstreams)
         pair.send_rotation()
         return pair.follower.publisher.snapshot.upstreams
 

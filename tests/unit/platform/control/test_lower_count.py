@@ -53,7 +53,7 @@ def assert_alone(moments):
 
 
 def list_members(world):
-    return [(one.hostname, one.number) for one in world.controllers["shop"].fleet.replica_set.members()]
+    return [(one.hostname, one.number) for one in world.controllers["shop"].pool.replica_set.members()]
 
 
 async def wait_for_bake(world):
@@ -158,7 +158,7 @@ async def test_only_remaining_replica_inherits_its_anonymous_volumes(world):
     await start(world, shop(3))
     await world.apply(shop(1, "shop:2"))
     await world.settle()
-    (replica,) = world.controllers["shop"].fleet.replica_set.replicas
+    (replica,) = world.controllers["shop"].pool.replica_set.replicas
     assert replica.instance.inherits_volumes
 
 
@@ -198,7 +198,7 @@ async def test_aborted_change_restores_the_count_after_its_writer_has_stopped(wo
 @pytest.mark.virtual_time
 async def test_scaled_count_stays_through_a_deployment_and_a_rollback(world):
     await start(world, shop(3))
-    await world.controllers["shop"].fleet.scale("web", 5)
+    await world.controllers["shop"].pool.scale("web", 5)
     moments = watch(world)
 
     await world.apply(shop(3, "shop:2"))
@@ -215,7 +215,7 @@ async def test_scaled_count_stays_through_a_deployment_and_a_rollback(world):
 @pytest.mark.virtual_time
 async def test_edit_that_falls_below_a_scaled_count_lowers_it(world):
     await start(world, shop(1))
-    await world.controllers["shop"].fleet.scale("web", 5)
+    await world.controllers["shop"].pool.scale("web", 5)
     moments = watch(world)
     await world.apply(shop(2, "shop:2"))
     await world.settle()
@@ -315,7 +315,7 @@ async def test_scaling_above_the_lower_count_is_refused_meanwhile(world, process
     await wait_for_bake(world)
 
     with pytest.raises(ConflictError) as refusal:
-        await world.controllers["shop"].fleet.scale(process, 2)
+        await world.controllers["shop"].pool.scale(process, 2)
     assert refusal.value.code is ErrorCode.DEPLOYMENT_IN_PROGRESS
 
 
@@ -324,7 +324,7 @@ async def test_count_that_a_user_sets_meanwhile_outlasts_a_failure(world):
     await start(world, shop(4))
     await world.apply(shop(2, "shop:2"))
     await wait_for_bake(world)
-    await world.controllers["shop"].fleet.scale("web", 1)
+    await world.controllers["shop"].pool.scale("web", 1)
     await world.call("POST", "/shop/rollback", {})
     await world.settle()
     assert running(world) == {("web", 1): 1}
@@ -359,7 +359,7 @@ async def test_rollout_skips_a_surplus_replica_that_has_recovered(world):
 
     await world.apply(shop(2, "shop:2", canary=100, batch=3))
     await advance_time(8)
-    members = world.controllers["shop"].fleet.replica_set.members()
+    members = world.controllers["shop"].pool.replica_set.members()
     assert [one.target.number for one in members] == [1, 2, 2]
 
     await world.settle()

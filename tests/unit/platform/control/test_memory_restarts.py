@@ -54,7 +54,7 @@ async def test_largest_replica_is_restarted_first_and_alone(world, memory):
     assert replica["restarts"] == 0
     assert "130m" in replica["reason"]
     assert "100m" in replica["reason"]
-    assert world.controllers["shop"].fleet.describe_gauges().memory["shop-2"] == 50 << 20
+    assert world.controllers["shop"].pool.describe_gauges().memory["shop-2"] == 50 << 20
 
 
 @pytest.mark.virtual_time
@@ -185,7 +185,7 @@ async def test_limit_of_a_worker_is_no_part_of_a_version(world, memory):
     for options in ({}, {"max_memory_restart": "100m"}):
         await world.apply(service_table("shop", image="shop:2") + process_table("worker", **options))
         await world.settle()
-    assert world.controllers["shop"].fleet.version.number == 2
+    assert world.controllers["shop"].pool.version.number == 2
 
     await world.call("POST", "/shop/rollback", {"version": 1})
     await world.settle()

@@ -21,7 +21,7 @@ from loadbalancer.fleet.model.inspector import InstanceInspector, empty_output
 from loadbalancer.fleet.model.update_order import list_declared_data
 from loadbalancer.platform.backup.quiescing import keep_stopped
 from loadbalancer.platform.control.memory_waits import WORKER_STOP_SECONDS
-from loadbalancer.platform.control.service_settings import build_fleet_options
+from loadbalancer.platform.control.service_settings import build_pool_options
 from loadbalancer.platform.jobs.runner import JobRunner
 from loadbalancer.platform.plan.checks.writers import check_settings
 from tests.support.container_templates import make_inspect_data
@@ -206,7 +206,7 @@ async def test_implicit_timeout_of_compose_is_not_set(world, memory, jobs, confi
 async def test_worker_on_a_swarm_needs_a_stop_timeout(world, memory, options, restarts):
     await start(world, shop() + process_table("worker", **options))
     await advance_time(8)
-    world.controllers["shop"].fleet.replica_set.workers[0].instance.set_node("node-1")
+    world.controllers["shop"].pool.replica_set.workers[0].instance.set_node("node-1")
     memory.grow(world, "shop-worker-1", 150)
     await advance_time(20)
     assert list_restarts(world) == restarts
@@ -297,7 +297,7 @@ async def test_change_that_restarts_nothing_cuts_no_wait(world, memory, jobs, or
     await world.apply(shop(response_timeout=90) + worker)
     await advance_time(70)
     assert jobs.finished == [old]
-    assert world.controllers["shop"].fleet.version.number == 2
+    assert world.controllers["shop"].pool.version.number == 2
 
 
 @pytest.mark.virtual_time
@@ -321,7 +321,7 @@ async def test_shutdown_logs_no_rejected_change(world, memory, jobs):
 async def test_freeze_does_not_use_up_a_short_stop_timeout(world, memory, jobs):
     await start(world, shop() + process_table("worker", stop_timeout=20))
     await begin_large_job(world, memory, jobs, 15)
-    gate = world.controllers["shop"].fleet.replica_set.freeze_gate
+    gate = world.controllers["shop"].pool.replica_set.freeze_gate
     assert not gate.is_idle
 
     await advance_time(15)
@@ -332,7 +332,7 @@ async def test_freeze_does_not_use_up_a_short_stop_timeout(world, memory, jobs):
 async def test_finishing_worker_delays_no_freeze_and_no_copy_for_long(world, memory, jobs):
     await start(world, shop() + process_table("worker"))
     old = await begin_large_job(world, memory, jobs, 600)
-    replica_set = world.controllers["shop"].fleet.replica_set
+    replica_set = world.controllers["shop"].pool.replica_set
     assert replica_set.freeze_gate.is_idle
 
     replica_set.quiesce("backup")
@@ -481,7 +481,7 @@ async def test_inherited_volume_keeps_one_writer(world, memory, process, is_writ
             {"Type": "tmpfs", "Destination": "/run", "RW": True},
         ],
     }
-    (replica,) = world.controllers["shop"].fleet.replica_set.select(process)
+    (replica,) = world.controllers["shop"].pool.replica_set.select(process)
     replica.instance.attach(InstanceInspector(empty_output, seeded_volumes=list_seeded_targets(details)))
 
     watch_overlap(world, process, peaks := [])
@@ -516,7 +516,7 @@ async def test_hot_restart_does_not_wait_for_a_service_that_has_moved(world):
 async def test_command_of_exec_postpones_the_restart_of_its_replica(world, memory, monkeypatch):
     await start(world, shop(replicas=2))
     await advance_time(8)
-    commands = [SimpleNamespace(runs_in=world.controllers["shop"].fleet.replica_set.replicas[0].instance)]
+    commands = [SimpleNamespace(runs_in=world.controllers["shop"].pool.replica_set.replicas[0].instance)]
     monkeypatch.setattr(JobRunner, "list_instances", lambda _: commands)
     memory.grow(world, "shop-1", 150)
     memory.grow(world, "shop-2", 130)
@@ -567,7 +567,7 @@ def test_volume_counts_before_its_image_is_uploaded():
 @pytest.mark.parametrize(("persist", "warns"), [(["data/"], True), ([], False)])
 async def test_persistent_paths_count_as_a_volume_does(persist, warns):
     settings = Settings(backend="process", command="serve", folder=".", replicas=1, persist=persist)
-    options = build_fleet_options(settings, random.Random(1))
+    options = build_pool_options(settings, random.Random(1))
     assert list_declared_data(options.spec, options.persistent_paths, []) == persist
     assert any(check_settings("shop", settings, None)) == warns
 
@@ -606,8 +606,8 @@ async def test_second_replica_ends_the_wait_for_steady_long_requests(world, memo
 
     requests.append(asyncio.ensure_future(world.request("shop", seconds=50)))
     await advance_time(0.1)
-    await world.controllers["shop"].fleet.scale("web", 2)
+    await world.controllers["shop"].pool.scale("web", 2)
     await advance_time(20)
 
-    assert not world.controllers["shop"].fleet.replica_set.get_member("shop-1").is_in_rotation
+    assert not world.controllers["shop"].pool.replica_set.get_member("shop-1").is_in_rotation
     assert set(await asyncio.gather(*requests)) == {"shop"}

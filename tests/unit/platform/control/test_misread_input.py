@@ -111,7 +111,7 @@ async def test_procfile_with_only_workers_is_accepted_if_the_image_has_never_ser
     await world.settle()
     await world.apply(service_table("blog") + service_table("shop", procfile="Procfile"))
     await world.settle()
-    assert world.controllers["shop"].fleet.running_spec.get_process("worker")
+    assert world.controllers["shop"].pool.running_spec.get_process("worker")
 
 
 @pytest.mark.virtual_time

@@ -205,7 +205,7 @@ class Operator:
     async def _check(self) -> None:
         await self.world.settle()
         (container,) = self.world.engines["shop"].running.values()
-        (replica,) = self.world.controllers["shop"].fleet.replica_set.all_members()
+        (replica,) = self.world.controllers["shop"].pool.replica_set.all_members()
         spec = container.version.spec
         seen: Settings = {f"env.{name}": dict(spec.env).get(name) for name in "AB"}
         seen |= {"command": spec.command, "start-timeout": replica.version.spec.start_timeout}

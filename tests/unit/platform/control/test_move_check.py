@@ -22,7 +22,7 @@ async def test_only_files_that_were_found_prevent_a_move(world, monkeypatch, fil
     world.lb.backends["shop"].inspect_files = AsyncMock(return_value=ContainerData("shop-1", files, problem))
 
     (find_data_loss,) = set_data_loss_check.call_args.args
-    instance = world.controllers["shop"].fleet.replica_set.get_member("shop-1").instance
+    instance = world.controllers["shop"].pool.replica_set.get_member("shop-1").instance
     assert bool(await find_data_loss(instance, False)) is bool(files or problem)
 
     loss = await find_data_loss(instance, True)

@@ -125,7 +125,7 @@ async def test_restore_closes_websockets_at_once_and_lets_requests_finish(world)
     for upstream in upstreams:
         upstream.acquire()
 
-    world.controllers["shop"].fleet.replica_set.quiesce("restore")
+    world.controllers["shop"].pool.replica_set.quiesce("restore")
     await advance_time(1)
 
     for upstream in upstreams:

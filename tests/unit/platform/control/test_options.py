@@ -63,15 +63,15 @@ async def apply_options(world: ControlPlaneRig, by: str, **options: Any) -> None
 
 async def get_components(world: ControlPlaneRig) -> SimpleNamespace:
     controller, service = world.controllers["shop"], world.lb.directory.build_router(None).services[0]
-    options, snapshot = controller.fleet.replica_set.options, service.dispatcher.source.snapshot
+    options, snapshot = controller.pool.replica_set.options, service.dispatcher.source.snapshot
     return SimpleNamespace(
         container=world.lb.backends["shop"].container("shop-1").version.spec,
         backend=world.lb.backends["shop"],
         check=controller._prober._config,
-        fleet=options,
+        pool=options,
         resolved=controller.service.effective_config,
         timing=options.timing,
-        rules=getattr(controller.fleet.autoscaler._policy, "options", None),
+        rules=getattr(controller.pool.autoscaler._policy, "options", None),
         scaling=SimpleNamespace(**await world.call("GET", "/shop/scaling")),
         ring=SimpleNamespace(**await world.call("GET", "/shop/ring")),
         snapshot=snapshot,
@@ -121,7 +121,7 @@ async def test_policy_interval_and_peer_list_change_live(world: ControlPlaneRig,
             "/members",
             seen.backend.token,
         )
-        assert (seen.fleet.copies_state, seen.ring.policy) == (True, "weighted-round-robin")
+        assert (seen.pool.copies_state, seen.ring.policy) == (True, "weighted-round-robin")
         for _ in range(8):
             await world.request("shop")
         assert len(seen.backend.container("shop-2").executed) in (2, 3)
@@ -151,5 +151,5 @@ async def test_rejected_options_change_nothing(world: ControlPlaneRig) -> None:
     options = replace_access({name: value for name, (value, _) in OPTIONS.items()}, {})
     assert (await world.apply(service_table("shop", **{**options, "image": "nosuch"})))["failures"]
     after = await get_components(world)
-    for part in ("fleet", "check", "ring", "service"):
+    for part in ("pool", "check", "ring", "service"):
         assert getattr(after, part) == getattr(before, part)

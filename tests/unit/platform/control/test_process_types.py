@@ -22,7 +22,7 @@ async def test_workers_run_with_overrides_and_stay_out_of_the_contract(world: Co
     spec = world.lb.backends["shop"].container("shop-worker-2").version.spec
     assert (spec.command, dict(spec.env), spec.memory) == ("run worker", {"A": "1", "B": "3"}, 64 << 20)
     assert await world.call("GET", "/shop/rep") == {"N": 1, "replicas": ["shop-1"]}
-    assert [one.hostname for one in world.controllers["shop"].fleet.snapshot.upstreams] == ["shop-1"]
+    assert [one.hostname for one in world.controllers["shop"].pool.snapshot.upstreams] == ["shop-1"]
     named = {"n": 1, "hostnames": ["shop-worker-1"]}
     for method, path, code in ("DELETE", "rm", "unknown_replica"), ("POST", "add", "hostname_in_use"):
         status, _ = await world.admin_request(method, f"/lb/services/shop/{path}", named)

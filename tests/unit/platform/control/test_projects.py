@@ -56,7 +56,7 @@ async def test_last_version_stays_down_while_new_code_is_uploaded(world: Control
     await up(world, "shop", image="shop:2", **BACKGROUND)
     await advance_time(130)
     assert {*world.running_images()["web"]} == {"shop:2"}
-    assert [process["up"] for process in world.controllers["web"].fleet.describe_processes()] == [1, 1]
+    assert [process["up"] for process in world.controllers["web"].pool.describe_processes()] == [1, 1]
     assert len(world.migrations) > runs
 
 

@@ -23,7 +23,7 @@ STATUS_CODES = (
 async def start_shop(world, replicas):
     await start(world, service_table("shop", replicas=replicas))
     await advance_time(20)
-    return world.engines["shop"], world.controllers["shop"].fleet.replica_set.replicas[0]
+    return world.engines["shop"], world.controllers["shop"].pool.replica_set.replicas[0]
 
 
 def kill_and_refuse(engine, replica):
@@ -117,7 +117,7 @@ async def test_abort_during_the_stop_timeout_replaces_the_missed_heartbeats(worl
     engine, replica = await start_shop(world, 3)
     hung = replica.instance
     engine.hung.add(hung.id)
-    await world.controllers["shop"].fleet.replica_set.wait_until(lambda: hung.failure)
+    await world.controllers["shop"].pool.replica_set.wait_until(lambda: hung.failure)
 
     await advance_time(1)
     hung.mark_exited(describe_kill(signal), "the last line")

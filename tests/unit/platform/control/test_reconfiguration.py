@@ -80,17 +80,17 @@ def flatten(value: Any, path: str, ancestors: tuple[int, ...] = ()) -> dict[str,
 
 def capture_state(world: ControlPlaneRig) -> dict[str, Any]:
     controller, services = world.controllers["shop"], world.lb.directory.build_router(None)
-    snapshot = controller.fleet.snapshot
+    snapshot = controller.pool.snapshot
     container = world.lb.backends["shop"].container("shop-1")
     state = {
         "services": services.services,
         "routes": [services.find(host, path) is not None for host, path in product(HOSTS, (b"/", b"/api"))],
         "fleet": controller.service.effective_config,
         "health check": controller._prober._config,
-        "version": controller.fleet.running_spec,
+        "version": controller.pool.running_spec,
         # An edit of the start timeout keeps the containers, which have started already.
         "container": container.version.spec.model_copy(update={"start_timeout": 0}),
-        "scaling": getattr(controller.fleet.autoscaler._policy, "options", None),
+        "scaling": getattr(controller.pool.autoscaler._policy, "options", None),
         "rotation": (type(snapshot.policy).__name__, snapshot.limit, snapshot.upstreams[0].weight),
     }
     # Each scenario has its own configuration file.

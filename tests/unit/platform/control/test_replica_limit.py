@@ -22,7 +22,7 @@ async def scale(world, count):
 
 
 def count_replicas(world):
-    return world.controllers["shop"].fleet.size
+    return world.controllers["shop"].pool.size
 
 
 @pytest.mark.parametrize("query", ["?check=true", ""])

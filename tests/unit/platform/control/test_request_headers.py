@@ -28,7 +28,7 @@ async def test_discovered_replicas_do_not_get_the_headers_of_an_upstream(world: 
         registered = world.lb.directory.services["shop"]
         assert registered.service.settings.request_header == ("X-Key: own",)
 
-        instances = [replica.instance for replica in world.controllers["shop"].fleet.replica_set.replicas]
+        instances = [replica.instance for replica in world.controllers["shop"].pool.replica_set.replicas]
         lock = mock.Mock(list_instances=mock.AsyncMock(return_value=instances))
         rotation = await FallbackDiscovery(lock).discover(registered)
         assert [member.request_headers for member in rotation.members] == [None]

@@ -7,7 +7,7 @@ import pytest
 
 from loadbalancer.api.advice import explain_retry_at_start, explain_skip_at_start
 from loadbalancer.fleet.model.replica_health import get_display_reason
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.reconfiguration import has_failed_while_serving
 from tests.support.control.process_types import JOBS, process_table, running, start
 from tests.support.control.rig import service_table
@@ -89,7 +89,7 @@ async def restart_without_database(world, file, edited=None):
 
 
 async def expect_version(world, number):
-    replica_set = world.controllers["shop"].fleet.replica_set
+    replica_set = world.controllers["shop"].pool.replica_set
     await wait_until(lambda: any(one.serving_instance for one in replica_set.all_members()), within=12)
 
     await world.settle()
@@ -146,7 +146,7 @@ async def test_user_can_abort_while_no_version_starts(world):
 @pytest.mark.virtual_time
 async def test_replica_shows_the_error_of_the_edit(world):
     await restart_without_database(world, LAYOUTS["one"])
-    (replica,) = world.controllers["shop"].fleet.replica_set.members()
+    (replica,) = world.controllers["shop"].pool.replica_set.members()
 
     await wait_until(lambda: replica.down_count == 6, within=30)
     assert replica.version.number == 2
@@ -282,8 +282,8 @@ async def test_old_version_does_no_work_when_a_restart_repeats_the_failed_migrat
 async def fail_in_canary(world, file):
     """Apply `file`, and let the first new replica of `shop` exit once it is in rotation."""
     world.send("PUT", "/lb/services", tomllib.loads(file), [])
-    fleet = world.controllers["shop"].fleet
-    await wait_until(lambda: any(one.version == 2 for one in fleet.snapshot.upstreams), within=30)
+    pool = world.controllers["shop"].pool
+    await wait_until(lambda: any(one.version == 2 for one in pool.snapshot.upstreams), within=30)
 
     engine = world.engines["shop"]
     canary = next(
@@ -433,7 +433,7 @@ async def test_cause_decides_for_a_record_of_an_earlier_release(world, cause, ha
     del stored["change"]["has_served"]
     stored["deployments"][-1]["cause"] = cause
 
-    desired = DesiredFleet.from_document(stored)
+    desired = DesiredService.from_document(stored)
     assert has_failed_while_serving(desired, desired.change.spec) is has_served
 
 

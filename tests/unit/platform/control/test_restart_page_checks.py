@@ -41,7 +41,7 @@ async def restart_with_edit(world, how="stop", **keys):
 
 
 def list_routed_versions(world):
-    return {upstream.version for upstream in world.lb.active.services["web"].fleet.snapshot.upstreams}
+    return {upstream.version for upstream in world.lb.active.services["web"].pool.snapshot.upstreams}
 
 
 @layouts

@@ -15,7 +15,7 @@ async def test_added_replica_contradicts_only_a_count_that_is_set(world, options
     await world.call("POST", "/default/add", {"n": 1})
     await world.restart("stop", **options)
 
-    assert world.controllers["default"].fleet.size == 4
+    assert world.controllers["default"].pool.size == 4
     assert bool(world.logged(LogCode.REPLICAS_UNCHANGED)) == bool(options)
     assert bool(world.logged(LogCode.DESIRED_STATE_RESTORED)) == bool(options)
 

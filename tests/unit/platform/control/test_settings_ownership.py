@@ -18,7 +18,7 @@ FILE = service_table("shop", command="serve", env=["A=1"], start_timeout=120)
 
 
 def get_running_spec(world: ControlPlaneRig) -> ServiceSpec:
-    (replica,) = world.controllers["shop"].fleet.replica_set.all_members()
+    (replica,) = world.controllers["shop"].pool.replica_set.all_members()
     return replica.version.spec
 
 

@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
 from tests.support.format_2 import to_format_2
@@ -28,7 +28,7 @@ async def roll_back(world: ControlPlaneRig, query: str = "") -> None:
 
 def get_timeouts(world: ControlPlaneRig) -> dict[str, float]:
     """Return the timeout with which each process type would start now."""
-    spec = world.controllers["shop"].fleet.running_spec
+    spec = world.controllers["shop"].pool.running_spec
     return {name: spec.for_process(name).start_timeout for name in spec.process_types}
 
 
@@ -110,14 +110,14 @@ async def test_a_rollback_does_not_rewrite_the_changes_of_versions(world: Contro
 @contextmanager
 def save_without(key: str) -> Iterator[None]:
     """Save states as a release did whose versions lacked this key."""
-    serialize = DesiredFleet.serialize
+    serialize = DesiredService.serialize
 
-    def omit_key(state: DesiredFleet) -> str:
+    def omit_key(state: DesiredService) -> str:
         return re.sub(
             rf'"{key}":', '"ignored":', json.dumps(to_format_2(serialize(state)), separators=(",", ":"))
         )
 
-    with mock.patch.object(DesiredFleet, "serialize", omit_key):
+    with mock.patch.object(DesiredService, "serialize", omit_key):
         yield
 
 

@@ -29,13 +29,13 @@ async def start(before, after, fleets=None):
     merged = stored.with_services(after.entries, stored.given)
     loaded = []
 
-    async def load_fleet(name):
+    async def load_state(name):
         loaded.append(name)
         return (before.fleets if fleets is None else fleets).get(name)
 
     settings = Settings.model_validate({"backend": "process"})
     context = mock.Mock(settings=settings, declining_web=())
-    plan = await StartPlanner(context, load_fleet, lambda _: complete_backend(FakeBackend())).plan(
+    plan = await StartPlanner(context, load_state, lambda _: complete_backend(FakeBackend())).plan(
         stored, merged
     )
     if plan is None:

@@ -93,7 +93,7 @@ async def test_status_shows_workers_cron_commit_and_usage(world: ControlPlaneRig
 @pytest.mark.virtual_time
 async def test_outage_shows_only_output_since_it_began(world: ControlPlaneRig) -> None:
     await start(world, service_table("shop"))
-    (replica,) = world.controllers["shop"].fleet.replica_set.replicas
+    (replica,) = world.controllers["shop"].pool.replica_set.replicas
     output, instance = OutputBuffer(), replica.instance
     assert instance is not None
     instance.attach(InstanceInspector(output.read, recent_output=output.select_recent))
@@ -180,11 +180,11 @@ async def test_rollback_ends_the_notice_of_a_failed_deployment(world: ControlPla
 
 async def read_screen(world):
     """Return the report of `/lb/status`, and the first two words of each line that `status` shows."""
-    status, fleet = await world.call("GET", "/shop/status"), await world.call("GET", "/shop/replicas")
+    status, pool = await world.call("GET", "/shop/status"), await world.call("GET", "/shop/replicas")
     console = Console(width=200)
     with console.capture() as screen:
         console.print(
-            render_status({"status": status, "fleet": fleet, "deployment": None, "scaling": None}, {})
+            render_status({"status": status, "fleet": pool, "deployment": None, "scaling": None}, {})
         )
     return status, [line.split()[:2] for line in screen.get().splitlines()]
 

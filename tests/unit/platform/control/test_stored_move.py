@@ -31,7 +31,7 @@ async def test_nothing_runs_after_a_restart_until_resume(world, how):
     service = world.controllers["shop"].service
     assert not world.running_images()
     assert not world.migrations
-    assert is_serving(service.fleet)
+    assert is_serving(service.pool)
     assert not is_starting(service)
 
     assert (await world.call("POST", "/db/resume")).endswith("starting shop, db")
@@ -70,7 +70,7 @@ async def test_backup_and_resume_keep_only_the_maintenance_of_the_user(world):
     await world.call("POST", "/shop/resume")
     await world.settle()
     assert world.running_images().keys() == {"shop", "db"}
-    assert world.controllers["db"].fleet.snapshot.maintenance
+    assert world.controllers["db"].pool.snapshot.maintenance
 
 
 @pytest.mark.virtual_time

@@ -11,7 +11,7 @@ from tests.support.fleet.fakes import advance_time
 @pytest.mark.virtual_time
 async def test_switch_waits_for_the_next_start(world, order, routed):
     def list_routed_versions():
-        return [upstream.version for upstream in world.controllers["shop"].fleet.snapshot.upstreams]
+        return [upstream.version for upstream in world.controllers["shop"].pool.snapshot.upstreams]
 
     file = service_table("shop", update_order=order)
     edited = file.replace("shop:1", "shop:2") + 'private = ["/admin"]\n'

@@ -14,7 +14,7 @@ LISTS = [[B, C], [A, C], [A, B], [C, B, A], [D, A, B, C], [A, B, C, D], [D, B, C
 
 
 def get_fleet(world):
-    return world.controllers["shop"].fleet
+    return world.controllers["shop"].pool
 
 
 def get_places(world):

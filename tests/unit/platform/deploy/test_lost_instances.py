@@ -16,7 +16,7 @@ from loadbalancer.platform.deploy.request import DeploymentRequest
 from loadbalancer.platform.deploy.runner import RolloutRunner
 from loadbalancer.platform.deploy.switch import SettingsSwitch
 from loadbalancer.platform.state.deployment import Deployment, RollbackCause
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.telemetry.text_log import TextStyle, format_record
 from loadbalancer.util.clock_and_random import to_datetime
 from tests.support.assertions import assert_mentions
@@ -55,7 +55,7 @@ def kill(backend, version, hostname="Server-1"):
 
 
 def list_serving(service):
-    return [upstream.version for upstream in service.fleet.snapshot.upstreams]
+    return [upstream.version for upstream in service.pool.snapshot.upstreams]
 
 
 # The successor's head start
@@ -69,7 +69,7 @@ async def test_old_version_does_not_start_beside_a_successor_that_is_ready_in_ti
 
         await wait_for_stage(service, "done")
         assert (list_serving(service), len(backend.started)) == ([2], 2)
-        assert service.fleet.replica_set.replicas[0].restarts == 0
+        assert service.pool.replica_set.replicas[0].restarts == 0
 
 
 @pytest.mark.parametrize("killed_after", [1, 10, 20])
@@ -109,7 +109,7 @@ async def test_successor_that_is_launched_after_the_crash_gets_its_head_start():
     backend = BootingBackend()
     async with running_service(backend, replicas=1, spec=SHOP) as (service, _):
         backend.boot_seconds = lambda _: SLOW
-        replica_set = service.fleet.replica_set
+        replica_set = service.pool.replica_set
         (replica,) = replica_set.replicas
         async with replica_set.lock.write():
             replica.serving_instance.record_failure(BackendError("killed by SIGKILL"))
@@ -132,7 +132,7 @@ async def test_old_version_serves_again_while_the_new_one_starts():
 
         await wait_for_stage(service, "done")
         assert (list_serving(service), backend.list_versions()) == ([2], [2])
-        assert service.fleet.replica_set.replicas[0].restarts == 1
+        assert service.pool.replica_set.replicas[0].restarts == 1
 
 
 @pytest.mark.parametrize("trouble", ["stalls", "crashes"])
@@ -153,7 +153,7 @@ async def test_backoff_of_the_old_version_does_not_delay_the_new_one():
         await advance_time(2)
 
         # The second crash, which has a backoff, coincides with the order to replace the replica.
-        replica_set = service.fleet.replica_set
+        replica_set = service.pool.replica_set
         (replica,) = replica_set.replicas
         async with replica_set.lock.write():
             replica.serving_instance.record_failure(BackendError("killed by SIGKILL"))
@@ -218,7 +218,7 @@ async def test_crashes_of_the_old_version_do_not_extend_the_timeout_of_the_new_o
     async with running_service(backend, replicas=1, spec=SHOP) as (service, _):
         backend.engine.dies_at_once = lambda _: True
         kill(backend, 1)
-        await wait_until(lambda: service.fleet.replica_set.replicas[0].down_count > 3, within=10)
+        await wait_until(lambda: service.pool.replica_set.replicas[0].down_count > 3, within=10)
 
         backend.engine.start_normally()
         backend.boot_seconds = lambda container: QUICK if container.version.number == 1 else NEVER
@@ -229,7 +229,7 @@ async def test_crashes_of_the_old_version_do_not_extend_the_timeout_of_the_new_o
 async def test_failures_before_a_recovery_do_not_extend_the_timeout():
     backend = BootingBackend()
     async with running_service(backend, replicas=1, spec=SHOP) as (service, _):
-        (replica,) = service.fleet.replica_set.replicas
+        (replica,) = service.pool.replica_set.replicas
         for _ in range(3):
             kill(backend, 1)
             await advance_time(0.1)
@@ -270,7 +270,7 @@ async def test_restart_of_a_replica_that_is_down_starts_one_instance():
             kill(backend, 1)
             await advance_time(2)
 
-        await service.fleet.restart("Server-1")
+        await service.pool.restart("Server-1")
         assert (list_serving(service), len(backend.started)) == ([1], 3)
 
 
@@ -279,7 +279,7 @@ async def test_restart_succeeds_with_whichever_instance_is_ready_first(successor
     backend = BootingBackend()
     async with running_service(backend, replicas=1, spec=SHOP) as (service, _):
         backend.boot_seconds = lambda _: successor
-        restart = asyncio.create_task(service.fleet.restart("Server-1"))
+        restart = asyncio.create_task(service.pool.restart("Server-1"))
         await advance_time(1)
 
         backend.boot_seconds = lambda _: others
@@ -294,7 +294,7 @@ async def test_restart_fails_if_neither_instance_becomes_ready():
     backend = BootingBackend()
     async with running_service(backend, replicas=1, spec=SHOP, start=5) as (service, _):
         backend.boot_seconds = lambda _: NEVER
-        restart = asyncio.create_task(service.fleet.restart("Server-1"))
+        restart = asyncio.create_task(service.pool.restart("Server-1"))
         await advance_time(1)
 
         backend.crash("Server-1")
@@ -403,11 +403,11 @@ async def test_old_version_does_not_return_after_the_writers_were_stopped():
         kill(backend, 1)
         await advance_time(HEAD_START + 1)
 
-        service.fleet.replica_set.quiesce("backup")
+        service.pool.replica_set.quiesce("backup")
         await advance_time(3)
         assert backend.list_versions() == []
 
-        service.fleet.replica_set.end_quiescing("backup")
+        service.pool.replica_set.end_quiescing("backup")
         await advance_time(HEAD_START + 1)
         assert backend.list_versions() == [2]
 
@@ -423,7 +423,7 @@ async def test_either_version_may_demand_stop_first(old, new):
             await advance_time(2)
 
         backend.boot_seconds = lambda _: LATE
-        replica_set = service.fleet.replica_set
+        replica_set = service.pool.replica_set
         version = ServiceVersion(number=2, spec=ServiceSpec(image="shop:2", update_order=new))
         async with replica_set.lock.write():
             replica_set.set_target(replica_set.replicas[0], version)
@@ -459,7 +459,7 @@ async def test_old_worker_does_not_start_again_in_a_cold_start(world):
 async def test_restart_in_place_starts_one_instance_if_the_old_one_dies_first():
     backend = ProgramBackend()
     async with running_service(backend, replicas=1, spec=COMPOSE) as (service, _):
-        replica_set = service.fleet.replica_set
+        replica_set = service.pool.replica_set
         (replica,) = replica_set.replicas
         async with replica_set.lock.write():
             replica.request_restart()
@@ -498,7 +498,7 @@ async def test_container_of_a_compose_service_is_resumed_beside_the_successor(fa
 async def test_member_list_omits_a_silent_successor_during_a_repair(victim):
     backend = BootingBackend()
     async with running_service(backend, replicas=2, spec=SHOP, copies_state=True) as (service, _):
-        replica_set = service.fleet.replica_set
+        replica_set = service.pool.replica_set
         lists = []
         replica_set.on_change.append(lambda: lists.append(replica_set.list_peers()))
 
@@ -595,7 +595,7 @@ async def test_log_status_and_deployment_name_the_version_that_died(world):
     (down,) = world.logged(LogCode.REPLICA_DOWN)
     assert (down["version"], down["successor_version"]) == (1, 2)
     assert {line["version"] for line in world.logged(LogCode.REPLICA_STARTING)} == {1}
-    (row,) = service.fleet.describe_processes()[0]["replicas"]
+    (row,) = service.pool.describe_processes()[0]["replicas"]
     assert row["version"] == 1
     assert_mentions(row["reason"], "version 1", "killed by SIGKILL")
     assert_mentions(service.deployer.describe().note, "shop-1", "version 1", "killed by SIGKILL")
@@ -621,7 +621,7 @@ async def test_log_status_and_deployment_say_what_the_replica_waits_for(world):
         assert_mentions(text, "killed by SIGKILL", "waits for version 2", "15 s")
 
     await advance_time(HEAD_START)
-    assert "waits" not in service.fleet.describe_processes()[0]["replicas"][0]["reason"]
+    assert "waits" not in service.pool.describe_processes()[0]["replicas"][0]["reason"]
 
 
 async def test_no_repair_is_announced_where_none_will_come():
@@ -649,7 +649,7 @@ async def deploying_workers(backend, update_order, bake=0):
     async with running_service(backend, replicas=1, spec=spec) as (service, _):
         await advance_time(10)
         await service.deployer.deploy(DeploymentRequest(bake=bake, canary=100, batch=1))
-        yield service, service.fleet.replica_set.workers[0]
+        yield service, service.pool.replica_set.workers[0]
 
 
 @pytest.mark.parametrize("old_web", [QUICK, LATE])
@@ -703,7 +703,7 @@ async def test_rejected_worker_of_a_new_process_type_starts_in_neither_version()
     async with running_service(backend, replicas=1, spec=SHOP) as (service, _):
         spec = ServiceSpec(image="shop", processes=(ProcessSpec(name="worker", command="work"),))
         await configure(service, spec, page_requests=())
-        workers = service.fleet.replica_set.workers
+        workers = service.pool.replica_set.workers
         await wait_until(lambda: workers and workers[0].serving_instance, within=30)
 
         kill(backend, 2, workers[0].hostname)
@@ -716,7 +716,7 @@ async def test_rejected_worker_of_a_new_process_type_does_not_get_the_old_versio
     async with running_service(backend, replicas=1, spec=SHOP) as (service, _):
         spec = ServiceSpec(image="shop", processes=(ProcessSpec(name="worker", command="work"),))
         await configure(service, spec, page_requests=())
-        workers = service.fleet.replica_set.workers
+        workers = service.pool.replica_set.workers
         await wait_until(lambda: workers and workers[0].serving_instance, within=30)
         (worker,) = workers
 
@@ -725,7 +725,7 @@ async def test_rejected_worker_of_a_new_process_type_does_not_get_the_old_versio
 
         # If the rejection comes in the middle of a step, the worker stays until the rollback is saved.
         with (
-            mock.patch.object(service.fleet, "follow_versions"),
+            mock.patch.object(service.pool, "follow_versions"),
             mock.patch.object(backend, "write_state", write_slowly),
         ):
             kill(backend, 2, worker.hostname)
@@ -744,7 +744,7 @@ async def test_rejected_web_replica_starts_again_while_it_waits_for_its_turn_in_
         backend.boot_seconds = lambda container: NEVER if container.version.number == 1 else QUICK
         await start_rollback(service)
         await advance_time(1)
-        waiting = next(one for one in service.fleet.replica_set.replicas if one.target.number == 2)
+        waiting = next(one for one in service.pool.replica_set.replicas if one.target.number == 2)
 
         kill(backend, 2, waiting.hostname)
         await advance_time(3)
@@ -758,7 +758,7 @@ async def test_rejected_worker_is_not_repaired_beside_a_successor_that_hangs():
     spec = ServiceSpec(image="shop", processes=(worker,))
     async with running_service(backend, replicas=1, spec=spec) as (service, _):
         await service.deployer.deploy(DeploymentRequest(bake=60))
-        (replica,) = service.fleet.replica_set.workers
+        (replica,) = service.pool.replica_set.workers
         await wait_until(lambda: replica.version.number == 2, within=10)
         await advance_time(1)
         hostname = replica.hostname
@@ -779,7 +779,7 @@ async def test_rejected_worker_that_dies_after_a_failed_rollback_starts_the_old_
     spec = ServiceSpec(image="shop", processes=(worker,))
     async with running_service(backend, replicas=1, spec=spec) as (service, _):
         await service.deployer.deploy(DeploymentRequest(bake=60))
-        (replica,) = service.fleet.replica_set.workers
+        (replica,) = service.pool.replica_set.workers
         await wait_until(lambda: replica.version.number == 2, within=10)
         await advance_time(1)
 
@@ -817,7 +817,9 @@ async def test_rejected_worker_that_dies_after_a_failed_rollback_starts_the_old_
 )
 async def test_version_that_has_succeeded_or_stayed_is_not_rejected(stage, current, is_rejected):
     record = Deployment(id=1, stage=stage, since=to_datetime(0), old=1, new=2)
-    assert DesiredFleet.model_construct(deployments=(record,), current=current).was_rejected(2) is is_rejected
+    assert (
+        DesiredService.model_construct(deployments=(record,), current=current).was_rejected(2) is is_rejected
+    )
 
 
 @pytest.mark.parametrize("fix", [SLOW, NEVER], ids=["works", "fails"])
@@ -839,7 +841,7 @@ async def test_only_a_rejected_worker_stays_down_while_a_fix_is_deployed(ending,
         )
         if ending == "rejected":
             await start_rollback(service)
-        spec = service.fleet.running_spec.model_copy(update={"image": "shop:3"})
+        spec = service.pool.running_spec.model_copy(update={"image": "shop:3"})
         await configure(service, spec, page_requests=())
         await advance_time(1)
 
@@ -872,7 +874,7 @@ async def test_replica_that_is_being_added_is_no_test_restart():
     backend = BootingBackend()
     async with running_service(backend, replicas=1, spec=SHOP) as (service, recorder):
         backend.boot_seconds = lambda container: SLOW if container.identity.number == 2 else QUICK
-        adding = asyncio.create_task(service.fleet.add(1))
+        adding = asyncio.create_task(service.pool.add(1))
         await advance_time(1)
 
         backend.hang("Server-1")
@@ -886,7 +888,7 @@ async def test_start_of_another_version_is_no_test_restart():
     async with running_service(backend, replicas=3, spec=spec) as (service, recorder):
         backend.boot_seconds = lambda _: NEVER
         await service.deployer.deploy(DeploymentRequest(bake=0, batch=1))
-        await wait_until(lambda: get_versions(service.fleet) == [2, 1, 1], within=5)
+        await wait_until(lambda: get_versions(service.pool) == [2, 1, 1], within=5)
 
         backend.hang("Server-2")
         backend.hang("Server-3")

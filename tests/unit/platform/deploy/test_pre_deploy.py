@@ -79,8 +79,8 @@ async def test_runs_once_before_replacing_replicas() -> None:
         assert get_pre_deploy_state(service)[0] == "running"
         await advance_time(9)
         assert get_pre_deploy_state(service) == ("running", ["applying 0002", "table is locked"])
-        await service.fleet.add(1)
-        assert get_versions(service.fleet) == [1] * 4
+        await service.pool.add(1)
+        assert get_versions(service.pool) == [1] * 4
         with pytest.raises(ConflictError):
             await service.deployer.deploy(MIGRATE)
         await wait_for_stage(service, "done")
@@ -135,7 +135,7 @@ async def test_crash_during_command_keeps_replicas() -> None:
     backend = PreDeployBackend()
     service, _ = make_service(backend, replicas=2)
     await service.open()
-    await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 2, within=5)
+    await wait_until(lambda: len(service.pool.snapshot.upstreams) == 2, within=5)
     await service.deployer.deploy(MIGRATE)
     await advance_time(1)
     backend.kill()
@@ -143,8 +143,8 @@ async def test_crash_during_command_keeps_replicas() -> None:
     successor.engine = backend.engine
     later, _ = make_service(successor, replicas=2, before="manage.py migrate")
     await later.open()
-    await wait_until(lambda: len(later.fleet.snapshot.upstreams) == 2, within=5)
-    assert (get_stage(later), get_versions(later.fleet)) == ("rolled-back", [1, 1])
+    await wait_until(lambda: len(later.pool.snapshot.upstreams) == 2, within=5)
+    assert (get_stage(later), get_versions(later.pool)) == ("rolled-back", [1, 1])
     assert later.deployer.describe().cause == RollbackCause.SHUTDOWN
     assert successor.commands == [], "the replicas that were found serve already"
     await later.close()
@@ -156,7 +156,7 @@ async def test_runs_once_before_first_replicas() -> None:
     service, _ = make_service(backend, replicas=3, before="manage.py migrate")
     started_at = now()
     await service.open()
-    await wait_until(lambda: len(service.fleet.snapshot.upstreams) == 3, within=5)
+    await wait_until(lambda: len(service.pool.snapshot.upstreams) == 3, within=5)
     assert [one[2] for one in backend.commands] == [0]
     assert min(at for at, _ in backend.started) >= started_at + 5
     await service.close()

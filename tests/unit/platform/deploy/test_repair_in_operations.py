@@ -52,20 +52,20 @@ class Scene:
     """Whether the operation is past its own preparations."""
 
     @property
-    def fleet(self):
-        return self.service.fleet
+    def pool(self):
+        return self.service.pool
 
     @property
     def replica(self):
         """The replica that gets the fault."""
-        return self.fleet.replica_set.select(self.process)[0]
+        return self.pool.replica_set.select(self.process)[0]
 
     def begin(self, boot_seconds):
         self.backend.boot_seconds = boot_seconds
         self.has_begun = True
 
     async def wait_for_deployment(self):
-        await self.fleet.replica_set.wait_until(lambda: not self.service.deployer.is_running)
+        await self.pool.replica_set.wait_until(lambda: not self.service.deployer.is_running)
 
     def describe_phase(self):
         instances = tuple((one.version.number, one.phase.value) for one in self.replica.instances)
@@ -101,7 +101,7 @@ async def roll_back(scene):
 async def return_to_stuck_version(scene):
     """Abort a deployment that keeps no reserve, after a migration that the old version cannot start on."""
     await scene.service.deployer.deploy(DeploymentRequest(bake=0, canary=100, batch=3))
-    await scene.fleet.replica_set.wait_until(lambda: scene.replica.version.number == 2)
+    await scene.pool.replica_set.wait_until(lambda: scene.replica.version.number == 2)
 
     def boot_seconds(container):
         is_stuck = container.version.number == 1 and container.identity.process == scene.process
@@ -115,34 +115,34 @@ async def return_to_stuck_version(scene):
 async def restart(scene):
     scene.begin(lambda _: SLOW)
     with suppress(BackendError):  # With `stop-first`, the fault can only hit the new instance.
-        await scene.fleet.restart(scene.replica.hostname)
+        await scene.pool.restart(scene.replica.hostname)
 
 
 async def restart_for_memory(scene):
     scene.begin(lambda _: NEVER)
     with suppress(BackendError):
-        await scene.fleet.restart_unattended(scene.replica.serving_instance, UnattendedRestart())
+        await scene.pool.restart_unattended(scene.replica.serving_instance, UnattendedRestart())
 
 
 async def scale_out(scene):
     scene.begin(lambda _: SLOW)
-    count = len(scene.fleet.replica_set.select(scene.process))
-    await (scene.fleet.add(1) if scene.process == WEB else scene.fleet.scale(scene.process, count + 1))
+    count = len(scene.pool.replica_set.select(scene.process))
+    await (scene.pool.add(1) if scene.process == WEB else scene.pool.scale(scene.process, count + 1))
     await advance_time(SLOW)
 
 
 async def scale_in(scene):
-    count = len(scene.fleet.replica_set.select(scene.process))
-    await (scene.fleet.add(1) if scene.process == WEB else scene.fleet.scale(scene.process, count + 1))
+    count = len(scene.pool.replica_set.select(scene.process))
+    await (scene.pool.add(1) if scene.process == WEB else scene.pool.scale(scene.process, count + 1))
     await advance_time(3)
 
     scene.begin(lambda _: QUICK)
-    last = scene.fleet.replica_set.select(scene.process)[-1]
+    last = scene.pool.replica_set.select(scene.process)[-1]
     scene.backend.engine.hung.add(last.serving_instance.id)  # It takes all of its stop timeout.
     if scene.process == WEB:
-        await scene.fleet.remove(1, [last.hostname])
+        await scene.pool.remove(1, [last.hostname])
     else:
-        await scene.fleet.scale(scene.process, count)
+        await scene.pool.scale(scene.process, count)
     await advance_time(5)
 
 
@@ -151,9 +151,9 @@ async def back_up(scene):
     deployment = asyncio.create_task(deploy(scene))
     await advance_time(SLOW - 0.5)
 
-    scene.fleet.replica_set.quiesce("backup")
+    scene.pool.replica_set.quiesce("backup")
     await advance_time(10)
-    scene.fleet.replica_set.end_quiescing("backup")
+    scene.pool.replica_set.end_quiescing("backup")
     await deployment
 
 

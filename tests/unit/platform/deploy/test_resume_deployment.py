@@ -25,7 +25,7 @@ async def test_deployment_resumes_after_shutdown() -> None:
     successor, _ = make_service(FakeBackend(engine=backend.engine), replicas=2)
     await successor.open()
     await wait_until(lambda: successor.deployer.describe().state == "done", within=30)
-    await successor.fleet.remove(2)
+    await successor.pool.remove(2)
     await successor.close()
     assert not backend.engine.containers
 
@@ -40,7 +40,7 @@ async def test_successor_reports_a_late_copy_once_the_deployment_has_ended() -> 
     await wait_until(lambda: service.deployer.describe().state == "baking", within=5)
 
     copy = SeparateCopy("uploads", "web-1", "uploads-web-1")
-    await LateCopies(service.fleet.store).record_copy(parse_mount("uploads:/data"), copy)
+    await LateCopies(service.pool.store).record_copy(parse_mount("uploads:/data"), copy)
     assert service.deployer.describe().note is None
     await service.close(keep=True)
 

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 import pytest
 
 from loadbalancer.platform.state.deployment import Deployment, DeploymentStage, RollbackCause
-from loadbalancer.platform.state.desired import DesiredFleet
+from loadbalancer.platform.state.desired import DesiredService
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -25,7 +25,7 @@ def test_deployment_reports_the_copies_of_the_one_whose_place_it_has_taken(
         id=1, stage=DeploymentStage.ROLLED_BACK, since=NOW, old=1, new=2, cause=cause, late_copies=("first",)
     )
     second = Deployment(id=2, stage=DeploymentStage.DONE, since=NOW, old=1, new=3, late_copies=("second",))
-    desired = DesiredFleet().model_copy(update={"deployments": (first, second)})
+    desired = DesiredService().model_copy(update={"deployments": (first, second)})
 
     assert desired.list_late_copies(second) == notes
     assert desired.list_late_copies(first) == ["first"]

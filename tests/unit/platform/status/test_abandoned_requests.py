@@ -38,7 +38,7 @@ async def test_replica_on_probation_is_named():
         sampler = TrafficSampler(service, ServiceMetrics())
         sampler.start()
         monitor = sampler.monitor
-        service.fleet.snapshot.upstreams[1].work.stall.begin_probation(1.0)
+        service.pool.snapshot.upstreams[1].work.stall.begin_probation(1.0)
 
         diagnosis = monitor.get_diagnosis()
         assert (diagnosis.state, diagnosis.affected_replica) == (ServiceStatus.IMPAIRED, "Server-2")
