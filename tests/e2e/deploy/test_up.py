@@ -102,7 +102,7 @@ def test_one_commit_is_one_version_and_a_rollback_restores_all_of_it(tmp_path: P
         assert_runs(1, "worker.sh", "/old")
 
         with steady_requests(lb) as responses:
-            output += assert_succeeds(run_in(shop, lb, "up"))
+            output += assert_succeeds(run_in(shop, lb, "up", "--yes"))  # It opens /old.
             assert [one["version"] for one in describe(lb, "versions")["versions"]] == [2, 1]
             assert_runs(2, "tasks.sh", "/new")
             assert get(lb, "/old").status == 200

@@ -197,7 +197,7 @@ def _describe_move(
 
     requests = _describe_requests(routes, effects.after.values())
     summary = f"{requests} will go to {new} instead of {old}"
-    if effects.after[new].serves_sample and not effects.before[old].serves_sample:
+    if _is_taken_by_sample(effects, old, new):
         summary += f", and {new} runs the sample, because it names no program of its own"
         remedy = f"to serve your site there, move the keys that name its program into the table of {new}"
         return Finding(Kind.LOSES_WEB_PROCESS, new, summary, [remedy], cost="web_process")
@@ -209,6 +209,13 @@ def _describe_move(
         return Finding(Kind.WARNING, old, f"{summary}, because the host is matched before the path", [remedy])
 
     return Finding(Kind.NOTICE, old, summary)
+
+
+def _is_taken_by_sample(effects: Effects, old: str, new: str) -> bool:
+    """Return whether the sample takes a site's requests, instead of just getting what the site gives up."""
+    before, after = effects.before.get(new), effects.after[new]
+    is_unchanged = before is not None and before.serves_sample and before.entry.routes == after.entry.routes
+    return after.serves_sample and not (is_unchanged or effects.before[old].serves_sample)
 
 
 def _describe_404(effects: Effects, routes: Sequence[RouteKey], kept: Sequence[str] = ()) -> str:

@@ -200,6 +200,11 @@ async def test_a_sample_needs_no_consent(world, before, after):
     assert (await apply(world, sample + after))[0] == 200
 
 
+async def test_a_path_that_falls_back_to_the_sample_is_no_cost(world):
+    await world.start(f'replicas = 1\n{SHOP}path = "/old"\n')
+    assert (await apply(world, f'replicas = 1\n{SHOP}path = "/new"\n'))[0] == 200
+
+
 async def test_a_first_version_keeps_its_web_process_during_its_bake_time(world):
     worker = 'process.mail = { command = "work" }\n'
     baking = SHOP.replace("bake = 0", "bake = 60") + worker
