@@ -115,7 +115,7 @@ def test_a_hot_restart_and_the_return_fail_no_request(lb: Server) -> None:
 
 def test_the_earlier_command_line_returns_with_the_line_that_the_revert_prints(lb: Server) -> None:
     lb.upgrade()
-    line = run_cli(lb, "revert-upgrade", "--yes").stdout.partition("first run: ")[2]
+    line = run_cli(lb, "revert-upgrade", "--yes").stdout.partition("hot-restart, run: ")[2]
     token = subprocess.check_output(["sh", "-c", f"{line}printenv LB_ADMIN_TOKEN"], text=True).strip()
 
     lb.installation.downgrade()
