@@ -42,31 +42,31 @@ async def serve(command: str, folder: str) -> None:
     version = ServiceVersion(spec=ServiceSpec(command=command))
     rng = random.Random()
 
-    # The fleet starts processes until the replica set matches the desired state, and sends them heartbeats.
+    # The pool starts processes until the replica set matches the desired state, and sends them heartbeats.
     async def apply_state() -> None:
-        fleet.apply_state()
+        pool.apply_state()
 
     backend = ProcessBackend()
     prober = MultiProtocolProber(HeartbeatConfig(settings.heartbeat_path, settings.heartbeat_timeout))
     replica_set = ReplicaSet(IgnoreEvents(), PoolOptions(make_snapshot_factory(settings, rng)))
     store = StateStore(DesiredReplicas(versions=(version,), current=1), replica_set.lock, apply_state)
-    fleet = ReplicaPool(backend, prober, IgnoreEvents(), replica_set, store, SingleVersion(version))
+    pool = ReplicaPool(backend, prober, IgnoreEvents(), replica_set, store, SingleVersion(version))
     await backend.open()
-    fleet.start()
+    pool.start()
 
-    # The proxy picks a replica from the snapshots that the fleet publishes.
+    # The proxy picks a replica from the snapshots that the pool publishes.
     registry = ServiceRegistry([service], rng)
-    registry.services[DEFAULT_SERVICE].switch.select(fleet.publisher)
+    registry.services[DEFAULT_SERVICE].switch.select(pool.publisher)
     admin_path = f"{folder}/admin"
     accounting = RequestAccounting(registry.metrics)
     proxy = ProxyServer(registry.build_router(None), settings, accounting, admin_path)
 
-    # The proxy forwards `/rep`, `/add` and `/rm` to the admin application, which calls the fleet.
+    # The proxy forwards `/rep`, `/add` and `/rm` to the admin application, which calls the pool.
     auth = AdminAuth(AdminAccess(), TrustedProxies(()).identify_for_admin)
     app = create_admin_app(auth, registry.collect_metrics)
     admin_listener = socket.create_server(admin_path, family=socket.AF_UNIX)
     admin = create_internal_server(settings, app, admin_listener, asyncio.Event().wait, "admin server")
-    with bind_service(ManagedFleet(fleet, service)):
+    with bind_service(ManagedPool(pool, service)):
         admin.start()
 
     async with proxy:
@@ -76,16 +76,16 @@ async def serve(command: str, folder: str) -> None:
         await asyncio.to_thread(sys.stdin.read)
 
     await admin.stop()
-    await fleet.drain()
-    await fleet.close()
+    await pool.drain()
+    await pool.close()
     await backend.close()
 
 
 @dataclass
-class ManagedFleet:
+class ManagedPool:
     """The `ManagedService` that the admin routes address."""
 
-    fleet: ReplicaPool
+    pool: ReplicaPool
     published: ServiceSettings
 
 

@@ -365,6 +365,6 @@ def test_service_gains_and_loses_its_replicas(tmp_path: Path) -> None:
         assert lb.call("GET", "/page").status == 404
         assert_succeeds(loadbalancer("deploy", "--command", FILE_SERVER, "--bake", "0", "--url", url_of(lb)))
         assert [lb.call("GET", path).body for path in ("/", "/page")] == [b"file", b"replica"]
-        assert_succeeds(loadbalancer("rollback", "--url", url_of(lb)))
+        assert_succeeds(loadbalancer("rollback", "--yes", "--url", url_of(lb)))
         eventually(lambda: not lb.members(), "the replica is gone")
         assert [lb.call("GET", path).status for path in ("/", "/page")] == [200, 404]

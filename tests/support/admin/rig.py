@@ -57,7 +57,7 @@ def create_admin(
         project=None,
         has_version=True,
         service=service,
-        fleet=service.pool,
+        pool=service.pool,
         events=events,
         sampler=sampler,
         memory_restarts=MemoryRestarter(service),

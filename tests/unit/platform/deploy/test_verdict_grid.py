@@ -235,7 +235,7 @@ async def test_user_can_roll_back_during_the_extension():
 
         await start_rollback(shop.service)
         await wait_until(deployment.done, within=2)
-        assert {upstream.version for upstream in shop.site.fleet.snapshot.upstreams} == {1}
+        assert {upstream.version for upstream in shop.site.pool.snapshot.upstreams} == {1}
 
 
 @pytest.mark.long
