@@ -1,6 +1,6 @@
 """Plans the edits that a start finds in its configuration.
 
-No service is open yet, so the facts come from the saved state, and from the containers that still run.
+No service is open yet, so the facts come from the saved state, its folders, and surviving containers.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -8,12 +8,14 @@ from dataclasses import replace
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.artifacts.folders.data_comparison import FolderData
+from loadbalancer.config.service_spec import get_spec
 from loadbalancer.config.services import ServiceSettings
 from loadbalancer.config.values.mounts import list_added_mounts
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.fleet.model.container_data import ContainerRules
 from loadbalancer.platform.control.planner import build_specs
 from loadbalancer.platform.control.process_context import BalancerProcessContext
+from loadbalancer.platform.deploy.version_folder import make_data_rules
 from loadbalancer.platform.plan.change import ChangePlan, ChangeRequest, Edit, ObservedService, Trigger
 from loadbalancer.platform.plan.change_plan import list_edits, plan_change
 from loadbalancer.platform.plan.checks.checklist import check_plan
@@ -75,12 +77,26 @@ class StartPlanner:
             may_be_renamed = actions[name] == "add" and entry.options.renamed_from is None
             data[name] = ServiceData(others=removed if may_be_renamed else {}, active=active.get(name))
 
+        for edit in plan.edits:
+            data[edit.name] = await self._inspect_folder(edit, data[edit.name])
+
         containers = [await self._inspect_edit(edit) for edit in plan.edits if _removes_replicas(edit)]
         for entry, desired, was_wanted in plan.removals:
             if desired is not None and was_wanted:
                 containers.append(await self._inspect(entry, entry.options.disposable))
 
         return await run_in_steps(check_plan(plan, Facts(data, containers=containers)))
+
+    async def _inspect_folder(self, edit: Edit, data: ServiceData) -> ServiceData:
+        """Add to `data` what stays behind if the edit gives the service another folder."""
+        running = get_spec(edit.observed.desired.current_version if edit.observed.desired else None)
+        if not running.files or edit.new_spec is None or edit.new_spec.files == running.files:
+            return data
+
+        backend = self._make_backend(edit.entry.build_settings(self._context.settings))
+        rules = make_data_rules(edit.entry.options.persist, edit.entry.options.disposable, running)
+        own = await backend.folders().compare_data(running.files, "", rules)
+        return replace(data, running=running, own=own)
 
     async def _inspect_edit(self, edit: Edit) -> InspectedContainers:
         # What lies below a new mount point is copied into that volume, or into a separate one.

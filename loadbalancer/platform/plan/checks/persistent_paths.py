@@ -47,7 +47,8 @@ def check_persistent_paths(
     disposable = entry.options.disposable
     if planned is None or not _changes_folder(entry, data.running, planned):
         yield from check_same_folder(entry.name, persist, disposable, data.own)
-    elif entry.project:
+    elif entry.project or planned.files != data.running.files:
+        # Outside a project, a rebuild that would lose files is skipped, and so only another folder counts.
         # A path that this change removes has its note above, which does not name the files that a narrowed
         # path leaves out.
         reported = parse_paths(removed)

@@ -1,0 +1,48 @@
+"""Another `folder` in a server's configuration needs consent if the running one has written data."""
+
+import signal
+import sys
+
+import pytest
+
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.log_codes import LogCode
+from tests.support.deployments import assert_succeeds, url_of
+from tests.support.folders import write_files
+from tests.support.harness import LoadBalancer, eventually, loadbalancer
+
+SERVER = f"{sys.executable} -m http.server --bind 127.0.0.1 $PORT"
+
+
+def write_config(root, folder, extra=""):
+    table = f'folder = "{root / folder}"\ncommand = "{SERVER}"\nreplicas = 1\nbake = 0\n{extra}'
+    return str(write_files(root, {"lb.toml": f"[service.shop]\n{table}"}) / "lb.toml")
+
+
+@pytest.mark.parametrize("way", ["apply", "SIGHUP", "restart"])
+def test_another_folder_does_not_leave_written_data_behind(tmp_path, way):
+    write_files(tmp_path, {"old/index.html": "old", "new/index.html": "new"})
+    config = write_config(tmp_path, "old")
+    lb = LoadBalancer("--backend", "process", "--config", config, replicas=None)
+    lb.expect_error(LogCode.CONFIG_APPLY_FAILED)
+
+    with lb:
+        lb.wait_for(LogCode.READY)
+        url = ("--url", url_of(lb))
+        assert_succeeds(loadbalancer("exec", *url, "--", "sh", "-c", "mkdir uploads; echo x > uploads/a.jpg"))
+
+        write_config(tmp_path, "new")
+        if way == "apply":
+            assert loadbalancer("apply", config, *url).error_code is ErrorCode.CONFIRMATION_REQUIRED
+        elif way == "SIGHUP":
+            lb.process.send_signal(signal.SIGHUP)
+            lb.wait_for(LogCode.CONFIG_APPLY_FAILED)
+        else:
+            lb.stop()
+            lb.start()
+            lb.wait_for(LogCode.CONFIG_APPLY_FAILED)
+        eventually(lambda: lb.call("GET", "/uploads/a.jpg").body == b"x\n", "the upload is served")
+
+        write_config(tmp_path, "new", 'disposable = ["uploads/"]')
+        assert_succeeds(loadbalancer("apply", config, *url))
+        assert lb.call("GET", "/").body == b"new"
