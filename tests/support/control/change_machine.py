@@ -246,7 +246,8 @@ class ChangeMachine:
         self.observer.permit(before.tables, expected.tables)
 
         body = {"scope": scope, "restore_access": restore_access}
-        status, result = await self.world.admin_request("POST", f"/lb/services/{name}/rollback", body)
+        path = f"/lb/services/{name}/rollback?consent={FULL_CONSENT}"
+        status, result = await self.world.admin_request("POST", path, body)
         if before.last_result is Result.FAILED:
             assert status == 200, result
             assert (result["has_failed"], result["services"]) == (True, [])

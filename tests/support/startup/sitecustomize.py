@@ -14,8 +14,8 @@ TOLERANT_TIMEOUTS = {"heartbeat_timeout": 5.0, "connect_timeout": 10.0}
 `queue-timeout` keeps its value, because a longer one would hide the outages that tests look for.
 """
 
-_MODELS = ("OperationOptions", "RequestOptions", "Settings")
-"""The models that declare them. The last one is for release 1.14.0."""
+_MODELS = ("OperationOptions", "RequestOptions", "ServiceOptions", "Settings")
+"""The models that declare or inherit them. A subclass that exists already has its own copy of each field."""
 
 LOG_SOCKET_VARIABLE = "TEST_LOG_SOCKET"
 
@@ -66,6 +66,7 @@ def _report_written_log(module):
 _CHANGES = {
     "loadbalancer.config.options.operation": _change_defaults,
     "loadbalancer.config.options.requests": _change_defaults,
+    "loadbalancer.config.options.service_options": _change_defaults,
     "loadbalancer.config.settings": _change_defaults,
     "loadbalancer.telemetry.log_stream": _report_written_log,
 }
@@ -92,6 +93,7 @@ def install():
     """Change the modules at once, in a child of the fork server, which has imported them already."""
     for name, change in _CHANGES.items():
         change(sys.modules[name])
+    sys.modules["loadbalancer.config.options.group"]._get_defaults.cache_clear()
 
 
 def _run_next_sitecustomize():
