@@ -203,7 +203,7 @@ def test_a_failed_up_restores_the_old_container_with_its_anonymous_volume(projec
     assert project.get_start("notes").split()[0] == own.split()[0]
     project.check_rows()
 
-    project.loadbalancer("down", "notes")
+    project.loadbalancer("down", "notes", "--yes")
     assert (project.list_replicas("notes"), project.list_services()) == ([], [])
     assert (
         docker("volume", "ls", "--quiet", f"--filter=label=loadbalancer.choices.project={project.name}") == ""
