@@ -215,10 +215,13 @@ class StateUpgrade:
             if desired.in_progress:
                 raise _make_refusal(f"the service {name} is being deployed; wait until that has ended")
 
-            # The earlier release resumes a deployment that it has left unfinished.
+            # The earlier release resumes a deployment that it has left unfinished, and ends as this one did.
             stored = DesiredService.parse(texts[name]) if name in texts else DesiredService()
             version, expected = stored.current, stored.expected_version
-            if desired.current not in (version, expected.number if expected else version):
+            if expected is not None and expected.number in desired.served:
+                version = expected.number
+
+            if desired.current != version:
                 problem = f"the service {name} has had another version since the upgrade; "
                 if version is None:
                     raise _make_refusal(problem + "restore a backup instead")

@@ -213,6 +213,13 @@ async def test_a_revert_accepts_the_version_of_a_resumed_deployment(world: Contr
 
     await world.start()
     await advance_time(120)
+    await world.call("POST", "/shop/deploy", {"image": "shop:3", "bake": 0})
+    await world.settle()
+    status, message = await world.admin_request("POST", "/lb/revert-upgrade")
+    assert (status, "rollback 2" in message) == (409, True)
+
+    await world.call("POST", "/shop/rollback", {"version": 2})
+    await world.settle()
     assert (await world.admin_request("POST", "/lb/revert-upgrade"))[0] == 200
 
     await world.restart("kill")
