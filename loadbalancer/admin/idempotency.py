@@ -49,7 +49,7 @@ class IdempotencyCache:
             key: The client's idempotency key.
             fingerprint: A digest of the request, used to detect reuse of the key.
             handler: Applies the change. It keeps running if all its clients disconnect, unless it still
-                waits in a command queue. It is then withdrawn, and a retry runs it anew.
+                waits in a command queue. It is then withdrawn, and a retry runs it again.
 
         Raises:
             IdempotencyKeyReusedError: The key was already used for a different request.

@@ -56,7 +56,9 @@ def list_inspections(
     for name, change in plan.request.replicas.items():
         if (service := services.get(name)) is not None:
             pool = service.pool
-            leaving = [one for one in pool.replica_set.all_replicas if one.hostname in change.hostnames]
+            leaving = [
+                replica for replica in pool.replica_set.all_replicas if replica.hostname in change.hostnames
+            ]
             is_replaced = plan.request.trigger is Trigger.RESTART
             yield _inspect_replicas(service, leaving, pool.running_spec if is_replaced else None)
 

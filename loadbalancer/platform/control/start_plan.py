@@ -58,10 +58,10 @@ class StartPlanner:
         # Reading a saved state takes a while. The default service's tells whether it still runs the sample.
         observed, serving = {}, {}
         for name, entry in active.items():
-            pool = await self._load_state(name) if name in actions or name == DEFAULT_SERVICE else None
-            serving[name] = ServingService.from_state(entry, pool)
+            saved = await self._load_state(name) if name in actions or name == DEFAULT_SERVICE else None
+            serving[name] = ServingService.from_state(entry, saved)
             if serving[name].spec is not None:
-                observed[name] = ObservedService(pool)
+                observed[name] = ObservedService(saved)
 
         request = ChangeRequest(Trigger.START, merged.wanted, specs, declining_web=context.declining_web)
         plan = await run_in_steps(plan_change(stored, request, observed, serving))

@@ -135,7 +135,9 @@ def add_process_endpoints(app: Quart, control: Control) -> None:
             members = await pool.members()
 
             result = MemberList(N=len(members), replicas=members)
-            if any(one.hostname == hostname and one.is_finishing_job for one in pool.replica_set.workers):
+            if any(
+                worker.hostname == hostname and worker.is_finishing_job for worker in pool.replica_set.workers
+            ):
                 result["is_finishing_job"] = True
             return success_response(result)
 
