@@ -25,15 +25,15 @@ def would_remove_default(default: ServiceSettings, previous: Iterable[ServiceEnt
 
 
 def keep_application(
-    loaded: LoadedConfig, default: ServiceSettings, fleet: DesiredService | None
+    loaded: LoadedConfig, default: ServiceSettings, saved: DesiredService | None
 ) -> LoadedConfig:
     """Return `loaded` with `default`, unless it runs the sample or another service takes its route.
 
     Args:
-        fleet: The state of `default`, or None if that is unknown.
+        saved: The state of `default`, or None if that is unknown.
     """
-    if fleet is not None and all(
-        is_sample(fleet.get_version(number).spec) for number in fleet.serving_versions
+    if saved is not None and all(
+        is_sample(saved.get_version(number).spec) for number in saved.serving_versions
     ):
         return loaded
 

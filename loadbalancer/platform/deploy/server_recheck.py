@@ -58,7 +58,7 @@ async def recheck_ejected_servers(
     ejected = {replica.serving_instance for replica in replica_set.members() if replica.is_ejected}
 
     async def repeat(origin: Origin, path: str) -> PageResponse:
-        request, headers = _build_request(origin, path, config), config.stored.settings.options.request_header
+        request, headers = _build_request(origin, path, config), config.requests.request_header
         return await request_page(servers[origin], request, headers, new.spec.start_timeout)
 
     responses = await asyncio.gather(*(start_task(repeat(origin, path)) for origin, path in paths.items()))

@@ -152,7 +152,7 @@ class PlaygroundSession:
         self.follow_config()
 
         settings = self.settings.model_copy(update=change.model_dump(exclude_unset=True))
-        override = settings.build_override(self.controller.service.effective_config.stored.settings.options)
+        override = settings.build_override(self.controller.service.effective_config.requests)
 
         if override != self._override:
             before = self.controller.published.settings
@@ -189,7 +189,7 @@ class PlaygroundSession:
             self._story.add(Step("configuration", "busy", text))
 
     def _get_configured_routing(self) -> tuple[object, ...]:
-        options = self.controller.service.effective_config.stored.settings.options
+        options = self.controller.service.effective_config.requests
         return options.policy, options.ring, options.load_factor, options.hedge_after
 
     def check_no_experiment(self) -> None:
@@ -284,10 +284,7 @@ class Playground:
         self._watch(controller)
         now, session, replica_set = self._watched_at, self._session, controller.pool.replica_set
         settings = session.settings if session else PlaygroundSettings()
-        options, configured = (
-            controller.published.settings,
-            controller.service.effective_config.stored.settings.options,
-        )
+        options, configured = controller.published.settings, controller.service.effective_config.requests
         has_user_keys = settings.users and options.hash_on == "request-id"
         ring = controller.pool.snapshot.ring if has_user_keys else None
         members = {replica.number: replica.hostname for replica in replica_set.members()}
@@ -327,7 +324,7 @@ class Playground:
     async def update(self, change: PlaygroundSettings) -> None:
         async with self._lock:
             # An unknown name must not even open a session.
-            change.build_override(self._require_sample().service.effective_config.stored.settings.options)
+            change.build_override(self._require_sample().service.effective_config.requests)
 
             session = self._open_session()
             session.check_no_experiment()

@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 
 from loadbalancer.config.options.data import DataOptions
 from loadbalancer.config.options.operation import OperationOptions
+from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.config.service_config import ServiceConfig
 from loadbalancer.config.service_spec import ServiceSpec
 from loadbalancer.fleet.model.options import PoolOptions
@@ -30,6 +31,10 @@ class EffectiveConfig:
     @property
     def spec(self) -> ServiceSpec:
         return self.stored.spec
+
+    @property
+    def requests(self) -> RequestOptions:
+        return self.stored.settings.options
 
     @property
     def operation(self) -> OperationOptions:

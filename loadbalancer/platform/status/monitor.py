@@ -271,9 +271,7 @@ class StatusMonitor:
             recent_traffic=self._rates.get_traffic(LATENCY_WINDOW_SAMPLES),
             status_retries=self._count_status_retries(),
             last_failure=self._find_last_failure(),
-            routing_failure=self._routing_failures.find_current(
-                self._service.effective_config.stored.settings.options
-            ),
+            routing_failure=self._routing_failures.find_current(self._service.effective_config.requests),
             can_roll_back=self._may_rollback_help(members),
             worker_problems=[
                 ReplicaProblem(
