@@ -12,6 +12,7 @@ from loadbalancer.config.values.traits import (
     AppliesIf,
     FileOnly,
     Guide,
+    Inheritance,
     NeedsBackend,
     NeedsReplicas,
 )
@@ -199,6 +200,18 @@ class OperationOptions(RolloutOptions, OptionGroup):
         description="The service's replicas start only once these other services are healthy. In a shutdown, "
         "those services stop last. Replicas that already run continue if a dependency fails.",
         examples=['depends-on = ["db"]'],
+    )
+
+    public: Annotated[
+        bool,
+        Inheritance.NEVER,
+        Guide("reference/middleware.md#open-services-beside-protected-ones"),
+    ] = Field(
+        False,
+        description="The service is open to everybody on purpose, as for a webhook. Without this key, a "
+        "service that lacks `allow`, a password and `forward-auth` cannot have a path of a protected site. "
+        "The key lifts no access control.",
+        examples=['path = "/webhook"\npublic = true'],
     )
 
     keep_versions: Annotated[int, Guide("reference/deployments.md#versions")] = Field(

@@ -31,7 +31,7 @@ _FLEET_FIELDS = ("replicas", "capacity", "timing", "weights", "scaling", "copies
 
 _DEPLOYMENT_FIELDS = (
     *("keep_versions", "log_size", "before", "build_command", "release_command", "persist", "shared_volume"),
-    *("canary", "bake", "batch", "max_memory_restart"),
+    *("canary", "bake", "batch", "max_memory_restart", "public"),
 )
 """The keys that a service reads from the settings in effect."""
 

@@ -11,7 +11,6 @@ from loadbalancer.api.advice import cite_page
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.problems import Remedy
-from loadbalancer.config.access_controls import restricts_clients
 from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.procfile import RELEASE, strip_procfile
 from loadbalancer.config.service_spec import WEB, ServiceSpec
@@ -231,7 +230,7 @@ def _describe_publication(service: ServingService, routes: Sequence[RouteKey]) -
     scope = f" below {', '.join(paths)}" if all(paths) else ""
     reach = "at the server's own address, and for every host that no other service has"
 
-    if restricts_clients(entry.access):
+    if entry.options.is_protected:
         return Finding(Kind.NOTICE, entry.name, f"it has no `host`, so it gets the requests{scope} {reach}")
 
     # A plan does not read the Procfile, which may have only workers.
