@@ -36,7 +36,7 @@ def list_unsafe_settings(
     """Return a message for each unsafe setting of a service. Each says what to write instead.
 
     Args:
-        env_sources: The variables that `up` has read from an env file, as `NAME` or `PROCESS.NAME`.
+        env_sources: The variables that were read from an env file, as `NAME` or `PROCESS.NAME`.
         is_stray_default: The result of `services.is_stray_default`.
     """
     owner = "the top level" if service == DEFAULT_SERVICE else f"[service.{service}]"

@@ -81,7 +81,7 @@ def resolve_process_options(
     warnings: list[ConfigWarning],
     *,
     is_named: bool,
-) -> Settings:
+) -> tuple[Settings, dict[str, str]]:
     """Check the process types against the service, read their environment files, and set `web`.
 
     Args:
@@ -89,10 +89,14 @@ def resolve_process_options(
         warnings: Receives the errors in environment files that do not prevent a start.
         is_named: Whether the service has a table of its own, and can therefore have routes.
 
+    Returns:
+        The settings, and the env file of each worker's variable that comes from one, by `PROCESS.NAME`.
+
     Raises:
         SettingsError: An option is missing, or conflicts with the service.
     """
     resolved = {}
+    env_sources = {}
     for name, process in settings.process.items():
         location = TableLocation("process", name, origin("process"))
         _check_process(process, settings, location)
@@ -107,6 +111,9 @@ def resolve_process_options(
         warnings += check_env_file(location.describe("env_file"), errors)
 
         resolved[name] = process.model_copy(update={"env": env, "env_file": ()})
+        inline = {variable.partition("=")[0] for variable in process.env}
+        for variable in {variable.partition("=")[0] for variable in env} - inline:
+            env_sources[f"{name}.{variable}"] = " or ".join(process.env_file)
 
     has_web = settings.web
     has_other_work = bool(resolved or settings.cron)
@@ -141,7 +148,7 @@ def resolve_process_options(
 
     settings = settings.model_copy(update={"process": resolved, "web": has_web})
     check_memory_restart(settings, origin)
-    return settings
+    return settings, env_sources
 
 
 def _names_web_process(settings: Settings, provided: Collection[str], is_named: bool) -> bool:

@@ -4,9 +4,11 @@ from collections.abc import Iterable
 from dataclasses import replace
 from itertools import chain
 
-from loadbalancer.api.commands import Command, Message
+from loadbalancer.api.commands import Command
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.api.problems import Problem, Remedy
+from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import ServiceSettings, is_stray_default
 from loadbalancer.errors import BadRequestError
 from loadbalancer.platform.control.service_controller import ServiceController
@@ -22,7 +24,8 @@ async def check_loaded_config(loaded: LoadedConfig, default: ServiceSettings) ->
     """
     entries = loaded.services
     services: Iterable[ServiceSettings] = (
-        replace(entry.build_settings(default.settings), files=entry.files) for entry in entries
+        replace(entry.build_settings(default.settings), files=entry.files, env_sources=entry.env_sources)
+        for entry in entries
     )
     if not default.has_replicas:
         services = chain([default], services)
@@ -33,22 +36,40 @@ async def check_loaded_config(loaded: LoadedConfig, default: ServiceSettings) ->
     return [*chain.from_iterable(found)]
 
 
-def check_running_service(controller: ServiceController, desired: DesiredServiceList) -> list[str]:
+def check_running_service(controller: ServiceController, desired: DesiredServiceList) -> Problem | None:
     """Return the unsafe settings with which a service runs, because an earlier release has accepted them."""
-    service = controller.published
-    return service.list_unsafe_settings(
-        env_sources=controller.env_sources, is_stray_default=_is_stray(service, desired.services)
-    )
+    service = replace(controller.published, env_sources=controller.env_sources)
+    is_stray = _is_stray(service, desired.services)
+    advice, arguments = "deployments are refused until you fix the file, and run", ["FILE"]
+    problems = service.list_unsafe_settings(is_stray_default=is_stray)
+
+    # A rollback can bring back a setting that the configuration no longer has.
+    if not problems and (version := controller.service.desired.current_version):
+        advice, arguments = "deployments are refused until you undo the rollback with", ["--force", "FILE"]
+        problems = _with_version(service, version).list_unsafe_settings(is_stray_default=is_stray)
+
+    command = Command("up") if controller.project else Command("apply", arguments)
+    return Problem("\n".join(problems), Remedy(advice, command)) if problems else None
 
 
 def refuse_unsafe_deployment(controller: ServiceController, desired: DesiredServiceList) -> None:
     """Raise `BadRequestError` if the service has an unsafe setting, which a `deploy` would carry over."""
-    if problems := check_running_service(controller, desired):
-        command = Command("up") if controller.project else Command("apply", ["FILE"])
-        raise BadRequestError(
-            Message("\n".join(problems), "\nfix the file, and run `", command, "`"),
-            code=ErrorCode.INVALID_OPTION,
-        )
+    if problem := check_running_service(controller, desired):
+        raise BadRequestError(problem, code=ErrorCode.INVALID_OPTION)
+
+
+def _with_version(service: ServiceSettings, version: ServiceVersion) -> ServiceSettings:
+    """Return `service` with the values that `version` has for the options that the checks read."""
+    spec = version.spec
+    configured = {*version.configured_env}  # A variable of `deploy` stands in no table.
+    options = {
+        "static": tuple(map("=".join, spec.static)),
+        "volume": spec.volumes,
+        "container_template": spec.container_template,
+        "label": tuple(map("=".join, spec.labels)),
+        "env": tuple(f"{name}={value}" for name, value in spec.env if name in configured),
+    }
+    return replace(service, settings=service.settings.model_copy(update=options))
 
 
 def _is_stray(service: ServiceSettings, entries: Iterable[ServiceEntry]) -> bool:

@@ -62,7 +62,7 @@ from loadbalancer.platform.status.problems import (
     describe_recovered_service,
     describe_reverted_rollback,
     describe_split_change,
-    describe_unsafe_setting,
+    describe_unsafe_settings,
     find_failed_change,
     find_outdated_failure,
     find_reverted_rollback,
@@ -168,10 +168,8 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
     warnings += _find_server_warnings(control)
     for controller, row in zip(controllers, rows, strict=True):
         warnings += _find_service_warnings(controller.service, row, excused)
-        warnings += (
-            describe_unsafe_setting(row.service, problem, is_project=bool(row.project))
-            for problem in check_running_service(controller, control.desired)
-        )
+        if unsafe := check_running_service(controller, control.desired):
+            warnings.append(describe_unsafe_settings(row.service, unsafe))
         if crashes := controller.sampler.monitor.crash_suspects.find_warning(row.service):
             warnings.append(crashes)
         warnings += (

@@ -67,7 +67,7 @@ class ServiceEntry(RouteSettings):
     origin: ProjectOrigin | None = None
     """For a project, where its `up` ran. None if that is unknown."""
     env_sources: dict[str, str] = Field(default={})
-    """For a project, the env file on the client of each variable that came from one."""
+    """See `ServiceSettings`. The files of a project are on its client."""
     is_new: bool = False
     """Whether a configuration change has added this active service, and it has not served yet."""
 
@@ -76,7 +76,8 @@ class ServiceEntry(RouteSettings):
         # The detour through JSON gives each value the form that it will have after a restart.
         options = ServiceOptions.model_validate(service.settings.dump_service_options())
         routes = service.route_settings.route_fields
-        return cls(name=service.name, options=options, files=dict(service.files), **routes)
+        files, env_sources = dict(service.files), dict(service.env_sources)
+        return cls(name=service.name, options=options, files=files, env_sources=env_sources, **routes)
 
     @property
     def is_sample(self) -> bool:
@@ -199,7 +200,8 @@ class ServiceEntry(RouteSettings):
         files |= {name: source for name, source in after.files.items() if name in changed}
 
         moved = {name: value for name, value in after.route_fields.items() if value != getattr(before, name)}
-        return self.model_copy(update={"options": options, "files": files, **moved})
+        sources = (after if options.process == after.options.process else self).env_sources
+        return self.model_copy(update={"options": options, "files": files, "env_sources": sources, **moved})
 
 
 class LoadedConfig(BaseModel):

@@ -72,7 +72,8 @@ def test_up_checks_the_tables_that_it_does_not_send(table):
     [
         ('env.volume = "11"', "env-file", 'env-file = ".env"'),
         ('env.volume = "12"\nenv-file = ".env"', "env-file", 'env.VOLUME = "12"\nenv-file = ".env"'),
-        (f'{WORKER}env.volume = "11"', "env-file", f'env-file = ".env"\n{WORKER}'),
+        (f'{WORKER}env.volume = "11"', "env-file", f'{WORKER}env-file = ".env"'),
+        (f'{WORKER}env.volume = "12"\nenv-file = ".env"', "env-file", f'env-file = ".env"\n{WORKER}'),
         ('label.volume = "11"', "com.example.NAME", 'label."com.example.volume" = "11"'),
         ('response-header.volume = "11"', "capitalize", 'response-header.Volume = "11"'),
         (f'{VOLUME}static = "media"', "absolute path", f'{VOLUME}static = "/srv/media"'),
@@ -82,10 +83,6 @@ def test_up_checks_the_tables_that_it_does_not_send(table):
 def test_advice_leads_to_a_file_that_is_accepted(command, wrong, advice, corrected):
     assert_refused(command, SHOP + wrong, advice)
     command(SHOP + corrected)
-
-
-def test_up_knows_the_env_file_of_a_worker():
-    up(f'{SHOP}{WORKER}env-file = ".env"')
 
 
 def test_the_volumes_of_a_container_template_count():

@@ -74,10 +74,10 @@ async def test_edit_is_refused_and_what_ran_keeps_serving(world, how):
 
 @pytest.mark.parametrize("is_project", [False, True])
 async def test_stored_service_runs_until_its_next_change_fixes_it(world, is_project):
-    async def change(text):
+    async def change(text, query=""):
         if is_project:
             return await up(world, text)
-        status, _ = await world.admin_request("PUT", "/lb/services", tomllib.loads(text))
+        status, _ = await world.admin_request("PUT", f"/lb/services{query}", tomllib.loads(text))
         await world.settle()
         return status
 
@@ -102,12 +102,26 @@ async def test_stored_service_runs_until_its_next_change_fixes_it(world, is_proj
 
     assert await change(FIXED) == 200
     assert not await read_problems(world)
-    await world.call("POST", "/shop/deploy", {"image": "shop:4"})
+
+    await world.call("POST", "/shop/deploy", {"version": 1})
+    await world.settle()
+    (problem,) = await read_problems(world)
+    status, message = await world.admin_request("POST", "/lb/services/shop/deploy", {"image": "shop:4"})
+    assert status == 400
+    for text in (problem, message):
+        assert_mentions(text, "volume", "rollback", "up" if is_project else "apply --force")
+
+    assert await change(FIXED, "?force=true") == 200
+    assert not await read_problems(world)
+    await world.call("POST", "/shop/deploy", {"env": {"volume": "11"}})
+    await world.settle()
+    assert not await read_problems(world)
 
 
-async def test_variable_from_an_env_file_is_no_problem(world):
+@pytest.mark.parametrize("header", ["", '[service.shop.process.mail]\ncommand = "send"\n'])
+async def test_variable_from_an_env_file_is_no_problem(world, header):
     (file := world.file.with_name("env")).write_text("volume=11\n")
-    await world.start(service_table("shop", env_file=str(file)))
+    await world.start(f"{service_table('shop')}{header}env-file = '{file}'\n")
 
     assert not await read_problems(world)
     await world.call("POST", "/shop/deploy", {"image": "shop:2"})
