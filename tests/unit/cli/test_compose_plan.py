@@ -1,6 +1,7 @@
 """The plan for a Compose project, as a function of Compose's JSON and the stored choices."""
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -457,6 +458,21 @@ def test_forwarding_headers_are_trusted_only_behind_a_proxy(
     services: dict[str, Service], is_trusted: bool
 ) -> None:
     assert ("LB_TRUSTED_PROXIES" in define_own(make_model(**services))["environment"]) is is_trusted
+
+
+@pytest.mark.parametrize("settings", [{"allow": "203.0.113.7"}, {"route": {"/a": {"allow": "203.0.113.7"}}}])
+def test_allow_behind_a_proxy_needs_trusted_proxies(settings):
+    local = make_web(ports=publish(8000, host_ip="127.0.0.1"))
+    with pytest.raises(ProjectRefusedError, match="allow needs trusted-proxies") as refusal:
+        define_own(make_model(settings, web=local))
+
+    advised = [json.loads(value) for value in re.findall(r"`trusted-proxies: (.*?)`", str(refusal.value))]
+    assert advised == [[*definitions.PRIVATE_NETWORKS], []]
+    for networks in advised:
+        own = define_own(make_model({**settings, "trusted-proxies": networks}, web=local))
+        assert own["environment"]["LB_TRUSTED_PROXIES"].split() == networks
+
+    assert "LB_TRUSTED_PROXIES" not in define_own(make_model(settings, web=make_web()))["environment"]
 
 
 # What the plan says

@@ -30,6 +30,7 @@ from loadbalancer.cli.compose.reading.plan import Plan, WebPlan
 from loadbalancer.cli.compose.reading.settings import EXTENSION
 from loadbalancer.config.container_template import COMPOSE_STOP_TIMEOUT_SECONDS, COMPOSE_VARIABLE
 from loadbalancer.config.raw_options import RawOptions
+from loadbalancer.config.stored_routes import get_routes
 from loadbalancer.net.hostnames import is_loopback
 
 DIGEST_LABEL = "loadbalancer.compose.digest"
@@ -147,7 +148,8 @@ def build_environment(plan: Plan, web: WebPlan) -> dict[str, str]:
             code=ErrorCode.CONFLICTING_OPTIONS,
         )
 
-    if is_behind_proxy(plan, web):
+    if is_behind_proxy(plan, web) and "trusted_proxies" not in web.settings.own:
+        _check_default_trust(web)
         options["trusted_proxies"] = PRIVATE_NETWORKS
 
     options |= web.settings.own
@@ -161,6 +163,19 @@ def build_environment(plan: Plan, web: WebPlan) -> dict[str, str]:
     if relayed := list_relayed_ports(web):
         variables[RELAYED_PORTS_VARIABLE] = " ".join(map(str, relayed))
     return variables
+
+
+def _check_default_trust(web: WebPlan) -> None:
+    """Refuse `allow` behind an unknown proxy, which may pass on a visitor's own `X-Forwarded-For`."""
+    options = web.settings.options
+    if any(table.get("allow") for table in (options, *get_routes(options).values())):
+        raise ProjectRefusedError(
+            f"{EXTENSION}: allow needs trusted-proxies, or a visitor could claim any address; make the proxy "
+            "in front replace X-Forwarded-For (in nginx, `proxy_set_header X-Forwarded-For $remote_addr;`), "
+            f"and then add `trusted-proxies: {json.dumps(PRIVATE_NETWORKS)}`; if there is no proxy, add "
+            "`trusted-proxies: []`",
+            code=ErrorCode.MISSING_OPTION,
+        )
 
 
 def list_relayed_ports(web: WebPlan) -> list[int]:
