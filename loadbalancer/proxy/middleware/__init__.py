@@ -13,6 +13,7 @@ The modules, in reading order:
 - `skip_auth_preflight`: exempts CORS preflights from authentication.
 - `basic_auth`: HTTP Basic authentication.
 - `password_checks`: queues and shares its bcrypt checks.
+- `password_remover`: keeps its passwords from the application on other paths.
 - `forward_auth`: delegates access decisions to an authentication service.
 - `auth_client`: sends subrequests to that service.
 - `auth_connections`: the connection pool for subrequests.

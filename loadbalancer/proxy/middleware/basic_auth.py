@@ -28,7 +28,7 @@ from loadbalancer.proxy.middleware.base import (
     RequestMiddleware,
     get_client_key,
 )
-from loadbalancer.proxy.middleware.password_checks import PasswordCheck, PasswordCheckQueue
+from loadbalancer.proxy.middleware.password_checks import Credentials, PasswordCheck, PasswordCheckQueue
 from loadbalancer.telemetry.throttled_log import ThrottledLog
 from loadbalancer.util.clock_and_random import new_token
 
@@ -37,14 +37,14 @@ CHECK_TIMEOUT_SECONDS = 10.0
 
 _STRIPPED_HEADERS = HeaderNameSet((b"authorization", REMOTE_USER_HEADER))
 
-_OVERLOADED = failure_response(
+OVERLOADED = failure_response(
     503,
     "too many password checks are pending; try again",
     (("Retry-After", "1"),),
     code=ErrorCode.BASIC_AUTH_OVERLOADED,
 )
 
-_TOO_MANY_CHECKS = failure_response(
+TOO_MANY_CHECKS = failure_response(
     429,
     "too many password checks from this address are pending: try again",
     (("Retry-After", "1"),),
@@ -92,7 +92,7 @@ class BasicAuth(RequestMiddleware):
         if context.skips_auth:
             context.strip_headers(_STRIPPED_HEADERS)
             return None
-        credentials = _parse_credentials(context.request.head)
+        credentials = _find_credentials(context.request.head)
         if credentials is None:
             return self._unauthorized
         client = get_client_key(context.request)
@@ -103,7 +103,7 @@ class BasicAuth(RequestMiddleware):
         check = self._checks.add(client, credentials)
         if check is None:
             self._log_rejection(context, "too many pending checks")
-            return _TOO_MANY_CHECKS
+            return TOO_MANY_CHECKS
         return partial(self._wait_for_check, context, check)
 
     def record_abandoned(self, context: MiddlewareContext) -> bool:
@@ -121,7 +121,7 @@ class BasicAuth(RequestMiddleware):
         is_valid = await check.wait(CHECK_TIMEOUT_SECONDS)
         if is_valid is None:
             self._log_rejection(context, "check timed out")
-            return _OVERLOADED
+            return OVERLOADED
         if not is_valid:
             self._log_rejection(context, "wrong credentials")
             return self._unauthorized
@@ -156,17 +156,23 @@ class BasicAuth(RequestMiddleware):
         return keyed_hash.digest()
 
 
-def _parse_credentials(head: bytes) -> tuple[bytes, bytes] | None:
-    """Return the username and password, or None if the request has no well-formed credentials."""
+def parse_credentials(authorization: bytes) -> Credentials | None:
+    """Return the username and password in a value of `Authorization`, or None if it has none."""
+    scheme, _, encoded = authorization.partition(b" ")
+    if scheme.lower() != b"basic":
+        return None
+    try:
+        decoded = binascii.a2b_base64(encoded.strip(), strict_mode=True)
+    except binascii.Error:
+        return None
+    user, colon, password = decoded.partition(b":")
+    return (user, password[:MAX_PASSWORD_BYTES]) if colon else None
+
+
+def _find_credentials(head: bytes) -> Credentials | None:
     for authorization in get_header_values(head, b"authorization"):
-        scheme, _, encoded = authorization.partition(b" ")
-        if scheme.lower() == b"basic":
-            try:
-                decoded = binascii.a2b_base64(encoded.strip(), strict_mode=True)
-            except binascii.Error:
-                return None
-            user, colon, password = decoded.partition(b":")
-            return (user, password[:MAX_PASSWORD_BYTES]) if colon else None
+        if (credentials := parse_credentials(authorization)) is not None:
+            return credentials
     return None
 
 

@@ -20,6 +20,7 @@ from loadbalancer.proxy.dispatch.dispatcher import Dispatcher
 from loadbalancer.proxy.message.strip_prefix import StripPrefix
 from loadbalancer.proxy.middleware.chain import build_middleware_chain
 from loadbalancer.proxy.services.accounting import HttpVersionAccounting, RequestAccounting
+from loadbalancer.proxy.services.host_users import collect_host_users
 from loadbalancer.proxy.services.request_recorder import RequestRecorder
 from loadbalancer.proxy.services.router import ProxiedService, Router, ServiceRoute
 from loadbalancer.proxy.services.slow_policy import TimedPolicyFile
@@ -74,6 +75,7 @@ class RegisteredService:
         self._static = SiteLoader()
         self.switch.on_change.append(lambda: self._static.follow(self.switch.snapshot.static))
         self._proxied: dict[str, ProxiedService] = {}
+        self._host_users: frozenset[str] = frozenset()
         self._middleware = build_middleware_chain(service)
         self._label = "" if service.name == DEFAULT_SERVICE else service.name
 
@@ -83,12 +85,18 @@ class RegisteredService:
         """
         is_unchanged = service.settings is self.service.settings or service.settings == self.service.settings
         if not is_unchanged or service.route_settings != self.service.route_settings:
-            middleware = build_middleware_chain(service, self._middleware)
+            middleware = build_middleware_chain(service, self._middleware, self._host_users)
             if not is_unchanged or middleware is not self._middleware:
                 self._proxied, self._middleware = {}, middleware
         if service.admin_matcher != self.service.admin_matcher:
             self._proxied = {}
         self.service = service
+
+    def update_host_users(self, users: frozenset[str]) -> None:
+        """Store the service's result of `collect_host_users`. A change rebuilds its middleware."""
+        if users != self._host_users:
+            self._host_users, self._proxied = users, {}
+            self._middleware = build_middleware_chain(self.service, self._middleware, users)
 
     def get_proxied(self, path: str, recorder: RequestRecorder | None) -> ProxiedService:
         """Return the cached `ProxiedService` for one of this service's routes, building it if necessary.
@@ -193,6 +201,10 @@ class ServiceRegistry:
             registered = self.get_or_create(service)
             registered.update_settings(service)
             current[service.name] = registered
+
+        users = collect_host_users([registered.service for registered in current.values()])
+        for name, registered in current.items():
+            registered.update_host_users(users.get(name, frozenset()))
 
         self.services = current
         self._snapshot_changed.set()

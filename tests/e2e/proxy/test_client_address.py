@@ -133,7 +133,7 @@ def test_each_client_on_one_connection_of_a_proxy_gets_its_own_real_ip(each):
         ({"X-Forwarded-For": f"192.0.2.66, 203.0.113.{n}, 10.0.0.1"}, f"203.0.113.{n}") for n in range(50)
     ]
     cases += [
-        ({"X-Forwarded-For": "203.0.113.1", "X-Real-IP": "198.51.100.1"}, "198.51.100.1"),
+        ({"X-Forwarded-For": "203.0.113.1", "X-Real-IP": "198.51.100.1"}, "203.0.113.1"),
         ({"X-Forwarded-For": "[2001:db8::1]:80", "X_Real_IP": "192.0.2.66"}, "2001:db8::1"),
         ({"X-Forwarded-For": "203.0.113.2", "Connection": "X-Real-IP"}, "203.0.113.2"),
         ({}, PROXY),

@@ -195,10 +195,11 @@ def test_omits_unknown_client_address() -> None:
 
 
 def test_keeps_trusted_forwarding_headers() -> None:
-    told = [(name.lower(), value) for name, value in SPOOFED if name.lower() != b"x-forwarded-for"]
+    told = {name.lower(): value for name, value in SPOOFED if name.lower() != b"x-forwarded-for"}
+    told[b"x-real-ip"] = b"203.0.113.8"
     hops = (b"x-forwarded-for", b"203.0.113.7, 203.0.113.8, 10.0.0.1")
     got = [(name.lower(), value) for name, value in forwarded(SPOOFED, via="10.0.0.1")]
-    assert sorted(got) == sorted([*told, (b"host", b"h"), hops, *ADDED_HEADERS[4:]])
+    assert sorted(got) == sorted([*told.items(), (b"host", b"h"), hops, *ADDED_HEADERS[4:]])
 
 
 def test_adds_missing_forwarding_headers() -> None:

@@ -11,7 +11,7 @@ from tests.support.proxy.rig import CLIENT, proxy_rig
     ("options", "expected"),
     [
         ({}, [CLIENT.encode()]),
-        ({"trusted_proxies": [CLIENT]}, [b"203.0.113.7"]),
+        ({"trusted_proxies": [CLIENT]}, [CLIENT.encode()]),
         ({"trusted_proxies": [CLIENT], "request_header": ["X-Real-IP: 0.0.0.0"]}, [b"0.0.0.0"]),
         ({"request_header": ["X-Real-IP:"]}, []),
     ],

@@ -125,7 +125,7 @@ async def test_no_path_gets_a_forged_remote_user(tmp_path):
     assert preflight.status == 200
     assert b"root" not in public + admin + preflight.body
     assert [get_header_values(head, b"remote-user") for head in (public, admin)] == [[], [b"ann"]]
-    assert [len(get_header_values(head, b"authorization")) for head in (public, admin)] == [1, 0]
+    assert [len(get_header_values(head, b"authorization")) for head in (public, admin)] == [0, 0]
 
 
 async def test_a_request_that_a_route_rejects_uses_up_no_wider_limit(tmp_path):

@@ -1,0 +1,28 @@
+"""Finds the passwords that a browser may send to a service, because another service of its host has asked."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+
+from loadbalancer.config.route_owners import RouteOwners
+from loadbalancer.config.services import ServiceSettings
+from loadbalancer.proxy.middleware.chain import collect_users
+
+
+def collect_host_users(services: Sequence[ServiceSettings]) -> dict[str, frozenset[str]]:
+    """Return, by service name, the `NAME:HASH` lines of the other services that share a host with it."""
+    users = {service.name: lines for service in services if (lines := collect_users(service))}
+    if not users:
+        return {}
+
+    owners = RouteOwners(services)
+    neighbors: dict[str, set[str]] = defaultdict(set)
+    for host in {host for host, _ in owners.by_route}:
+        names = {service.name for service in owners.list_services(host)}
+        with_users = names & users.keys()
+        for name in names:
+            neighbors[name] |= with_users
+
+    return {
+        name: frozenset(line for other in others if other != name for line in users[other])
+        for name, others in neighbors.items()
+    }
