@@ -22,6 +22,8 @@ class Kind(Enum):
     """The next version does not get a volume, a persistent path or the newest data, or may not read it."""
     LEAVES_FILES = auto()
     """Files outside the declared data stay behind with their folder or container."""
+    DELETES_FILES = auto()
+    """Data outside the volumes is deleted with its container."""
     SHARES_DATA = auto()
     SEEDS_DATA = auto()
 
@@ -36,6 +38,7 @@ _CODES: dict[Kind, NoteCode] = {
     Kind.LOSES_WEB_PROCESS: "loses_web_process",
     Kind.DETACHES_DATA: "detaches_data",
     Kind.LEAVES_FILES: "leaves_files",
+    Kind.DELETES_FILES: "deletes_files",
     Kind.SHARES_DATA: "shares_data",
     Kind.SEEDS_DATA: "seeds_data",
     Kind.NO_VERSION: "no_version",

@@ -14,7 +14,7 @@ import { renderProblem, withCode } from "./problem.js";
  * @type {Record<string, string>}
  */
 const CONSEQUENCES = {
-  leaves_files: "delete data",
+  deletes_files: "delete data",
   data: "take data off the site",
   web_process: "remove the web process",
   access: "open what is protected",

@@ -20,6 +20,9 @@ _NUMERIC_DEFAULTS = {
 } | {"stop-timeout": DEFAULT_STOP_TIMEOUT_SECONDS}
 """The keys that have a number even if no file sets them."""
 
+_DATA_KEYS = ("persist", "disposable", "shared-volume")
+"""The keys with lists that hold no secrets."""
+
 
 class KeyValues(NamedTuple):
     """Where the keys of a service are looked up, on one side of a change.
@@ -89,6 +92,11 @@ def _make_edit(key: str, old: Any, new: Any) -> KeyEdit:
     if key in _NUMERIC_DEFAULTS:
         old, new = (_NUMERIC_DEFAULTS[key] if value is None else value for value in (old, new))
         return KeyEdit(key=key, action="update", old=old, new=new)
+
+    if {type(old), type(new)} <= {int, float}:
+        return KeyEdit(key=key, action="update", old=old, new=new)
+    if key in _DATA_KEYS and old and new:
+        return KeyEdit(key=key, action="update", old=[*old], new=[*new])
 
     # A version does not store `start-first`, so a missing order does not mean that the key is missing.
     if key in ("code", "update-order") or (old is None) == (new is None):

@@ -194,7 +194,7 @@ def describe_reserved_routes(entry: ServiceEntry) -> str:
     """Say that a new service reserves its routes although it has failed to start, and how to free them."""
     routes = ", ".join(map(_describe_route, entry.routes))
     return Problem(
-        f"has no version, so requests for {routes} get 503",
+        f"it has no version, so requests for {routes} get 503",
         Remedy("to deploy it after a fix, run", Command("up")),
         Remedy("to remove it, run", Command("down", [entry.name])),
     )

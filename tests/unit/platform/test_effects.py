@@ -307,6 +307,13 @@ def test_addresses(before, after, expected):
         ("", 'heartbeat-path = "/up"', "heartbeat-path (added)", "heartbeat-path (removed)"),
         ("", 'volume = "data:/data"', "volume (added)", "volume (removed)"),
         ("", 'disposable = "/cache"', "disposable (added)", "disposable (removed)"),
+        ("hsts = 1", "hsts = 300", "hsts (changed from 1 to 300)", "hsts (changed from 300 to 1)"),
+        (
+            'disposable = "a"',
+            'disposable = ["a", "b"]',
+            "disposable (changed from [a] to [a, b])",
+            "disposable (changed from [a, b] to [a])",
+        ),
         ("", "bake = 0", "bake (added)", "bake (removed)"),
         ("", 'response-header = "A: b"', "response-header (added)", "response-header (removed)"),
         ("", 'route."/a".redirect = "/b"', 'route."/a".redirect (added)', 'route."/a".redirect (removed)'),

@@ -74,7 +74,7 @@ def list_notes(project: ComposeProject, plan: Plan, observed: ObservedProject) -
     for web in plan.webs:
         own = observed.find_load_balancer(web.fleet)
         if own is not None and get_service(own) != web.web.service:
-            message = f"is treated as {get_service(own)} renamed, and keeps its versions and its data"
+            message = f"it is treated as {get_service(own)} renamed, and keeps its versions and its data"
             yield PlanNote(service=web.web.service, code="notice", message=message)
 
         yield from _compare_hostname(plan, web, observed)
@@ -95,7 +95,9 @@ def _compare_hostname(plan: Plan, web: WebPlan, observed: ObservedProject) -> It
 
     for replica in observed.list_replicas(web.fleet, WEB)[:1]:
         if old := find_former_hostname(hostname, own, replica):
-            message = f"gets its hostname {hostname}, and no longer finds data that it has stored under {old}"
+            message = (
+                f"it gets its hostname {hostname}, and no longer finds data that it has stored under {old}"
+            )
             has_data = any(mount.is_writable for mount in mounts.list_container_mounts([replica]))
             yield make_data_note(name, "detaches_data", message, is_cost=has_data)
 
@@ -104,13 +106,14 @@ def _compare_former_worker(
     project: ComposeProject, service: str, replicas: Sequence[Container]
 ) -> Iterator[PlanNote]:
     if replicas:
-        message = "is no longer a worker, so Compose runs it in a new container"
+        message = "it is no longer a worker, so Compose runs it in a new container"
         yield PlanNote(service=service, code="notice", message=message)
     for replica in replicas:
         for target, name in find_unnamed_mounts(replica).items():
+            command = project.format_command("up", "--detach", "--no-deps", "--force-recreate", service)
             message = (
-                f"would start without its data at {target}, which is in the volume {name}; to keep it, first "
-                f"run: {project.format_command('up', '--detach', '--no-deps', '--force-recreate', service)}"
+                f"it would start without its data at {target}, which is in the volume {name}; to keep it, "
+                f"first run: {command}"
             )
             yield make_data_note(service, "detaches_data", message)
 
@@ -204,7 +207,7 @@ def _compare_networks(plan: Plan, observed: ObservedProject, name: str) -> Itera
     containers = [own] if own else observed.list_plain(name)
     current = {network for container in containers for network in container["NetworkSettings"]["Networks"]}
     for network in sorted(current - planned):
-        message = f"is on the network {network}, which its next container will not join; see `networks`"
+        message = f"it is on the network {network}, which its next container will not join; see `networks`"
         yield PlanNote(service=name, code="notice", message=message)
 
 

@@ -101,5 +101,7 @@ def _list_lost_volumes(orphan: Orphan, plan: Plan, observed: ObservedProject) ->
     image = orphan.containers[0]["Config"]["Image"]
     for name in plan.services:
         if targets and get_image(plan.model, name) == image and not observed.list_containers(plan, name):
-            message = f"starts without the anonymous volume that {orphan.service} has at {', '.join(targets)}"
+            message = (
+                f"it starts without the anonymous volume that {orphan.service} has at {', '.join(targets)}"
+            )
             yield make_data_note(name, "detaches_data", message)

@@ -33,8 +33,26 @@ def advise_on_written_data(
     paths = (text.removeprefix(FILE_PREFIX) for text in listed)
     return [
         Remedy("to keep it, set", f"persist = {_format_list([*kept, *listed])}"),
-        Remedy("if it may be lost, set", f"disposable = {format_disposable(disposable, paths)}"),
+        advise_on_discarding(disposable, paths),
     ]
+
+
+def advise_on_discarding(
+    present: Collection[str], added: Iterable[str], *, is_compose: bool = False
+) -> Remedy:
+    """Return the line that extends `disposable` by the `added` entries."""
+    value = _format_list([*present, *list(dict.fromkeys(added))[:MAX_LISTED_PATHS]])
+    if is_compose:
+        return Remedy("if it may be lost, add this to x-loadbalancer", f"disposable: {value}")
+    return Remedy("if it may be lost, set", f"disposable = {value}")
+
+
+def is_given_up(path: PurePath, disposable: Collection[str]) -> bool:
+    """Return whether `disposable` allows the removal of a persistent path or a volume.
+
+    It must name exactly that path. A pattern such as `*` was not written with declared data in mind.
+    """
+    return path in parse_paths(disposable)
 
 
 def advise_on_replaced_link(service: str, path: PurePath, *, is_persistent: bool = False) -> Remedy:
@@ -73,11 +91,6 @@ def advise_on_move(advice: str, service: str, script: str, *, needs_consent: boo
         Command("up", ["--yes"] if needs_consent else []),
         Command("resume", service=service),
     )
-
-
-def format_disposable(present: Collection[str], added: Iterable[str]) -> str:
-    """Return the value of `disposable` with further entries. It is valid in both TOML and YAML."""
-    return _format_list([*present, *list(dict.fromkeys(added))[:MAX_LISTED_PATHS]])
 
 
 def list_paths(paths: Sequence[str]) -> str:

@@ -20,8 +20,8 @@ from loadbalancer.config.values.mounts import list_data_mounts, parse_mount
 from loadbalancer.fleet.model.container_data import ContainerData, NewVolume, WrittenFile
 from loadbalancer.platform.plan.checks.advice import (
     MAX_LISTED_PATHS,
+    advise_on_discarding,
     advise_on_move,
-    format_disposable,
     list_paths,
 )
 from loadbalancer.platform.plan.checks.move_script import format_move
@@ -101,7 +101,7 @@ def check_containers(
 
         # Autoscaling keeps the container, so visitors miss its data only if they can reach another replica.
         yield Finding(
-            Kind.LEAVES_FILES,
+            Kind.DELETES_FILES,
             service,
             summary,
             remedies,
@@ -214,10 +214,8 @@ def _advise_on_discarding(files: Sequence[WrittenFile], settings: DataSettings) 
     if settings.disposable is None:
         return ""
 
-    value = format_disposable(settings.disposable, map(_choose_disposable_entry, files))
-    if settings.is_compose:
-        return Remedy("if it may be lost, add this to x-loadbalancer", f"disposable: {value}")
-    return Remedy("if it may be lost, set", f"disposable = {value}")
+    entries = map(_choose_disposable_entry, files)
+    return advise_on_discarding(settings.disposable, entries, is_compose=settings.is_compose)
 
 
 def _choose_disposable_entry(file: WrittenFile) -> str:

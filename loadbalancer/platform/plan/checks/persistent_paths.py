@@ -14,7 +14,7 @@ from loadbalancer.config.values.data_paths import (
 )
 from loadbalancer.platform.deploy.version_folder import needs_rebuild
 from loadbalancer.platform.plan.change import ChangePlan, Edit, Removal
-from loadbalancer.platform.plan.checks.advice import list_paths
+from loadbalancer.platform.plan.checks.advice import advise_on_discarding, is_given_up, list_paths
 from loadbalancer.platform.plan.checks.folders import check_new_folder, check_same_folder
 from loadbalancer.platform.plan.facts import ServiceData
 from loadbalancer.platform.state.service_list import ServiceEntry
@@ -40,20 +40,32 @@ def check_persistent_paths(
         text for text in before if not is_covered(PersistentPath.parse(text).path, parse_paths(persist))
     ]
     for text in removed:
-        remedy = f'to use that data, deploy with "{text}" in persist'
-        yield Finding(Kind.DETACHES_DATA, entry.name, _describe_removal(text, persist), [remedy], cost="data")
-
+        yield _check_removed_path(entry, text)
     yield from _check_merged_files(entry.name, data.own)
-    disposable = entry.options.disposable
+
+    # A path that this change removes has its note above, which does not name the files that a narrowed path
+    # leaves out.
+    reported = parse_paths(removed)
+    unlinked = [text for text in data.own.unlinked if PersistentPath.parse(text).path not in reported]
+    own, disposable = replace(data.own, unlinked=unlinked), entry.options.disposable
+
     if planned is None or not _changes_folder(entry, data.running, planned):
-        yield from check_same_folder(entry.name, persist, disposable, data.own)
+        yield from check_same_folder(entry.name, persist, disposable, own)
     elif entry.project or planned.files != data.running.files:
         # Outside a project, a rebuild that would lose files is skipped, and so only another folder counts.
-        # A path that this change removes has its note above, which does not name the files that a narrowed
-        # path leaves out.
-        reported = parse_paths(removed)
-        unlinked = [text for text in data.own.unlinked if PersistentPath.parse(text).path not in reported]
-        yield from check_new_folder(entry.name, persist, disposable, replace(data.own, unlinked=unlinked))
+        yield from check_new_folder(entry.name, persist, disposable, own)
+
+
+def _check_removed_path(entry: ServiceEntry, text: str) -> Finding:
+    summary, disposable = _describe_removal(text, entry.options.persist), entry.options.disposable
+    if is_given_up(PersistentPath.parse(text).path, disposable):
+        return Finding(Kind.NOTICE, entry.name, summary)
+
+    remedies = [
+        f'to use that data, deploy with "{text}" in persist',
+        advise_on_discarding(disposable, [text.removeprefix(FILE_PREFIX)]),
+    ]
+    return Finding(Kind.DETACHES_DATA, entry.name, summary, remedies, cost="data")
 
 
 def _describe_removal(text: str, persist: Sequence[str]) -> str:
@@ -104,7 +116,7 @@ def check_removal(plan: ChangePlan, removal: Removal) -> Iterator[Finding]:
     data = plan.facts.data.get(name, ServiceData()).own
     if data.written:
         message = (
-            f"has written data outside persist: {list_paths(data.written)}; it stays in "
+            f"it has written data outside persist: {list_paths(data.written)}; it stays in "
             f"{data.running_folder}, and a later `up` takes it over if persist names it"
         )
         yield Finding(Kind.LEAVES_FILES, name, message)

@@ -66,7 +66,7 @@ def _check_takeover(
         )
 
     if entry.options.persist:
-        message = f"gets a copy of the persistent data of the service {name}"
+        message = f"it gets a copy of the persistent data of the service {name}"
         if has_version:
             message += "; a file that both services have stays as it is here"
         yield Finding(Kind.NOTICE, entry.name, message)
@@ -81,7 +81,7 @@ def _check_takeover(
     if left := [*data.unlinked, *data.written]:
         persist = json.dumps([*entry.options.persist, *left], ensure_ascii=False)
         message = (
-            f"starts without {', '.join(left)} of the service {name}; to take that over too, set "
+            f"it starts without {', '.join(left)} of the service {name}; to take that over too, set "
             f"persist = {persist}"
         )
         yield Finding(Kind.DETACHES_DATA, entry.name, message, cost="data")
@@ -114,7 +114,7 @@ def _check_candidate(
         remedy = Message(f"{remedy}, and ", _advise_on_removal(entry, former))
 
     message = Message(
-        f"starts without the data in {', '.join(common or found)}, which stays with the service {name}; "
+        f"it starts without the data in {', '.join(common or found)}, which stays with the service {name}; "
         "if you have renamed that service or its project, ",
         remedy,
     )

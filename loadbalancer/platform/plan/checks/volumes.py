@@ -23,6 +23,7 @@ from loadbalancer.config.values.mounts import (
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan import renaming
 from loadbalancer.platform.plan.change import ChangePlan, Edit
+from loadbalancer.platform.plan.checks.advice import advise_on_discarding, is_given_up
 from loadbalancer.platform.plan.facts import ServiceData, Switch
 from loadbalancer.platform.state.service_list import ServiceEntry, describe_owner
 
@@ -35,7 +36,9 @@ def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
     # Only `up` restores what a rollback has left out of the file.
     is_own_file = plan.request.project and (edit.previous or edit.entry).project == edit.entry.project
     configured = desired.expected_spec if is_own_file and edit.spec.container_template is None else None
-    yield from check_detached_volumes(edit.name, running.spec, planned, configured)
+    yield from check_detached_volumes(
+        edit.name, running.spec, planned, configured, edit.entry.options.disposable
+    )
 
 
 def check_switch(switch: Switch) -> Iterator[Finding]:
@@ -45,12 +48,17 @@ def check_switch(switch: Switch) -> Iterator[Finding]:
 
 
 def check_detached_volumes(
-    name: str, running: ServiceSpec, planned: ServiceSpec, configured: ServiceSpec | None = None
+    name: str,
+    running: ServiceSpec,
+    planned: ServiceSpec,
+    configured: ServiceSpec | None = None,
+    disposable: Collection[str] | None = None,
 ) -> Iterator[Finding]:
     """Yield a note for each writable volume of the running version or of the file that `planned` lacks.
 
     Args:
         configured: What the same file asked for last time.
+        disposable: The value of that key, or None if it has no effect on the change.
     """
     planned_mounts = list_data_mounts(planned.all_volumes)
     places = {(mount.source, mount.target) for mount in planned_mounts}
@@ -71,8 +79,7 @@ def check_detached_volumes(
             continue
 
         if mount in mounted:
-            remedy = _advise_on_mount(mount, _find_wider_mount(mount, running, planned))
-            yield Finding(Kind.DETACHES_DATA, name, summary, [remedy], cost="data")
+            yield _describe_detachment(name, summary, mount, running, planned, disposable)
         else:
             yield Finding(Kind.DETACHES_DATA, name, summary)
 
@@ -89,23 +96,36 @@ def check_seeding(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
             summary = (
                 f"the new version does not mount {mount.describe()}, which has the files in {mount.target}"
             )
-            yield Finding(Kind.DETACHES_DATA, edit.name, summary, [_advise_on_mount(mount)], cost="data")
+            yield _describe_detachment(
+                edit.name, summary, mount, planned, planned, edit.entry.options.disposable
+            )
 
 
-def _find_wider_mount(mount: Mount, running: ServiceSpec, planned: ServiceSpec) -> Mount | None:
-    """Return the mount that `planned` adds around the place of `mount`, if there is one."""
+def _describe_detachment(
+    name: str,
+    summary: str,
+    mount: Mount,
+    running: ServiceSpec,
+    planned: ServiceSpec,
+    disposable: Collection[str] | None,
+) -> Finding:
+    """Return the finding about a mount that `planned` lacks, with the ways to keep its data or give it up."""
+    target = PurePosixPath(mount.target)
+    if is_given_up(target, disposable or ()):
+        return Finding(Kind.NOTICE, name, summary)
+
+    # If the inner volume were mounted again, it would hide what has been written to a wider one.
     added = list_added_mounts(running.all_volumes, planned.all_volumes)
-    parents = PurePosixPath(mount.target).parents
-    return next((outer for outer in added if PurePosixPath(outer.target) in parents), None)
+    if wider := next((outer for outer in added if PurePosixPath(outer.target) in target.parents), None):
+        remedies = [f"{wider.describe()} takes over {target}; if it lacks any of that data, copy it there"]
+    else:
+        value = f"{mount.source}:{mount.target}" if mount.source else mount.target
+        remedies = [f'to use that data, deploy with "{value}" in volume']
 
-
-def _advise_on_mount(mount: Mount, wider: Mount | None = None) -> str:
-    # If the inner volume were mounted again, it would hide what has been written to the wider one.
-    if wider is not None:
-        return f"{wider.describe()} takes over {mount.target}; if it lacks any of that data, copy it there"
-
-    value = f"{mount.source}:{mount.target}" if mount.source else mount.target
-    return f'to use that data, deploy with "{value}" in volume'
+    if disposable is not None:
+        is_compose = planned.container_template is not None
+        remedies.append(advise_on_discarding(disposable, [mount.target], is_compose=is_compose))
+    return Finding(Kind.DETACHES_DATA, name, summary, remedies, cost="data")
 
 
 def reject_outdated_mounts(

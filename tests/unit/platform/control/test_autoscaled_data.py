@@ -64,7 +64,7 @@ async def plan(world, **options):
     request = {"file": "lb.toml", "services": {"shop": {"options": table}}}
     status, result = await world.admin_request("PUT", "/lb/projects/shop?check=true", request)
     assert status == 200, result
-    return [note for note in result["plan"]["notes"] if note["code"] == "leaves_files"]
+    return [note for note in result["plan"]["notes"] if note["code"] == "deletes_files"]
 
 
 @pytest.mark.parametrize("remedy", ["disposable", "deletion"])

@@ -1,5 +1,6 @@
 """What the plan of `up` says about the files of process replicas, given what their folders contain."""
 
+import tomllib
 from typing import Any
 
 import pytest
@@ -62,10 +63,20 @@ def test_files_of_unknown_kind_only_cause_a_warning() -> None:
     assert list_marks(DesiredServiceList(), entry, EDITED, data) == ["leaves_files"]
 
 
-@pytest.mark.parametrize("before", [["media"], []])
-def test_detaching_a_path_asks_once(before: list[str]) -> None:
+@pytest.mark.parametrize(("before", "planned"), [(["media"], EDITED), (["media"], None), ([], EDITED)])
+def test_detaching_a_path_asks_once(before, planned):
     data = ServiceData(RUNNING, FolderData(unlinked=["media/"]), active=make_entry(persist=before))
-    assert list_marks(DesiredServiceList(), make_entry(), EDITED, data) == ["asks"]
+    assert list_marks(DesiredServiceList(), make_entry(), planned, data) == ["asks"]
+
+
+@pytest.mark.parametrize("path", ["media/", "file:COUNT"])
+def test_only_its_own_name_in_disposable_gives_up_a_persistent_path(path):
+    data = ServiceData(RUNNING, active=make_entry(persist=[path]))
+    (finding,) = check_persistent_paths(make_entry(disposable=["*"]), None, data)
+    assert finding.cost
+
+    advised = tomllib.loads(finding.remedies[-1].steps[0])
+    assert list_marks(DesiredServiceList(), make_entry(**advised), None, data) == ["notice"]
 
 
 @pytest.mark.parametrize("planned", [None, WITH_VARIABLE])
