@@ -6,7 +6,6 @@ The modules, in reading order:
 - `config_commands`: carries out `apply`, `up` and `down`.
 - `rollback_commands`: carries out `rollback`.
 - `planner`: collects what a plan and its checks need to know, for every way to change a service.
-- `start_plan`: the same for a start, when no service is open yet.
 - `data_facts`: looks at a service's folders and volumes.
 - `container_facts`: looks into the containers that a command would remove.
 - `service_manager`: the loop that runs a controller for each service.

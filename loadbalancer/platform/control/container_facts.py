@@ -5,16 +5,22 @@ ordered asks `find_data_loss`, and the autoscaler asks `find_scale_down_loss`.
 """
 
 import asyncio
-from collections.abc import Awaitable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import PurePath
 
 from loadbalancer.api.findings import Finding
 from loadbalancer.api.problems import Problem
 from loadbalancer.artifacts.folders.file_kinds import FileKind
-from loadbalancer.config.service_spec import ServiceSpec
-from loadbalancer.config.values.mounts import list_data_mounts, list_writable_targets, parse_mount
+from loadbalancer.config.service_spec import ServiceSpec, get_spec
+from loadbalancer.config.values.mounts import (
+    list_added_mounts,
+    list_data_mounts,
+    list_writable_targets,
+    parse_mount,
+)
 from loadbalancer.errors import BackendError
+from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.fleet.model.container_data import ContainerData, ContainerRules, NewVolume
 from loadbalancer.fleet.model.instance import Instance, InstancePhase
 from loadbalancer.fleet.model.replica import Replica
@@ -27,16 +33,26 @@ from loadbalancer.platform.plan.checks.containers import (
     find_autoscaling_limit,
 )
 from loadbalancer.platform.service.core import Service
+from loadbalancer.platform.state.desired import DesiredService
+from loadbalancer.platform.state.service_list import ServiceEntry
 
 
 def list_inspections(
-    plan: ChangePlan, services: Mapping[str, Service]
+    plan: ChangePlan, services: Mapping[str, Service], make_backend: Callable[[ServiceEntry], FullBackend]
 ) -> Iterator[Awaitable[InspectedContainers]]:
-    """Yield an inspection for each service from which a plan may remove containers."""
+    """Yield an inspection for each service from which a plan may remove containers.
+
+    Args:
+        services: The running services. A start has none, and looks at what the last run has left behind.
+    """
     # A Compose project gets this plan after its other services have changed, so its client has checked.
     for edit in plan.edits:
-        if edit.change is not None and edit.name in services and not edit.entry.options.container_template:
-            yield _inspect_edit(services[edit.name], edit)
+        if edit.change and (desired := edit.observed.desired) and not edit.entry.options.container_template:
+            yield _inspect_edit(edit, desired, services.get(edit.name), make_backend)
+
+    for entry, desired, was_wanted in plan.removals:
+        if desired is not None and was_wanted and entry.name not in services:
+            yield _inspect_survivors(make_backend(entry), entry, desired)
 
     removed = {removal.entry.name for removal in plan.removals if removal.was_wanted}
     for name in sorted({*removed, *plan.request.removed}):
@@ -63,22 +79,48 @@ def list_inspections(
             yield _inspect_replicas(service, leaving, pool.running_spec if is_replaced else None)
 
 
-async def _inspect_edit(service: Service, edit: Edit) -> InspectedContainers:
-    replica_set = service.pool.replica_set
-    disposable = edit.entry.options.disposable
-    if edit.replaces_replicas:
-        return await _inspect_replicas(
-            service, replica_set.all_replicas, edit.new_spec, disposable, may_seed=True
-        )
-
+async def _inspect_edit(
+    edit: Edit,
+    desired: DesiredService,
+    service: Service | None,
+    make_backend: Callable[[ServiceEntry], FullBackend],
+) -> InspectedContainers:
     config = edit.entry.to_config(edit.spec)
-    if limit := find_autoscaling_limit(service.stored_config, config):
-        return await _inspect_replicas(service, replica_set.replicas, None, disposable, autoscaled_to=limit)
+    new = edit.new_spec if edit.replaces_replicas else None
+    limit = None if new else find_autoscaling_limit(desired.config, config)
 
     # When autoscaling ends, a count below `min-replicas` applies although it has not been edited.
     count = config.operation.fixed_replicas
-    is_lowered = count is not None and count < replica_set.size and count != replica_set.options.size
-    return await _inspect_replicas(service, replica_set.replicas if is_lowered else [], None, disposable)
+    is_lowered = count is not None and count < len(desired.members) and count != desired.applied_replicas
+    if not (new or limit or is_lowered):
+        return InspectedContainers(edit.name)
+
+    if service is None:
+        return await _inspect_survivors(make_backend(edit.entry), edit.entry, desired, new, limit)
+
+    replica_set = service.pool.replica_set
+    replicas = replica_set.all_replicas if new else replica_set.replicas
+    return await _inspect_replicas(
+        service, replicas, new, edit.entry.options.disposable, may_seed=True, autoscaled_to=limit
+    )
+
+
+async def _inspect_survivors(
+    backend: FullBackend,
+    entry: ServiceEntry,
+    desired: DesiredService,
+    new: ServiceSpec | None = None,
+    autoscaled_to: int | None = None,
+) -> InspectedContainers:
+    """Like `_inspect_replicas`, for the containers of a service that has not been opened."""
+    running, disposable = get_spec(desired.expected_version), entry.options.disposable
+    volumes = (new or running).volumes
+
+    # What lies below a new mount point is copied into that volume, or into a separate one.
+    copied = [f"{mount.target}/" for mount in list_added_mounts(running.volumes, volumes)]
+    containers = await backend.inspect_survivors(ContainerRules([*disposable, *copied]))
+    settings = DataSettings(volumes, disposable, to_seed=(), autoscaled_to=autoscaled_to)
+    return InspectedContainers(entry.name, containers, settings)
 
 
 async def _inspect_replicas(

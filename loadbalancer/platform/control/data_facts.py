@@ -1,15 +1,16 @@
 """Looks at folders and volumes to find what a change does to their data. `plan.checks` says it."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from loadbalancer.artifacts.folders.data_comparison import FolderData
 from loadbalancer.artifacts.folders.manager import FolderManager
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion, get_spec
-from loadbalancer.config.services import ServiceSettings
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import FullBackend
+from loadbalancer.fleet.model.storage import StateCorruptedError
 from loadbalancer.platform.deploy.detached_data import add_implied_volumes
 from loadbalancer.platform.deploy.version_folder import make_data_rules
 from loadbalancer.platform.plan import renaming
@@ -29,10 +30,10 @@ class _ServiceFolders(NamedTuple):
 
 
 class DataInspector:
-    """Finds the data of running and removed services, for a plan.
+    """Finds the data of services, for a plan.
 
     Args:
-        services: The existing services, by name.
+        services: The running services, by name. A start has none. The others are read from their saved state.
     """
 
     def __init__(
@@ -40,7 +41,7 @@ class DataInspector:
         state: DesiredServiceList,
         services: Mapping[str, Service],
         settings: GlobalOptions,
-        make_backend: Callable[[ServiceSettings], FullBackend],
+        make_backend: Callable[[ServiceEntry], FullBackend],
     ) -> None:
         self._state = state
         self._active = index_by_name(state.services)
@@ -102,12 +103,14 @@ class DataInspector:
             return _ServiceFolders(
                 self._services[name].pool.running_spec, self._services[name].backend.folders
             )
-        if name not in self._state.retired:
+        if not renaming.is_known(self._state, name):
             return _ServiceFolders(ServiceSpec(), None)
 
         # The backend of processes needs no `open` to read its files.
-        backend = self._make_backend(ServiceEntry(name=name).build_settings(self._settings))
-        saved = await DesiredService.load(backend.storage)
+        backend = self._make_backend(ServiceEntry(name=name))
+        saved = None
+        with suppress(StateCorruptedError):  # The service reports this when it starts.
+            saved = await DesiredService.load(backend.storage)
         return _ServiceFolders(get_spec(saved.current_version if saved else None), backend.folders)
 
 

@@ -5,7 +5,7 @@ that, because only the plan says which of them the change would leave.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 import structlog
@@ -24,19 +24,21 @@ from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.control.service_manager import ServiceManager
 from loadbalancer.platform.plan import projects
 from loadbalancer.platform.plan.change import ChangePlan, ChangeRequest, ObservedService, Trigger
-from loadbalancer.platform.plan.change_plan import plan_change
+from loadbalancer.platform.plan.change_plan import list_edits, plan_change
 from loadbalancer.platform.plan.checks.checklist import check_plan
 from loadbalancer.platform.plan.effects import ServingService
 from loadbalancer.platform.plan.facts import Facts
+from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.changes import ChangeStage
-from loadbalancer.platform.state.service_list import ServiceEntry
+from loadbalancer.platform.state.desired import DesiredService
+from loadbalancer.platform.state.service_list import DesiredServiceList, ServiceEntry, index_by_name
 from loadbalancer.util.time_slicing import run_in_steps, yield_if_needed
 
 log = structlog.get_logger(__name__)
 
 
 class Planner:
-    """Plans the changes to the running services."""
+    """Plans the changes to the services."""
 
     def __init__(
         self,
@@ -69,11 +71,7 @@ class Planner:
             for name, controller in self._manager.controllers.items()
         }
         plan = await run_in_steps(plan_change(self._manager.store.desired, request, observed, serving))
-
-        facts = await self._inspect_data(plan)
-        if inspects_replicas:
-            facts = await self._inspect_replicas(plan, facts)
-        return await run_in_steps(check_plan(plan, facts))
+        return await self._check(plan, inspects_replicas=inspects_replicas)
 
     async def plan_reload(self, wanted: Sequence[ServiceEntry]) -> ChangePlan:
         """Return the plan of a reload that has merged the server's own configuration into `wanted`."""
@@ -85,10 +83,49 @@ class Planner:
             ChangeRequest(Trigger.RELOAD, wanted, specs, declining_web=context.declining_web)
         )
 
-    async def _inspect_data(self, plan: ChangePlan) -> Facts:
-        request = plan.request
+    async def plan_start(
+        self,
+        stored: DesiredServiceList,
+        wanted: Sequence[ServiceEntry],
+        load_state: Callable[[str], Awaitable[DesiredService | None]],
+    ) -> ChangePlan:
+        """Return the plan of a start that has merged the server's own configuration into `wanted`.
+
+        Args:
+            load_state: Returns the saved state of the named service, or None if it cannot be read.
+        """
+        context = self._context
+        names = {edit["service"] for edit in list_edits(stored.wanted, wanted)}
+        edited = (entry for entry in wanted if entry.name in names)
+        specs = await build_specs(entry.build_settings(context.settings) for entry in edited)
+
+        # Reading a saved state takes a while. The default service's tells whether it still runs the sample.
+        observed, serving = {}, {}
+        for entry in stored.services:
+            name = entry.name
+            saved = await load_state(name) if name in names or name == DEFAULT_SERVICE else None
+            serving[name] = ServingService.from_state(entry, saved)
+            if serving[name].spec is not None:
+                observed[name] = ObservedService(saved)
+
+        request = ChangeRequest(
+            Trigger.START, wanted, specs, names=index_by_name(wanted), declining_web=context.declining_web
+        )
+        return await self._check(await run_in_steps(plan_change(stored, request, observed, serving)))
+
+    async def _check(self, plan: ChangePlan, *, inspects_replicas: bool = True) -> ChangePlan:
         services = {name: controller.service for name, controller in self._manager.controllers.items()}
-        inspector = DataInspector(plan.state, services, self._context.settings, self._make_backend)
+        facts = await self._inspect_data(plan, services)
+        if inspects_replicas:
+            facts = await self._inspect_replicas(plan, services, facts)
+        return await run_in_steps(check_plan(plan, facts))
+
+    def _make_closed_backend(self, entry: ServiceEntry) -> FullBackend:
+        return self._make_backend(entry.build_settings(self._context.settings))
+
+    async def _inspect_data(self, plan: ChangePlan, services: Mapping[str, Service]) -> Facts:
+        request = plan.request
+        inspector = DataInspector(plan.state, services, self._context.settings, self._make_closed_backend)
         names = {*request.specs, *request.names}
 
         data = {edit.name: await inspector.inspect(edit.entry, edit.spec.files, names) for edit in plan.edits}
@@ -103,9 +140,11 @@ class Planner:
         ]
         return Facts(data, switches)
 
-    async def _inspect_replicas(self, plan: ChangePlan, facts: Facts) -> Facts:
-        services = {name: controller.service for name, controller in self._manager.controllers.items()}
-        containers = await asyncio.gather(*container_facts.list_inspections(plan, services))
+    async def _inspect_replicas(
+        self, plan: ChangePlan, services: Mapping[str, Service], facts: Facts
+    ) -> Facts:
+        inspections = container_facts.list_inspections(plan, services, self._make_closed_backend)
+        containers = await asyncio.gather(*inspections)
 
         settings = {}
         running = {

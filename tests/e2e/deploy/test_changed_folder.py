@@ -1,4 +1,4 @@
-"""Another `folder` in a server's configuration needs consent if the running one has written data."""
+"""Another `folder` or name in a server's configuration needs consent if the running one has written data."""
 
 import signal
 import sys
@@ -14,9 +14,18 @@ from tests.support.harness import LoadBalancer, eventually, loadbalancer
 SERVER = f"{sys.executable} -m http.server --bind 127.0.0.1 $PORT"
 
 
-def write_config(root, folder, extra=""):
+def write_config(root, folder, extra="", name="shop"):
     table = f'folder = "{root / folder}"\ncommand = "{SERVER}"\nreplicas = 1\nbake = 0\n{extra}'
-    return str(write_files(root, {"lb.toml": f"[service.shop]\n{table}"}) / "lb.toml")
+    return str(write_files(root, {"lb.toml": f"[service.{name}]\n{table}"}) / "lb.toml")
+
+
+def load_refused_edit(lb, way):
+    if way == "SIGHUP":
+        lb.process.send_signal(signal.SIGHUP)
+    else:
+        lb.stop()
+        lb.start()
+    return lb.wait_for(LogCode.CONFIG_APPLY_FAILED)["reason"]
 
 
 @pytest.mark.parametrize("way", ["apply", "SIGHUP", "restart"])
@@ -34,15 +43,32 @@ def test_another_folder_does_not_leave_written_data_behind(tmp_path, way):
         write_config(tmp_path, "new")
         if way == "apply":
             assert loadbalancer("apply", config, *url).error_code is ErrorCode.CONFIRMATION_REQUIRED
-        elif way == "SIGHUP":
-            lb.process.send_signal(signal.SIGHUP)
-            lb.wait_for(LogCode.CONFIG_APPLY_FAILED)
         else:
-            lb.stop()
-            lb.start()
-            lb.wait_for(LogCode.CONFIG_APPLY_FAILED)
+            load_refused_edit(lb, way)
         eventually(lambda: lb.call("GET", "/uploads/a.jpg").body == b"x\n", "the upload is served")
 
         write_config(tmp_path, "new", 'disposable = ["uploads/"]')
         assert_succeeds(loadbalancer("apply", config, *url))
         assert lb.call("GET", "/").body == b"new"
+
+
+@pytest.mark.parametrize("way", ["SIGHUP", "restart"])
+@pytest.mark.parametrize(
+    ("key", "reason"),
+    [("", "stays with the service shop"), ('renamed-from = "shop"', "shop may still write")],
+)
+def test_another_name_does_not_leave_data_behind(tmp_path, way, key, reason):
+    write_files(tmp_path, {"app/index.html": "app"})
+    persist = 'persist = "uploads/"\n'
+    lb = LoadBalancer(
+        "--backend", "process", "--config", write_config(tmp_path, "app", persist), replicas=None
+    )
+    lb.expect_error(LogCode.CONFIG_APPLY_FAILED)
+
+    with lb:
+        lb.wait_for(LogCode.READY)
+        assert_succeeds(loadbalancer("exec", "--url", url_of(lb), "--", "sh", "-c", "echo x > uploads/a.jpg"))
+
+        write_config(tmp_path, "app", persist + key, name="store")
+        assert reason in load_refused_edit(lb, way)
+        eventually(lambda: lb.call("GET", "/uploads/a.jpg").body == b"x\n", "the upload is served")

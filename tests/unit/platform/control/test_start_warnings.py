@@ -2,14 +2,10 @@
 
 from unittest import mock
 
-import pytest
-from structlog.testing import capture_logs
-
 from loadbalancer.api.findings import to_notes
 from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.model.backend import complete_backend
-from loadbalancer.platform.control.planner import log_warnings
-from loadbalancer.platform.control.start_plan import StartPlanner
+from loadbalancer.platform.control.planner import Planner
 from loadbalancer.platform.state.service_list import DesiredServiceList
 from tests.support.fleet.fakes import FakeBackend
 from tests.support.planned_server import PlannedServer
@@ -26,7 +22,6 @@ def configure(table):
 async def start(before, after, fleets=None):
     """Return the notes, and the names of the services whose saved state was read."""
     stored = DesiredServiceList(wanted=tuple(before.entries), services=tuple(before.entries))
-    merged = stored.with_services(after.entries, stored.given)
     loaded = []
 
     async def load_state(name):
@@ -35,20 +30,10 @@ async def start(before, after, fleets=None):
 
     settings = Settings.model_validate({"backend": "process"})
     context = mock.Mock(settings=settings, declining_web=())
-    plan = await StartPlanner(context, load_state, lambda _: complete_backend(FakeBackend())).plan(
-        stored, merged
-    )
-    if plan is None:
-        return [], loaded
+    planner = Planner(context, mock.Mock(controllers={}), lambda _: complete_backend(FakeBackend()))
+    plan = await planner.plan_start(stored, after.entries, load_state)
 
-    log_warnings(plan)
     return to_notes(plan.findings), loaded
-
-
-async def test_a_first_start_gets_no_note():
-    services = {"shop": SHOP, "api": {"command": "serve"}}
-
-    assert await start(PlannedServer("process"), configure({"service": services})) == ([], [])
 
 
 async def test_only_the_edited_services_are_read():
@@ -85,21 +70,3 @@ async def test_a_command_from_deploy_is_not_taken_for_the_sample():
     fleet = deployed.model_copy(update={"config": before.fleets["default"].config})
 
     assert (await start(before, configure({"replicas": 2}), {"default": fleet}))[0] == []
-
-
-@pytest.mark.parametrize(
-    ("services", "is_warned"),
-    [
-        ({"blog": DATA | {"host": "blog.test"}, "shop": DATA}, True),
-        ({"blog": DATA | {"host": "blog.test"}, "shop": DATA | {"renamed-from": "old"}}, False),
-        ({"blog": DATA | {"host": "blog.test"}}, False),
-    ],
-)
-async def test_a_new_name_that_leaves_data_behind_is_logged(services, is_warned, tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
-    before = configure({"service": {"blog": services["blog"], "old": DATA}})
-    after = configure({"service": services})
-
-    with capture_logs() as lines:
-        await start(before, after)
-    assert ["stays with the service old" in line["reason"] for line in lines] == [True] * is_warned
