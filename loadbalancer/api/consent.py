@@ -23,6 +23,14 @@ def format_item(service: str | None, cost: Cost) -> str:
     return f"{service}:{cost}" if service else cost
 
 
+def allows_exposure(consent: str) -> bool:
+    """Return whether the parameter `consent` lets a protected process listen beyond loopback.
+
+    No plan can foresee that, so the answer to a question about one service does not cover it.
+    """
+    return "access" in consent.split(",")
+
+
 def describe_costs(costs: Iterable[Cost]) -> str:
     """Return the words that follow "this would"."""
     found = set(costs)
