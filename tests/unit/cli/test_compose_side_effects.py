@@ -47,7 +47,7 @@ def deploy(plan, web, table):
 )
 def test_new_access_control_names_the_services_that_it_may_lock_out(tmp_path, settings):
     before = deploy(*read(tmp_path, {}, "mailer"))
-    edited = read(tmp_path, settings, "mailer", "postgres", "nginx")
+    edited = read(tmp_path, {**settings, "trusted-proxies": []}, "mailer", "postgres", "nginx")
 
     (notice,) = check_side_effects(*edited, before)
     assert "from mailer must" in notice
