@@ -4,7 +4,7 @@ import os
 import re
 from pathlib import Path
 
-_WILDCARDS = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*", "?": "[^/]"}
+_WILDCARDS = {"**/": "(?:.*/)?", "**": "(?:.*/)?", "*": "[^/]*", "?": "[^/]"}
 _TOKEN = re.compile(r"\*\*/?|[*?]|\[[^\]]+\]|\\?.", re.DOTALL)
 
 
@@ -37,7 +37,17 @@ def _is_ignored(rules: bytes, name: str) -> bool:
 
 def _matches(pattern: str, name: str) -> bool:
     """Return whether a pattern matches a path or one of its directories."""
-    expression = "".join(map(_translate, _TOKEN.findall(pattern)))
+    tokens = _TOKEN.findall(pattern)
+    parts = [*map(_translate, tokens)]
+
+    # `**` stands for whole directories, so `config/**.env` does not match `config/prod.env`. It matches any
+    # text only at the end, and at the start of a pattern that has no other wildcard.
+    if tokens[-1:] == ["**"]:
+        parts[-1] = ".*"
+    elif tokens[:1] == ["**"] and not re.search(r"[*?\[\]\\]", pattern[2:]):
+        parts[0] = ".*"
+
+    expression = "".join(parts)
     try:
         return re.fullmatch(f"{expression}(?:/.*)?", name, re.DOTALL) is not None
     except re.error:  # Docker rejects the pattern too.

@@ -1,8 +1,8 @@
 """Reads a directory of static files, from the disk or from a tar archive, and selects the files to serve.
 
-Hidden and withheld files are left out, and so is anything that is neither a regular file nor a symlink.
-Symlinks are resolved among the files that were read, never through the file system, so none leads out of the
-directory.
+Hidden, withheld and users files are left out, and so is anything that is neither a regular file nor a
+symlink. Symlinks are resolved among the files that were read, never through the file system, so none leads
+out of the directory.
 """
 
 import os
@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import IO
 
 from loadbalancer.artifacts.withheld_files import WithheldFiles, has_config_name
+from loadbalancer.config.values.htpasswd import is_htpasswd
 
 StoreFile = Callable[[IO[bytes]], bytes]
 """Stores a file's contents and returns its manifest value."""
@@ -25,6 +26,8 @@ MAX_LINK_DEPTH = 16
 
 MAX_LINKED_PATHS = 1_000_000
 """Maximum number of paths that symlinks may add. Nested links to directories multiply each other."""
+
+_INSPECTED_BYTES = 4096
 
 
 class TooManyLinksError(Exception):
@@ -129,12 +132,9 @@ def read_directory(
         del paths[name]
 
     for path in paths.values():
-        if stored and path in stored:
-            tree.files[path] = stored[path]
-            continue
         with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
-            if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                tree.files[path] = store(file)
+            if stat.S_ISREG(os.fstat(file.fileno()).st_mode) and not _is_users_file(file):
+                tree.files[path] = stored[path] if stored and path in stored else store(file)
     return tree
 
 
@@ -165,7 +165,14 @@ def read_archive(archive: IO[bytes], directory: str, store: StoreFile) -> Static
 
             if member.name in symlinks:
                 tree.links[path] = os.fsencode(symlinks[member.name])
-            elif (file := tar.extractfile(member)) is not None:  # A regular file, or a hard link to one.
-                tree.files[path] = store(file)
+            elif (file := tar.extractfile(member)) is not None and not _is_users_file(file):
+                tree.files[path] = store(file)  # A regular file, or a hard link to one.
 
     return tree
+
+
+def _is_users_file(file: IO[bytes]) -> bool:
+    """Return whether a file has password hashes. No configuration names a copy, or a file of an image."""
+    start = file.read(_INSPECTED_BYTES)
+    file.seek(0)
+    return is_htpasswd(start)

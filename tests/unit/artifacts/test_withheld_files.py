@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from loadbalancer.artifacts.dockerignore import is_in_build_context
 from loadbalancer.artifacts.file_selection import select_files
 from loadbalancer.artifacts.static.tree import read_archive, read_directory
 from loadbalancer.artifacts.withheld_files import WithheldFiles
@@ -14,6 +15,7 @@ from loadbalancer.cli.client import upload
 from loadbalancer.errors import BadRequestError
 from tests.support.assertions import assert_mentions
 from tests.support.folders import write_files
+from tests.support.middleware_rig import ANN_ENTRY
 
 PUBLIC = {"index.html": "", "settings.toml": "[service.db]\nport = 1", "broken.toml": "["}
 
@@ -50,6 +52,33 @@ def test_a_known_file_is_withheld_under_every_name(tmp_path: Path) -> None:
     (tmp_path / "soft").symlink_to(secret.name)
     assert [entry.path for entry in select_files(tmp_path, withheld=[secret]).entries] == ["index.html"]
     assert [*read_directory(str(tmp_path), lambda _: b"", [secret]).list_files()] == [(b"/index.html", b"")]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "is_ignored"),
+    [
+        *[
+            (text, True)
+            for text in ("config/**", "config/**/*.env", "**/prod.env", "**.env", "con**prod.env")
+        ],
+        *[(text, False) for text in ("config/**.env", "**.e?v", "*.env", "config/pr**.env")],
+    ],
+)
+def test_two_stars_in_dockerignore_stand_for_whole_directories(tmp_path, pattern, is_ignored):
+    write_files(tmp_path, {".dockerignore": pattern})
+    assert is_in_build_context(tmp_path, tmp_path / "Dockerfile", "config/prod.env") is not is_ignored
+
+
+def test_a_users_file_is_not_served_even_if_nothing_names_it(tmp_path):
+    files = {"users.txt": f"# Staff\n\n{ANN_ENTRY}\r\n", "help.txt": f"An example:\n{ANN_ENTRY}\n"}
+    site = write_files(tmp_path.resolve() / "site", files)
+    with tarfile.open(tmp_path / "image.tar", "w") as tar:
+        tar.add(site, "site")
+
+    with (tmp_path / "image.tar").open("rb") as archive:
+        of_image = read_archive(archive, "/site", lambda file: file.read())
+    for tree in (of_image, read_directory(str(site), lambda file: file.read())):
+        assert [*tree.list_files()] == [(b"/help.txt", files["help.txt"].encode())]
 
 
 def test_an_image_gets_no_secret_and_serves_no_configuration(tmp_path: Path) -> None:
