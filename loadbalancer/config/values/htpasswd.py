@@ -91,6 +91,15 @@ def parse_htpasswd(text: str, path: str) -> tuple[list[str], list[str]]:
     return lines, errors
 
 
+def is_htpasswd(start: bytes) -> bool:
+    """Return whether the first line of a file that is no comment is a valid `NAME:HASH` entry."""
+    if b":$2" not in start:
+        return False
+    lines = map(str.strip, start.decode("utf-8-sig", "replace").split("\n"))
+    first = next((line for line in lines if line and not line.startswith("#")), "")
+    return bool(parse_htpasswd(first, "")[0])
+
+
 def check_user_name(name: str) -> None:
     """Raise `ValueError` if the name is not valid in an htpasswd entry."""
     if not _USER_NAME.fullmatch(name):
