@@ -16,6 +16,7 @@ The modules, in reading order:
 - `access_controls`: extracts and compares the access controls of a service.
 - `shadowed_routes`: finds the keys of route tables whose requests go to another service.
 - `unsafe_settings`: finds the settings for which a new configuration is refused, but not a stored one.
+- `ineffective_controls`: finds the values that leave open what they seem to protect.
 - `static_data`: finds the directories of `static` that hold data, such as uploads.
 - `stored_routes`: reads route tables in their JSON form.
 - `dependencies`: checks and orders the dependencies between services.

@@ -1,4 +1,4 @@
-"""Finds the settings that are valid, but put a site's data at risk. No I/O.
+"""Finds the settings that are valid, but put a site's data at risk or leave it open. No I/O.
 
 Every new or edited configuration is refused for them, however it arrives. A stored one must still start, so
 these checks are no part of validation. They need only what is stored, which lets `status` run them too.
@@ -6,21 +6,39 @@ these checks are no part of validation. They need only what is stored, which let
 To refuse another mistake, add a key to `_GUARDED_KEYS`, or a check to `list_unsafe_settings`.
 """
 
+import re
 from collections.abc import Collection, Iterator
 from functools import cache
 
 from pydantic import BaseModel
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE
+from loadbalancer.config.access_controls import RESTRICTING_OPTIONS
+from loadbalancer.config.ineffective_controls import check_controls
 from loadbalancer.config.options.data import DataOptions
 from loadbalancer.config.options.middleware import to_key
+from loadbalancer.config.options.routes import RouteSettings
 from loadbalancer.config.options.static import split_mount
-from loadbalancer.config.settings import DOCUMENTED_NAMES, TABLE_OPTIONS, Settings, resolve_field
+from loadbalancer.config.settings import (
+    DOCUMENTED_NAMES,
+    GLOBAL_OPTIONS,
+    TABLE_OPTIONS,
+    Settings,
+    resolve_field,
+    to_env_name,
+)
 from loadbalancer.config.static_data import check_static_data
 from loadbalancer.config.values.traits import HoldsPairs, collect_traits
 
-_GUARDED_KEYS = ("volume", *DataOptions.model_fields)
-"""The options that must not lose their effect by standing in the wrong table."""
+_DATA_KEYS = ("volume", *DataOptions.model_fields)
+
+_GUARDED_KEYS = (*_DATA_KEYS, *RESTRICTING_OPTIONS, "admin_token", "metrics_token")
+"""The options that must not lose their effect, or show their secret, by standing in the wrong table."""
+
+_CONTROL_VARIABLES = {to_env_name(name): to_key(name) for name in RESTRICTING_OPTIONS}
+"""The key for each variable of a control. `LB_ADMIN_TOKEN` is missing, because an application may need it."""
+
+_ALLOW_HEADER = re.compile(r"allow:[A-Z, ]*")
 
 _LITERAL_ADVICE = {
     "env": "if you mean a variable, put it into the service's env-file",
@@ -31,7 +49,12 @@ _LITERAL_ADVICE = {
 
 
 def list_unsafe_settings(
-    service: str, settings: Settings, env_sources: Collection[str], *, is_stray_default: bool
+    service: str,
+    settings: Settings,
+    routes: RouteSettings,
+    env_sources: Collection[str],
+    *,
+    is_stray_default: bool,
 ) -> list[str]:
     """Return a message for each unsafe setting of a service. Each says what to write instead.
 
@@ -40,7 +63,11 @@ def list_unsafe_settings(
         is_stray_default: The result of `services.is_stray_default`.
     """
     owner = "the top level" if service == DEFAULT_SERVICE else f"[service.{service}]"
-    problems = [*_check_entries(settings, env_sources), *_check_static(settings)]
+    problems = [
+        *_check_entries(settings, env_sources),
+        *_check_static(settings),
+        *check_controls(settings, routes),
+    ]
     if is_stray_default:
         problems += _check_stray_keys(settings)
     return [f"{key} in {owner}: {problem}" for key, problem in problems]
@@ -56,13 +83,19 @@ def describe_swallowed_key(table: object) -> str:
 
 
 def _is_guarded(key: object) -> bool:
-    return isinstance(key, str) and resolve_field(key) in _GUARDED_KEYS
+    return key in _CONTROL_VARIABLES or (isinstance(key, str) and resolve_field(key) in _GUARDED_KEYS)
 
 
 def _advise_on_key(key: str) -> str:
+    if key in _CONTROL_VARIABLES:
+        return (
+            f"{key} has no effect in this table; set {_CONTROL_VARIABLES[key]} among the service's own keys"
+        )
+
+    owner = "the top level" if resolve_field(key) in GLOBAL_OPTIONS else "the service's own keys"
     return (
         f"{key} has no effect in this table, which gets every line below its header; move that line up, "
-        "to the service's own keys"
+        f"to {owner}"
     )
 
 
@@ -79,7 +112,8 @@ def _check_entries(
         option = to_key(DOCUMENTED_NAMES.get(name, name))
         for entry in getattr(options, name) or ():
             key = entry.partition(separator)[0]
-            if _is_guarded(key) and not (name == "env" and label + key in env_sources):
+            is_literal = (name == "env" and label + key in env_sources) or _ALLOW_HEADER.fullmatch(entry)
+            if _is_guarded(key) and not is_literal:
                 yield path + option, f"{_advise_on_key(key)}; {_LITERAL_ADVICE[option]}"
 
     for kind in sorted(TABLE_OPTIONS):
@@ -101,7 +135,7 @@ def _check_static(settings: Settings) -> Iterator[tuple[str, str]]:
 
 
 def _check_stray_keys(settings: Settings) -> Iterator[tuple[str, str]]:
-    for name in _GUARDED_KEYS:
+    for name in _DATA_KEYS:
         if getattr(settings, name):
             yield (
                 to_key(name),

@@ -102,6 +102,10 @@ def _convert_2_to_3(state: Json, surroundings: Surroundings | None) -> None:
         state.get("change", {}).pop(key, None)
     _join_configs(state, surroundings)
 
+    # An entry such as `/admin` did not block `/admin.json`.
+    if any(settings.get("options", {}).get("private") for settings in _list_request_settings(state)):
+        state["has_exact_private"] = True
+
 
 def _join_configs(state: Json, surroundings: Surroundings | None) -> None:
     """A configuration was stored in two fields, and releases before 1.3 had only the one with its spec."""

@@ -1,7 +1,7 @@
 """Recognizes valid values that were probably written for another tool. No I/O.
 
-A value type names its functions in `Lint` traits, and `loader.value_notices` calls them. Each returns the end
-of a notice, or an empty string.
+A value type names its functions in `Lint` traits, and `loader.value_notices` calls them. Those that find an
+error are called by `ineffective_controls`. Each returns the end of a message, or an empty string.
 
 The modules, in reading order:
 

@@ -20,16 +20,13 @@ _ACCESS_LABELS = {
 _SECRET_NAMES = re.compile(r"secret=[A-Z]+_[A-Z_, ]+")
 
 
-def describe_access_label(assignment: str) -> str:
-    """Check for a label with which another proxy would restrict access."""
-    name = get_entry_name(assignment)
-    if match := _PROXY_LABEL.fullmatch(name.lower()):
-        # In caddy-docker-proxy, a number before a directive sets its order.
-        directives = re.sub(r"\.\d+_", ".", match[1])
-        for key, pattern in _ACCESS_LABELS.items():
-            if pattern.search(directives):
-                return f"{name} is for another proxy, and the load balancer does not enforce it; set {key}"
-    return ""
+def find_labeled_control(assignment: str) -> str:
+    """Return our key for the access control that a label gives to another proxy, or an empty string."""
+    match = _PROXY_LABEL.fullmatch(get_entry_name(assignment).lower())
+
+    # In caddy-docker-proxy, a number before a directive sets its order.
+    directives = re.sub(r"\.\d+_", ".", match[1]) if match else ""
+    return next((key for key, pattern in _ACCESS_LABELS.items() if pattern.search(directives)), "")
 
 
 def describe_colon_entry(assignment: str) -> str:

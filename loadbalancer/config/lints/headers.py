@@ -46,6 +46,12 @@ def describe_header(header: str) -> str:
     return problem and f"{name} {problem}"
 
 
+def describe_kept_header(header: str) -> str:
+    """Check for a failed attempt to remove a request header, which the application may therefore trust."""
+    name = header.partition(":")[0]
+    return describe_header(header) if name.startswith("-") or "*" in name else ""
+
+
 def _describe_name(name: str) -> str:
     if name.startswith("-"):
         return f'is a name that starts with a hyphen; to remove a header, write "{name[1:]}:"'

@@ -7,11 +7,15 @@ from collections.abc import Sequence
 from fnmatch import fnmatchcase
 from itertools import takewhile
 
-from loadbalancer.config.values.path_patterns import ANY_DEPTH, is_pattern, parse_pattern
+from loadbalancer.config.values.path_patterns import ANY_DEPTH, EXACT_SUFFIX, is_pattern, parse_pattern
 
 _URL_SEPARATOR = re.compile(r",|[:;|&+]+(?=/)")
 _PARAMETER = re.compile(r"(?<=/):[A-Za-z_][^/]*|(?<=/)\*[a-z]+$")
 _FOREIGN_SYNTAX = re.compile(r"[(\[{<'\"^|\\]|\$/?$|\.?\+/?$|\.\+|(?<=/)(?:[:!=]|~\*|\.\.\.)|;$")
+_NEVER_LITERAL = re.compile(r",/|/:[A-Za-z_]")
+
+# This is `.*` as in a regular expression. In `/**/.*` and `/*.*`, the dot is part of a pattern.
+_ANY_TEXT = re.compile(r"(?<=[\w/])(?<!/\*\*/)\.\*")
 
 # Underscores on both sides, as in /__debug__, make a whole name.
 _NAME_START = re.compile(r"(?:-|/_+|/[^/_][^/]*_|/\.ht)$")
@@ -22,15 +26,22 @@ _FILE_SEPARATOR = re.compile(r"\s*[,;]\s*|(?<=/)\s+|\s+(?=[a-z.*/])")
 
 def guess_intended_paths(path: str) -> list[str]:
     """Return the paths that a value seems to mean, without the syntax of other tools."""
-    if match := _FOREIGN_SYNTAX.search(path):
-        return [path[: match.start()].rstrip("/.") or "/admin"]
+    return [*filter(None, map(_cut_foreign_syntax, _split_list(path)))]
+
+
+def _split_list(path: str) -> list[str]:
     return [f"/{part.lstrip('/')}" for part in _URL_SEPARATOR.split(path) if part]
+
+
+def _cut_foreign_syntax(path: str) -> str:
+    match = _FOREIGN_SYNTAX.search(path)
+    return path[: match.start()].rstrip("/.+") if match else path
 
 
 def describe_prefix(path: str) -> str:
     """Check a URL path that is compared literally. Stars are left to the caller."""
     if match := _FOREIGN_SYNTAX.search(path):
-        (plain,) = guess_intended_paths(path)
+        plain = _cut_foreign_syntax(path) or "/admin"
         return f"{path} is taken literally, including its {match[0]}; write a plain path such as {plain}"
 
     if _URL_SEPARATOR.search(path):
@@ -48,26 +59,19 @@ def describe_page(target: str) -> str:
     return describe_prefix(path)
 
 
-def describe_private_path(path: str) -> str:
-    if not path.strip("/*"):
-        return f"{path} blocks only that literal path; list the paths, or close the whole service with allow"
+def guess_private_paths(entry: str) -> list[str]:
+    """Return the entries of `private` that block what `entry` seems to mean. That is `entry` itself unless it
+    has another tool's syntax, and nothing if it seems to mean every path.
+    """
+    if entry.endswith(EXACT_SUFFIX) and entry.strip("/*") and not _NEVER_LITERAL.search(entry):
+        return [entry]
 
-    if match := _PARAMETER.search(path):
-        return f"{path} has {match[0]}, which is not a parameter here; write {_PARAMETER.sub('*', path)}"
-
-    if path == "/.*":
-        return (
-            "/.* blocks only top-level names that start with a dot, including /.well-known; for any depth, "
-            "write /**/.*, or list the names, as in /**/.git"
-        )
-
-    if "/.*" in path.replace("/**/.*", "") and not _FOREIGN_SYNTAX.search(path):
-        glob = path.replace("/.*", "/*")
-        return f"{path} blocks only names that start with a dot; to block any name, write {glob}"
-
-    if _NAME_START.search(path):
-        return f"{path} blocks only that whole segment; to block all that start with it, write {path}*"
-    return describe_prefix(path)
+    meant = []
+    for path in _split_list(entry):
+        path = "/**/.*" if path == "/.*" else _cut_foreign_syntax(_PARAMETER.sub("*", path))
+        path = _ANY_TEXT.sub("*", path)
+        meant.append(f"{path}*" if _NAME_START.search(path) else path)
+    return [path for path in meant if path.strip("/*")]
 
 
 def is_outside_routes(entry: str, prefixes: Sequence[str]) -> bool:
@@ -79,16 +83,6 @@ def is_outside_routes(entry: str, prefixes: Sequence[str]) -> bool:
     return bool(prefixes) and not any(
         all(map(fnmatchcase, filter(None, prefix.lower().split("/")), leading)) for prefix in prefixes
     )
-
-
-def describe_open_stems(paths: Sequence[str]) -> str:
-    """Check for `/admin.*`, which as a regular expression would cover `/admin`, unless that is listed too."""
-    for path in filter(is_pattern, paths):
-        stem, wildcard, _ = path.partition(".*")
-        if wildcard and stem[-1].isalnum() and stem not in paths:
-            glob = path.replace(".*", "*")
-            return f"{path} is no regular expression, and matches only with the dot; write {glob}"
-    return ""
 
 
 def describe_asset_path(path: str, mounts: Sequence[tuple[str, str]]) -> str:

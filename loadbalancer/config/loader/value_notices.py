@@ -3,20 +3,15 @@
 Every number is checked for `true`, and every text for placeholders. A `Lint` trait adds further checks.
 """
 
-import re
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from pydantic import BaseModel, SecretStr
 from pydantic.fields import FieldInfo
 
-from loadbalancer.api.defaults import ENV_PREFIX
-from loadbalancer.config.access_controls import ACCESS_CONTROLS, select_access
-from loadbalancer.config.lints.paths import is_outside_routes
 from loadbalancer.config.lints.placeholders import describe_placeholder
 from loadbalancer.config.loader.named_tables import TableLocation
 from loadbalancer.config.loader.option_origins import DescribeOrigin
-from loadbalancer.config.notices import AccessNotice
 from loadbalancer.config.options.process import ProcessOptions
 from loadbalancer.config.options.routes import ROUTE_FIELDS
 from loadbalancer.config.raw_options import RawOptions
@@ -29,14 +24,7 @@ from loadbalancer.config.values.traits import (
     list_traits,
 )
 
-_CONTROLS = ACCESS_CONTROLS.keys() - TABLE_OPTIONS
-
-ACCESS_KEYS = frozenset({*_CONTROLS, "admin_token"})
-"""The options without which a site or the admin API is open."""
-
 ALL_KEYS = frozenset({*Settings.model_fields, *ProcessOptions.model_fields, *ROUTE_FIELDS})
-
-_ALLOW_HEADER = re.compile(r"allow:[A-Z, ]*")
 
 
 def check_values(
@@ -63,27 +51,17 @@ def check_values(
         elif written is True and type(value) in (int, float):
             yield f"{origin(name)}: true is taken for 1; write a number{_cite_example(name, field)}"
         else:
-            yield from _check_value(value, field, origin(name), concerns_access=name in ACCESS_KEYS)
+            yield from _check_value(value, field, origin(name))
 
 
 def check_routes(given: dict[str, Any], origin: DescribeOrigin) -> Iterator[str]:
     """Yield the notices for the routes among the options of a named service."""
     raw = RawOptions(given)
-
-    # The requests that miss a protected service may reach an open one.
-    is_protected = bool(select_access(given))
     for name, values in (("host", raw.host), ("path", raw.path)):
-        yield from _check_value(tuple(values), ROUTE_FIELDS[name], origin(name), concerns_access=is_protected)
+        yield from _check_value(tuple(values), ROUTE_FIELDS[name], origin(name))
 
     if raw.strip_path and not any(path.strip("/") for path in raw.path):
         yield f'{origin("strip_path")}: has no effect without a prefix; add one, as in path = "/api"'
-
-    for entry in map(str, raw.private):
-        if not raw.strip_path and is_outside_routes(entry, raw.path):
-            yield AccessNotice(
-                f"{origin('private')}: {entry} blocks nothing below {', '.join(raw.path)}, because it is "
-                f"compared with the whole path; write {raw.path[0].rstrip('/')}{entry}"
-            )
 
 
 def _cite_example(name: str, field: FieldInfo) -> str:
@@ -91,7 +69,7 @@ def _cite_example(name: str, field: FieldInfo) -> str:
     return next((f", as in {line}" for line in lines if resolve_field(line.partition(" ")[0]) == name), "")
 
 
-def _check_value(value: Any, field: FieldInfo, place: str, *, concerns_access: bool) -> Iterator[str]:
+def _check_value(value: Any, field: FieldInfo, place: str) -> Iterator[str]:
     if not value:
         return
 
@@ -100,18 +78,11 @@ def _check_value(value: Any, field: FieldInfo, place: str, *, concerns_access: b
         lints.insert(0, Lint(_describe_text))
     pairs = find_trait(field, HoldsPairs)
 
-    def check(subject: Any, *, is_list: bool) -> Iterator[str]:
-        for lint in lints:
-            if lint.takes_list == is_list and (problem := lint.describe(subject)):
-                notice = f"{place}: {problem}"
-                yield AccessNotice(notice) if concerns_access or lint.concerns_access else notice
-                return
-
     for entry in value if isinstance(value, tuple) else (value,):
-        if pairs and not _ALLOW_HEADER.fullmatch(entry):
+        if pairs:
             yield from _check_entry_name(entry.partition(pairs.separator)[0], place)
-        yield from check(entry, is_list=False)
-    yield from check(value, is_list=True)
+        if problem := next(filter(None, (lint.describe(entry) for lint in lints)), ""):
+            yield f"{place}: {problem}"
 
 
 def _describe_text(value: object) -> str:
@@ -122,14 +93,8 @@ def _describe_text(value: object) -> str:
 
 def _check_entry_name(key: str, place: str) -> Iterator[str]:
     """Yield a notice if an entry is spelled as an option. A word such as `port` may well be a variable."""
-    name = resolve_field(key.removeprefix(ENV_PREFIX).lower() if key.startswith(ENV_PREFIX) else key)
-    notice = (
-        f"{place}: {key} is only an entry here, and has no effect as an option; write "
-        f"{name.replace('_', '-') if key.isupper() else key} outside this table, above its header"
-    )
-
-    # An application may need the admin token, to call the admin API.
-    if name in _CONTROLS or key == "admin-token":
-        yield AccessNotice(notice)
-    elif "-" in key and name in ALL_KEYS:
-        yield notice
+    if "-" in key and resolve_field(key) in ALL_KEYS:
+        yield (
+            f"{place}: {key} is only an entry here, and has no effect as an option; write {key} outside this "
+            "table, above its header"
+        )

@@ -1,16 +1,15 @@
-"""Finds the `LB_` variables that seem to set an option, but do not. No notice quotes a value."""
+"""Finds the `LB_` variables that seem to set an option, but do not. No message quotes a value."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from difflib import get_close_matches
 
 from loadbalancer.api.defaults import DEFAULT_SERVICE, ENV_PREFIX
-from loadbalancer.config.access_controls import ACCESS_CONTROLS
+from loadbalancer.api.error_codes import ErrorCode
+from loadbalancer.config.access_controls import RESTRICTING_OPTIONS
 from loadbalancer.config.loader.option_origins import FOREIGN_NAMES
 from loadbalancer.config.loader.service_tables import format_variable_name
-from loadbalancer.config.loader.value_notices import ACCESS_KEYS, ALL_KEYS
-from loadbalancer.config.notices import AccessNotice
-from loadbalancer.config.options.access_rules import Exemption
-from loadbalancer.config.services import ServiceSettings
+from loadbalancer.config.loader.value_notices import ALL_KEYS
+from loadbalancer.config.services import ConfigWarning, ServiceSettings
 from loadbalancer.config.settings import (
     DOCUMENTED_NAMES,
     FLAG_OPTIONS,
@@ -42,8 +41,10 @@ _ACCESS_WORDS = {
 }
 
 
-def check_unknown_variables(environ: Mapping[str, str]) -> Iterator[str]:
-    """Yield a notice for each variable that nothing reads, and that resembles an option."""
+def check_unknown_variables(environ: Mapping[str, str], notices: list[str]) -> Iterator[ConfigWarning]:
+    """Find the variables that nothing reads, and that resemble an option. Yield those that resemble an access
+    control, and add the others to `notices`.
+    """
     for variable, value in strip_option_variables(environ).items():
         if not (value and variable.upper().startswith(ENV_PREFIX)) or variable in _READ_ELSEWHERE:
             continue
@@ -53,12 +54,16 @@ def check_unknown_variables(environ: Mapping[str, str]) -> Iterator[str]:
             continue
 
         if name in FLAG_OPTIONS:
-            remedy = f"did you mean {to_env_name(name)}?"
+            remedy = f"rename it to {to_env_name(name)}"
         else:
             remedy = f"set {name.replace('_', '-')} in the configuration file"
 
         notice = f"{variable}: is not read, and has no effect; {remedy}"
-        yield AccessNotice(notice) if name in ACCESS_KEYS else notice
+        if name in RESTRICTING_OPTIONS:
+            literal = "if it is a variable of your application, move it to the service's env-file"
+            yield ConfigWarning(f"{notice}; {literal}", is_unprotected=True)
+        else:
+            notices.append(notice)
 
 
 def _find_meant_option(name: str) -> str | None:
@@ -68,22 +73,30 @@ def _find_meant_option(name: str) -> str | None:
         *(key for key in keys if key in (FOREIGN_NAMES.get(name), stem, name.removesuffix("s"))),
         *get_close_matches(name, keys, cutoff=0.8),
         # A missing access control matters most, so a slight resemblance is enough.
-        *(key for key in sorted(ACCESS_KEYS) if name.replace("_", "").startswith(key.replace("_", ""))),
+        *(
+            key
+            for key in (*RESTRICTING_OPTIONS, "admin_token")
+            if name.replace("_", "").startswith(key.replace("_", ""))
+        ),
         *(_ACCESS_WORDS[word] for word in name.split("_") if word in _ACCESS_WORDS),
     ]
     return resolve_field(candidates[0]) if candidates else None
 
 
-def check_empty_variables(environ: Mapping[str, str], services: Iterable[ServiceSettings]) -> Iterator[str]:
-    """Yield a notice for each empty variable of an access control that has no other value."""
-    names = [name for name in sorted(ACCESS_KEYS) if not isinstance(ACCESS_CONTROLS.get(name), Exemption)]
+def check_empty_variables(
+    environ: Mapping[str, str], services: Iterable[ServiceSettings]
+) -> Iterator[ConfigWarning]:
+    """Yield an error for each empty variable of an access control that has no other value."""
     for service in services:
-        for name in names:
+        for name in RESTRICTING_OPTIONS:
             is_default = service.name == DEFAULT_SERVICE
             variable = to_env_name(name) if is_default else format_variable_name(service.name, name)
             control = PATH_OPTIONS[name].read_into if name in PATH_OPTIONS else name
 
             if environ.get(variable) == "" and not getattr(service.settings, control):
-                yield AccessNotice(
-                    f"{variable}: is empty, and restricts nothing; give it a value, or unset it"
+                yield ConfigWarning(
+                    f"{variable}: is empty and would not restrict access; give it a value, or unset it",
+                    is_unprotected=True,
+                    code=ErrorCode.EMPTY_ACCESS_CONTROL,
+                    service="" if is_default else service.name,
                 )

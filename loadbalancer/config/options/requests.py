@@ -148,7 +148,7 @@ class RequestOptions(MiddlewareOptions, OptionGroup):
         (),
         description="Clients get 404 for these paths and everything below them. Their requests never reach a "
         "replica. A `*` matches any characters within one segment, and a last segment such as `*.sql` "
-        "matches at any depth. `/admin/*` blocks `/admin` too.",
+        "matches at any depth. `/admin` and `/admin/*` also block `/admin.json`, but `/admin/**` does not.",
         examples=['private = ["/internal", "/users/*/export", "/*.sql"]'],
     )
 

@@ -1,7 +1,25 @@
 """The syntax of the patterns in `private`. No I/O."""
 
+import re
+
 ANY_DEPTH = "**"
 """The segment that stands for any number of segments, including none."""
+
+EXACT_SUFFIX = f"/{ANY_DEPTH}"
+"""An entry with this ending is meant as it is written. It does not block its path with an extension."""
+
+
+def to_extension_entry(entry: str) -> str:
+    """Return the pattern for an entry's path with any extension, or "" if the entry does not block that.
+
+    Rails takes an extension for the name of a format, so `/admin.json` runs the action of `/admin`.
+    """
+    path = re.sub(r"(/\**)+$", "", entry)
+    return f"{path}.*" if path and not path.endswith("*") and not entry.endswith(EXACT_SUFFIX) else ""
+
+
+def to_exact_entry(entry: str) -> str:
+    return entry.rstrip("/") + EXACT_SUFFIX
 
 
 def is_pattern(entry: str) -> bool:

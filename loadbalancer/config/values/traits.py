@@ -133,14 +133,9 @@ class Lint:
     Args:
         describe: Takes the value, or each entry of a list. Returns what it does and what to write instead, or
             an empty string if nothing is suspect. The result quotes no secret.
-        takes_list: Whether `describe` takes the whole list.
-        concerns_access: Whether the mistake may admit somebody, even if the option is no `AccessControl`.
     """
 
     describe: Callable[[Any], str]
-    _: KW_ONLY
-    takes_list: bool = False
-    concerns_access: bool = False
 
 
 @dataclass(frozen=True)

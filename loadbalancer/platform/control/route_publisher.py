@@ -95,6 +95,7 @@ def is_published(controller: ServiceController) -> bool:
         controller.wanted is not None
         and controller.published_entry is controller.live_entry
         and not controller.published_entry.is_new
+        and controller.published.has_exact_private == controller.has_exact_private
     )
 
 

@@ -3,11 +3,12 @@
 `path_matcher` decides which requests are for such a path.
 """
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from typing import Self
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.options.access_rules import get_members_prefix
+from loadbalancer.config.values.path_patterns import to_extension_entry
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.message.path_matcher import PathMatcher
 from loadbalancer.proxy.message.strip_prefix import StripPrefix
@@ -25,7 +26,12 @@ class PrivatePaths(PathMatcher):
 
     @classmethod
     def from_options(
-        cls, prefixes: Iterable[str], members_path: str = "", strip_prefix: StripPrefix | None = None
+        cls,
+        prefixes: Sequence[str],
+        members_path: str = "",
+        strip_prefix: StripPrefix | None = None,
+        *,
+        is_exact: bool = False,
     ) -> Self | None:
         """Build the matcher from the options, or return None if no path is private.
 
@@ -34,9 +40,11 @@ class PrivatePaths(PathMatcher):
             members_path: The path on which replicas receive the member list, or empty if there is none. The
                 parent path becomes private too: `/cluster` for `/cluster/members`.
             strip_prefix: The prefix that is removed before forwarding, or None.
+            is_exact: Whether `/admin` leaves `/admin.json` open.
         """
         members_prefixes = [get_members_prefix(members_path)] if members_path else []
-        all_prefixes = [*prefixes, *members_prefixes]
+        extensions = () if is_exact else filter(None, map(to_extension_entry, prefixes))
+        all_prefixes = [*prefixes, *extensions, *members_prefixes]
         return cls(all_prefixes, strip_prefix) if all_prefixes else None
 
     def get_rejection(self, target: bytes, head: bytes = b"") -> PrivatePathError | None:

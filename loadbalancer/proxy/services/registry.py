@@ -88,7 +88,10 @@ class RegisteredService:
             middleware = build_middleware_chain(service, self._middleware, self._host_users)
             if not is_unchanged or middleware is not self._middleware:
                 self._proxied, self._middleware = {}, middleware
-        if service.admin_matcher != self.service.admin_matcher:
+        if (
+            service.admin_matcher != self.service.admin_matcher
+            or service.has_exact_private != self.service.has_exact_private
+        ):
             self._proxied = {}
         self.service = service
 
@@ -121,6 +124,7 @@ class RegisteredService:
                 middleware=self._middleware,
                 static=self._static,
                 admin_matcher=self.service.admin_matcher,
+                has_exact_private=self.service.has_exact_private,
             )
         return self._proxied[stripped]
 

@@ -80,14 +80,14 @@ def test_invalid_route_is_rejected_with_a_suggestion(
 
 
 INEFFECTIVE_OPTIONS = [
-    ('path = "/api/*"', LogCode.CONFIG_WARNING, {"/api/*", "/api"}),
-    ('path = ["/a", "/*"]', LogCode.CONFIG_WARNING, {"/*", "/"}),
-    ('path = "/api/.*"', LogCode.CONFIG_WARNING, {"/api/.*", "/api"}),
-    ('private = "/lb"', LogCode.ACCESS_CONTROL_INEFFECTIVE, {"/lb", "--admin-listen"}),
-    ('private = "/lb/"', LogCode.ACCESS_CONTROL_INEFFECTIVE, {"/lb/", "--admin-listen"}),
-    ('private = "/lb/metrics"', LogCode.ACCESS_CONTROL_INEFFECTIVE, {"/lb/metrics", "--admin-listen"}),
+    ('path = "/api/*"', {"/api/*", "/api"}),
+    ('path = ["/a", "/*"]', {"/*", "/"}),
+    ('path = "/api/.*"', {"/api/.*", "/api"}),
+    ('private = "/lb"', {"/lb", "--admin-listen"}),
+    ('private = "/lb/"', {"/lb/", "--admin-listen"}),
+    ('private = "/lb/metrics"', {"/lb/metrics", "--admin-listen"}),
 ]
-"""Options that earlier releases accepted, with the log code, the offending value and the suggested fix."""
+"""Options that earlier releases accepted, with the offending value and the suggested fix."""
 
 
 def format_service(name: str, line: str) -> str:
@@ -95,18 +95,18 @@ def format_service(name: str, line: str) -> str:
     return f'[service.{name}]\ncommand = {command}\nhost = "{name}.example"\nreplicas = 0\n{line}\n'
 
 
-def test_ineffective_options_are_warnings_at_startup(tmp_path: Path) -> None:
-    cases = {f"case{number}": case for number, case in enumerate(INEFFECTIVE_OPTIONS)}
+def test_ineffective_paths_are_warnings_at_startup(tmp_path: Path) -> None:
+    cases = {f"case{number}": case for number, case in enumerate(INEFFECTIVE_OPTIONS) if "path" in case[0]}
     file = tmp_path / "lb.toml"
-    file.write_text("".join(format_service(name, line) for name, (line, _, _) in cases.items()))
+    file.write_text("".join(format_service(name, line) for name, (line, _) in cases.items()))
     with LoadBalancer("--config", str(file), replicas=None) as lb:
         assert lb.call("GET", "/lb/status").status == 200
-    for name, (line, code, values) in cases.items():
-        (record,) = [record for record in lb.logged(code) if name in record["reason"]]
+    for name, (line, values) in cases.items():
+        (record,) = [record for record in lb.logged(LogCode.CONFIG_WARNING) if name in record["reason"]]
         assert values <= find_values(record["reason"]), line
 
 
-@pytest.mark.parametrize(("line", "values"), [(line, values) for line, _, values in INEFFECTIVE_OPTIONS])
+@pytest.mark.parametrize(("line", "values"), INEFFECTIVE_OPTIONS)
 def test_ineffective_options_are_errors_in_apply(
     lb: LoadBalancer, tmp_path: Path, line: str, values: set[str]
 ) -> None:

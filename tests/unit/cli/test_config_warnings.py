@@ -29,6 +29,12 @@ MANY = {f"s{number}": {"host": f"s{number}"} for number in range(MAX_SERVICES + 
         ({"service": {"a": {"path": "/a/*", "allow": "192.0.2.1"}}}, {}, "/a/*", True),
         ({"service": {"shop": SHOP}}, {"LB_ALLOW": "192.0.2.1"}, "LB_ALLOW", True),
         ({"service": {"shop": SHOP}}, {"LB_SERVICE_SHPO_ALLOW": "192.0.2.1"}, "LB_SERVICE_SHPO_ALLOW", True),
+        ({"service": {"shop": SHOP}}, {"LB_SERVICE_SHOP_ALLOW": ""}, "LB_SERVICE_SHOP_ALLOW", True),
+        ({"empty": True, "allow": "192.0.2.1"}, {}, "allow", True),
+        ({}, {"LB_BASIC_AUTH_FILE": ""}, "LB_BASIC_AUTH_FILE", True),
+        ({}, {"LB_ALLOWED_IPS": "a"}, "rename it to LB_ALLOW", True),
+        ({}, {"LB_WHITELIST": "a"}, "rename it to LB_ALLOW", True),
+        ({}, {"LB_BASICAUTH": "a"}, "rename it to LB_BASIC_AUTH", True),
     ],
 )
 def test_the_warning_names_the_value(
@@ -44,6 +50,7 @@ def test_the_warning_names_the_value(
         ({"allow": "192.0.2.1"}, {}),
         ({"allow": "192.0.2.1", "command": "front", "service": {"shop": SHOP}}, {}),
         ({"service": {"shop": SHOP}}, {"LB_SERVICE_SHOP_ALLOW": "192.0.2.1"}),
+        ({"allow": "192.0.2.1", "static": "site", "service": {"shop": SHOP}}, {}),
         ({"image": "shop:1", "command": "shop"}, {}),
         ({"private": "/add", "admin-paths": "lb"}, {}),
         ({"min-replicas": 0, "sleep-after": 60}, {"LB_TARGET_CONCURRENCY": "5"}),

@@ -3,7 +3,6 @@
 import pytest
 
 from loadbalancer.config.loader.sources import load_configuration
-from loadbalancer.config.notices import AccessNotice
 from loadbalancer.config.settings import strip_option_variables
 
 TOKEN = "5f0c1e7a9b3d4c28"
@@ -22,8 +21,8 @@ def test_no_replica_proxy_process_or_standby_gets_the_token():
 @pytest.mark.parametrize(
     ("token", "count"), [(TOKEN, 0), ("REPLACE-WITH-ANOTHER-RANDOM-TOKEN", 1), ("/run/secrets/metrics", 1)]
 )
-def test_a_placeholder_gets_a_warning_about_access(token, count):
+def test_a_placeholder_gets_a_warning(token, count):
     notices = load_configuration({"metrics_token": token}, None, {}).notices
 
-    assert [type(notice) for notice in notices] == [AccessNotice] * count
+    assert len(notices) == count
     assert token not in "".join(notices)

@@ -7,48 +7,17 @@ import pytest
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import load_configuration
-from loadbalancer.config.notices import AccessNotice
 from loadbalancer.config.options.global_options import GlobalOptions
 from loadbalancer.util.time_slicing import run_in_steps
 
 SERVICE = 'backend = "docker"\n[service.shop]\n'
 
-ABOUT_ACCESS = """
-private = "/*"
-private = "/.*"
-private = "/internal/.*"
-private = "/admin.*"
-private = "/wp-"
-private = "/wp_"
-private = "/.ht"
-private = "/admin/*" | path = "/api"
-private = "/users/:id"
-private = "/files/*rest"
-private = "/metrics$"
-private = "/a,/b"
-private = "/$ADMIN"
-path = "/a,/b" | allow = "10.0.0.0/8"
+SUSPECT = """
 allow = "0.0.0.0"
 allow = "10.0.0.0"
-forward-auth = "http://auth/?key=hunter2&rd=$request_uri"
-forward-auth = "http://auth/verify;"
-forward-auth-header = "X-Auth-.*" | forward-auth = "http://auth"
-request-header = "X-Auth-*:"
 request-header = 'X-User: ""'
 request-header = "X-Key: hunter2 {env.KEY}"
 request-header = "X-User: $user"
-env.basic-auth-file = "hunter2"
-env.LB_BASIC_AUTH = "hunter2"
-label.private = "/admin"
-label = "traefik.http.middlewares.office.ipWhiteList.sourceRange=10.0.0.0/8"
-label = "traefik.http.middlewares.login.basicauth.users=a:hunter2"
-label = "traefik.frontend.auth.basic=a:hunter2"
-label = "caddy_0.forward_auth=auth:9091"
-label = "caddy.route.1_forward_auth=auth:9091"
-response-header.allow = "10.0.0.0/8"
-"""
-
-OTHERS = """
 env = ["KEY:hunter2"]
 path = "/v1/:rest"
 host = "_"
@@ -98,7 +67,9 @@ hsts = 300
 
 AS_INTENDED = """
 private = ["/a/*", "/*.sql", "/.env", "/.env.*", "/jobs:purge", "/odata/$metadata"]
-private = ["/__debug__", "/**/.*", "/**/.ht*"]
+private = ["/__debug__", "/**/.*", "/**/.ht*", "/files/*.*", "/c++/**"]
+label = "caddy.basicauth.bob=hunter2" | allow = "10.0.0.0/8"
+env.LB_ADMIN_TOKEN = "hunter2"
 path = "/api" | strip-path = true | private = "/admin"
 path = ["/api/v1", "/b"] | private = ["/API", "/a*/v1/c", "/b/c", "/*.sql", "/**/.git"]
 path = ["/api", "/"] | private = "/admin"
@@ -132,18 +103,18 @@ def load(text, environ=None):
         {}, None, environ or {}, table=tomllib.loads(text.replace(" | ", "\n"))
     )
     assert not configuration.warnings
+    configuration.reject_warnings()
     assert "hunter2" not in str(configuration.notices)
     return configuration
 
 
-@pytest.mark.parametrize("line", [*ABOUT_ACCESS.strip().splitlines(), *OTHERS.strip().splitlines()])
+@pytest.mark.parametrize("line", SUSPECT.strip().splitlines())
 def test_a_suspect_value_gets_one_notice_with_its_key_and_place(line):
     (notice,) = load(SERVICE + line).notices
 
     key, place, _ = notice.partition(" in [service.shop]")
     assert place
     assert line.startswith(key)
-    assert isinstance(notice, AccessNotice) is (line in ABOUT_ACCESS)
 
 
 @pytest.mark.parametrize("line", AS_INTENDED.strip().splitlines())
@@ -168,49 +139,26 @@ def test_a_global_key_is_reported_once_for_all_services(line):
     assert notice.startswith(line.split()[0])
 
 
-@pytest.mark.parametrize(
-    ("variable", "value", "kind"),
-    [
-        ("LB_ADMIN_TOKEN_FILE", "hunter2", AccessNotice),
-        ("LB_ALLOWED_IPS", "a", AccessNotice),
-        ("LB_WHITELIST", "a", AccessNotice),
-        ("LB_BASIC_AUTH_FILE", "", AccessNotice),
-        ("LB_SERVICE_SHOP_ALLOW", "", AccessNotice),
-        ("LB_REPLCIAS", "2", str),
-        ("LB_PERSIST", "data/", str),
-    ],
-)
-def test_a_variable_without_effect(variable, value, kind):
-    (notice,) = load(SERVICE, {variable: value}).notices
+@pytest.mark.parametrize("variable", ["LB_ADMIN_TOKEN_FILE", "LB_REPLCIAS", "LB_PERSIST"])
+def test_a_variable_without_effect(variable):
+    (notice,) = load(SERVICE, {variable: "hunter2"}).notices
     assert notice.startswith(variable)
-    assert type(notice) is kind
 
 
 @pytest.mark.parametrize(
     ("line", "environ", "advice"),
     [
-        ('private = "/.*"', {}, "/.well-known"),
-        ('private = "/.*"', {}, "/**/.*"),
-        ('private = "/admin/*" | path = "/api/"', {}, "/api/admin/*"),
         ('request-header = "X-Real-IP: $remote_addr"', {}, "set for you"),
         ('request-header = "X-Client-IP: $remote_addr"', {}, "X-Forwarded-For"),
         ("""request-header = 'Accept-Encoding: ""'""", {}, "quotes"),
         ('allow = "0.0.0.0"', {}, "10.0.0.0/8"),
         ('response-header = "+Vary: Origin"', {}, '"Vary: '),
-        ('label = "traefik.http.middlewares.a.ipallowlist.sourcerange=::1"', {}, "set allow"),
         ('static = "/app=public" | asset-path = "/rails/public/assets"', {}, "write /app/assets"),
-        ("", {"LB_BASICAUTH": "a"}, "LB_BASIC_AUTH"),
+        ("", {"LB_ADMINTOKEN": "a"}, "LB_ADMIN_TOKEN"),
     ],
 )
 def test_the_advice_fits_the_mistake(line, environ, advice):
     assert advice in load(SERVICE + line, environ).notices[0]
-
-
-@pytest.mark.parametrize("separator", ["=", ": ", " "])
-def test_a_notice_quotes_no_value_of_a_label(separator):
-    (notice,) = load(f'{SERVICE}label = "caddy.basicauth.bob{separator}hunter2"').notices
-
-    assert "hunter2" not in notice
 
 
 @pytest.mark.parametrize("entry", ["PASSWORD: hunter2", "PASSWORD hunter2==", " PASSWORD = hunter2"])
@@ -247,6 +195,7 @@ async def test_the_server_leaves_a_projects_variables_alone():
 
 def test_variables_that_are_as_intended():
     environ = {"DB_PORT": "1", "LB_TOKEN": "", "LB_PORT_80_TCP": "a", "LB_REPLICAS": "", "LB_ALLOW": ""}
+    environ |= {"LB_ADMIN_TOKEN": "", "LB_SKIP_AUTH_PREFLIGHT": ""}
     assert load('allow = "10.0.0.1"', environ).notices == ()
 
 

@@ -19,7 +19,6 @@ from loadbalancer.config.diff import diff_part
 from loadbalancer.config.loader.option_origins import SettingsError
 from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
 from loadbalancer.config.loader.sources import load_configuration
-from loadbalancer.config.notices import AccessNotice
 from loadbalancer.config.options.route_tables import EMPTY_TABLE, RouteTableOptions, merge_route_edits
 from loadbalancer.config.request_settings import RequestSettings
 from loadbalancer.config.secret_paths import list_secret_paths
@@ -219,14 +218,13 @@ def test_warns_of_a_limit_that_is_looser_than_one_above_it(place, outer, inner, 
     notices = []
     load(f'{place}{outer}\nroute."/a/b" = {{{inner}}}', notices)
 
-    expected = [AccessNotice] if is_looser and "other" not in place else []
-    assert [type(notice) for notice in notices if 'route."/a/b"' in notice] == expected
+    assert sum('route."/a/b"' in notice for notice in notices) == (is_looser and "other" not in place)
 
 
 def test_warns_of_a_parameter_in_the_path_and_of_an_admin_path():
     notices = []
-    configuration = load('route."/users/:id".allow = "::1"\nroute."/add".allow = "::1"', notices)
-    assert [type(notice) for notice in notices if "/users/:id" in notice] == [AccessNotice]
+    configuration = load('route."/users/:id".redirect = "/people"\nroute."/add".allow = "::1"', notices)
+    assert sum("/users/:id" in notice for notice in notices) == 1
     assert [warning.is_unprotected for warning in configuration.warnings if "/add" in warning.message] == [
         True
     ]

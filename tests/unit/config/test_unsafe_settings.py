@@ -18,6 +18,8 @@ from tests.support.folders import write_files
 SHOP = '[service.shop]\nimage = "shop"\nhost = "shop.test"\n'
 WORKER = '[service.shop.process.worker]\ncommand = "work"\n'
 VOLUME = 'volume = "uploads:/app/media"\n'
+OFFICE = 'allow = "10.0.0.0/8"\n'
+AUTH = 'forward-auth = "http://a/verify"\n'
 MOVE = "move that line up"
 
 
@@ -41,10 +43,13 @@ def assert_refused(command, text, *words):
     with pytest.raises((BadRequestError, CommandError)) as raised:
         command(text)
     assert_mentions(str(raised.value), *words)
+    assert "hunter2" not in str(raised.value)
 
 
 @pytest.mark.parametrize("command", [apply, up])
-@pytest.mark.parametrize("line", [VOLUME, 'persist = ["db.sqlite3"]\n', 'renamed-from = "store"\n'])
+@pytest.mark.parametrize(
+    "line", [VOLUME, 'persist = ["db.sqlite3"]', 'basic-auth = "ann:hunter2"', 'allow = ["10.0.0.0/8"]']
+)
 @pytest.mark.parametrize(
     "header",
     [
@@ -57,7 +62,7 @@ def assert_refused(command, text, *words):
         '[service.shop.route."/a".response-header]',
     ],
 )
-def test_key_for_data_below_another_table_is_refused(command, header, line):
+def test_key_below_another_table_is_refused(command, header, line):
     assert_refused(command, f"{SHOP}{header}\n{line}", line.split()[0], MOVE)
 
 
@@ -74,6 +79,25 @@ def test_up_checks_the_tables_that_it_does_not_send(table):
         ('env.volume = "12"\nenv-file = ".env"', "env-file", 'env.VOLUME = "12"\nenv-file = ".env"'),
         (f'{WORKER}env.volume = "11"', "env-file", f'{WORKER}env-file = ".env"'),
         (f'{WORKER}env.volume = "12"\nenv-file = ".env"', "env-file", f'env-file = ".env"\n{WORKER}'),
+        ('env.LB_BASIC_AUTH = "hunter2"', "set basic-auth", 'env-file = ".env"'),
+        ('response-header.admin-token = "hunter2"', "top level", ""),
+        ('response-header.private = "1"', "capitalize", 'response-header.Private = "1"'),
+        ('private = "/*"', "allow", 'allow = "10.0.0.0/8"'),
+        ('private = "/:lang"', "allow", 'allow = "10.0.0.0/8"'),
+        ('private = "/.*"', '"/**/.*"', 'private = "/**/.*"'),
+        ('private = "/.ht"', '"/.ht*"', 'private = "/.ht*"'),
+        ('private = "/.ht"', '"/.ht/**"', 'private = "/.ht/**"'),
+        ('private = "/files/*rest"', '"/files/*"', 'private = "/files/*"'),
+        ('private = "/a/**,/b/**"', '["/a/**", "/b/**"]', 'private = ["/a/**", "/b/**"]'),
+        ('private = "/$ADMIN"', "placeholder", 'private = "/admin"'),
+        (f'{OFFICE}path = "/a,/b"', '["/a", "/b"]', f'{OFFICE}path = ["/a", "/b"]'),
+        (f'route."/:lang/admin".{OFFICE}', "whole service", OFFICE),
+        ('forward-auth = "http://a/?key=hunter2&to=$uri"', "percent", 'forward-auth = "http://a/?to=%24uri"'),
+        ('forward-auth = "http://a/verify;"', "single URL", AUTH),
+        (f'{AUTH}forward-auth-header = "X-Auth-.*"', "X-Auth-*", f'{AUTH}forward-auth-header = "X-Auth-*"'),
+        (f'{AUTH}forward-auth-header = "true"', "remove the key", AUTH),
+        ('request-header = "X-Auth-*:"', "plain name", 'request-header = "X-Auth-User:"'),
+        ('request-header = "-X-User:"', '"X-User:"', 'request-header = "X-User:"'),
         ('label.volume = "11"', "com.example.NAME", 'label."com.example.volume" = "11"'),
         ('response-header.volume = "11"', "capitalize", 'response-header.Volume = "11"'),
         (f'{VOLUME}static = "media"', "absolute path", f'{VOLUME}static = "/srv/media"'),
@@ -83,6 +107,23 @@ def test_up_checks_the_tables_that_it_does_not_send(table):
 def test_advice_leads_to_a_file_that_is_accepted(command, wrong, advice, corrected):
     assert_refused(command, SHOP + wrong, advice)
     command(SHOP + corrected)
+
+
+@pytest.mark.parametrize(
+    ("label", "key"),
+    [
+        ("traefik.http.middlewares.office.ipWhiteList.sourceRange=10.0.0.0/8", "allow"),
+        ("traefik.http.middlewares.login.basicauth.users=a:hunter2", "basic-auth"),
+        ("traefik.frontend.auth.basic=a:hunter2", "basic-auth"),
+        ("caddy.basicauth.bob: hunter2", "basic-auth"),
+        ("caddy.basicauth.bob hunter2", "basic-auth"),
+        ("caddy_0.forward_auth=auth:9091", "forward-auth"),
+        ("caddy.route.1_forward_auth=auth:9091", "forward-auth"),
+    ],
+)
+def test_control_for_another_proxy_needs_one_of_ours(label, key):
+    assert_refused(up, f'{SHOP}label = "{label}"', f"set {key}")
+    up(f'{SHOP}label = "{label}"\nroute."/admin".{OFFICE}')
 
 
 def test_the_volumes_of_a_container_template_count():

@@ -56,6 +56,12 @@ def load_format_2(*, options: EffectiveConfig = OPTIONS, **fields: Any) -> Desir
     return load(json.dumps(stored | fields), options=options)
 
 
+@pytest.mark.parametrize("private", [[], ["/admin"]])
+def test_stored_private_paths_keep_their_meaning(private):
+    settings = {"1": {"effective": {"options": {"private": private}}}}
+    assert load_format_2(settings=settings).has_exact_private is bool(private)
+
+
 @pytest.mark.parametrize("text", ["{}", '{"members": null}'])
 async def test_instances_are_the_members_of_a_state_that_lists_none(text: str) -> None:
     desired = load(text, 3, 2, 3)

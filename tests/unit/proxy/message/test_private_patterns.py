@@ -76,3 +76,21 @@ def test_many_stars_do_not_backtrack():
     """With backtracking, neither call would ever return."""
     assert not PrivatePaths(["/" + "a*" * 20 + "b"]).covers(b"/" + b"a" * 8000)
     assert not PrivatePaths(["/**/a" * 20 + "/b"]).covers(b"/a" * 4000)
+
+
+@pytest.mark.parametrize(
+    ("entry", "blocked", "public"),
+    [
+        ("/admin", "/admin.json /admin%2Ejson /ADMIN.csv/a", "/admins.json /a/admin.json"),
+        ("/admin/*", "/admin.json", "/admins"),
+        ("/u/*/pdf", "/u/7/pdf.json", "/u/7.json"),
+        ("/admin/**", "/admin /admin/a.json", "/admin.json"),
+        ("/a/index.php", "/a/index.php.bak", "/a /a/ /a/index"),
+        ("/a.html", "/a.html", "/a"),
+    ],
+)
+def test_an_entry_blocks_its_extensions_but_not_the_other_names_of_a_page(entry, blocked, public):
+    private = PrivatePaths.from_options([entry])
+    assert [
+        path for path in f"{blocked} {public}".split() if private.covers(path.encode())
+    ] == blocked.split()
