@@ -1,222 +1,279 @@
-"""Each way to change a service refuses each kind of cost alike, and makes the change with consent."""
+"""Each way to change a service refuses each kind of cost alike, and makes the change with consent.
 
+The column of Compose needs an engine, so it is in `docker/test_consent.py`.
+"""
+
+import asyncio
 import signal
 import tomllib
 from pathlib import PurePath
-from typing import NamedTuple
 
 import pytest
 
+from loadbalancer.api.consent import COSTS
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.folders.file_kinds import FileKind
 from loadbalancer.fleet.model.container_data import ContainerData, WrittenFile
-from tests.support.control.rig import ServiceBackend, service_table
+from tests.support.assertions import assert_mentions
+from tests.support.consent import ALLOW, CASES, COMMANDS, CRON, ONE, ROLLBACKS, TWO, VARIABLE, VOLUME, WORKER
+from tests.support.control.rig import ServiceBackend
 from tests.support.fleet.fakes import advance_time
 
 pytestmark = pytest.mark.virtual_time
 
-SHOP = '[service.shop]\nimage = "shop:1"\nreplicas = 1\nbake = 0\n'
-CRON = 'cron.nightly = { schedule = "@daily", command = "1" }\n'
-ALLOW = 'allow = "10.0.0.0/8"\n'
-VARIABLE = 'env = { DEBUG = "1" }\n'
-BLOG = service_table("blog")
+UPLOAD = WrittenFile(PurePath("/data/cat.png"), FileKind.UPLOAD, PurePath("/data"))
+UNKNOWN = WrittenFile(PurePath("/app/todos.json"), FileKind.UNKNOWN, None)
+
+REQUESTS = [
+    (name, way) for name, case in CASES.items() for way in ("apply", "up", *case.ways) if way != "Compose"
+]
+# An orderly stop has already deleted the containers with their files.
+RELOADS = [
+    (name, way)
+    for name, case in CASES.items()
+    for way in ("SIGHUP", "kill", "takeover", "stop")
+    if not (way == "stop" and case.has_data)
+]
 
 
-class Case(NamedTuple):
-    """An edit with a cost. `key` is the line that allows it where nobody can be asked, if there is one."""
-
-    cost: str
-    before: str
-    after: str
-    key: str = ""
-    has_upload: bool = False
-
-
-CASES = {
-    "written files": Case("data", SHOP, SHOP + VARIABLE, 'disposable = ["/app/uploads/"]', has_upload=True),
-    "fewer replicas": Case("data", SHOP.replace("= 1", "= 2"), SHOP, has_upload=True),
-    "a removed service": Case("data", SHOP + BLOG, BLOG, has_upload=True),
-    "a volume": Case("data", SHOP + 'volume = "rows:/data"\n', SHOP),
-    "a cron table": Case("web_process", SHOP, SHOP + CRON, "web = false"),
-    "a command": Case("web_process", SHOP + 'command = "serve"\n' + CRON, SHOP + CRON, "web = false"),
-    "a control": Case("access", SHOP + ALLOW, SHOP),
-    "a private path": Case("access", SHOP + 'private = ["/a", "/b"]\n', SHOP + 'private = "/a"\n'),
-}
-
-
-@pytest.fixture
-def uploads(world, monkeypatch):
-    """The files that each container of `shop` has written."""
-    files = []
-
-    def read(backend, hostname, rules):
-        return ContainerData(hostname, [] if rules.disposable or backend._service != "shop" else [*files])
+@pytest.fixture(autouse=True)
+def files(monkeypatch):
+    """The files that the containers have written, by hostname."""
+    files = {}
 
     async def inspect_files(backend, instance, rules):
-        return read(backend, instance.identity.hostname, rules)
+        hostname = instance.identity.hostname
+        return ContainerData(hostname, [] if rules.disposable else files.get(hostname, []))
 
     async def inspect_survivors(backend, rules):
-        return [read(backend, one.identity.hostname, rules) for one in backend.engine.running.values()]
+        return [await inspect_files(backend, one, rules) for one in backend.engine.running.values()]
 
     monkeypatch.setattr(ServiceBackend, "inspect_files", inspect_files)
     monkeypatch.setattr(ServiceBackend, "inspect_survivors", inspect_survivors)
     return files
 
 
-def make_upload(name="cat.png"):
-    return WrittenFile(PurePath("/app/uploads", name), FileKind.UPLOAD, PurePath("/app/uploads"))
-
-
 def observe(world):
     """Return all that a refused change must leave as it is."""
     containers = {name: [*engine.running] for name, engine in world.engines.items() if engine.running}
-    return containers, {name: controller.published_entry for name, controller in world.controllers.items()}
+    services = world.controllers.items()
+    return {
+        name: (one.published_entry, one.service.desired.deployments) for name, one in services
+    }, containers
 
 
-async def apply(world, text, query=""):
-    return await world.admin_request("PUT", f"/lb/services?{query}", tomllib.loads(text))
+async def send(world, way, text="", query=""):
+    """Send a command, or the file `text`. An `up` of a file that lacks a service becomes its `down`."""
+    table = tomllib.loads(text)
+    if way == "apply":
+        return await world.admin_request("PUT", f"/lb/services?{query}", table)
+    if way == "up":
+        if gone := ",".join(world.controllers.keys() - {"default", *table["service"]}):
+            return await world.admin_request("DELETE", f"/lb/projects/shop?services={gone}&{query}")
+        services = {name: {"options": options} for name, options in table["service"].items()}
+        return await world.admin_request("PUT", f"/lb/projects/shop?{query}", {"services": services})
+
+    method, path, body = COMMANDS[way] if isinstance(way, str) else way
+    if (way, query) == ("rollback", "check=true"):
+        body, query = {"check": True}, ""
+    return await world.admin_request(method, f"/lb/services/shop/{path}?{query}", body)
 
 
-async def up(world, text, query=""):
-    """Send `up`, or `down` if the file no longer has `shop`."""
-    services = {name: {"options": table} for name, table in tomllib.loads(text)["service"].items()}
-    if "shop" not in services:
-        return await world.admin_request("DELETE", f"/lb/projects/shop?services=shop&{query}")
-    return await world.admin_request("PUT", f"/lb/projects/shop?{query}", {"services": services})
+async def fetch_plan(world, way, text=""):
+    _, response = await send(world, way, text, "check=true")
+    return response.get("plan", response)
 
 
-async def load(world, how, text):
+async def load(world, way, text):
     """Give the server an edited file, and return the errors that `status` then has."""
-    if how == "SIGHUP":
+    if way == "SIGHUP":
         world.file.write_text(text)
         world.lb.signal(signal.SIGHUP)
     else:
-        await world.restart(how, text)
+        await world.restart(way, text)
     await world.settle()
     return await world.get_config_errors()
 
 
-async def start(world, send, text):
-    await world.start(text if send is apply else "")
-    if send is not apply:
-        assert (await send(world, text))[0] == 200
+async def start(world, way, text, earlier=""):
+    """Run the services of `text`. A rollback needs an `earlier` file."""
+    if way in ROLLBACKS:
+        await start(world, "apply", earlier)
+        await world.apply(text)
+    else:
+        await world.start("" if way == "up" else text)
+        assert way != "up" or (await send(world, way, text))[0] == 200
     await world.settle()
 
 
-@pytest.mark.parametrize("send", [apply, up])
-@pytest.mark.parametrize("case", CASES.values(), ids=CASES)
-async def test_a_request_needs_consent(world, uploads, case, send):
-    await start(world, send, case.before)
-    uploads += [make_upload()] * case.has_upload
+async def start_case(world, way, case, files):
+    await start(world, way, case.before, case.after)
+    files |= dict.fromkeys(("shop-1", "shop-2", "shop-mail-1"), [UPLOAD] * case.has_data)
+
+
+@pytest.mark.parametrize(("name", "way"), REQUESTS)
+async def test_a_request_needs_consent(world, files, name, way):
+    case, item = CASES[name], f"shop:{CASES[name].cost}"
+    await start_case(world, way, case, files)
     before = observe(world)
+    assert (await fetch_plan(world, way, case.after))["costs"] == [item]
 
-    _, planned = await send(world, case.after, "check=true")
-    assert planned["plan"]["costs"] == [f"shop:{case.cost}"]
-
-    other_kinds = ",".join({"data", "web_process", "access"} - {case.cost})
-    for consent in ("", f"blog:{case.cost}", other_kinds):
-        status, message = await send(world, case.after, f"consent={consent}")
+    for consent in ("", f"blog:{case.cost}", ",".join({*COSTS} - {case.cost})):
+        status, message = await send(world, way, case.after, f"consent={consent}")
         assert (status, world.last_error_code) == (409, ErrorCode.CONFIRMATION_REQUIRED)
-        assert f"shop:{case.cost}" in message
+        assert item in message
     await world.settle()
     assert observe(world) == before
 
-    status, result = await send(world, case.after, f"consent=shop:{case.cost}")
-    assert (status, result["failures"]) == (200, [])
+    status, result = await send(world, way, case.after, f"consent={item}")
+    assert status < 300
+    assert not result.get("failures")
     await world.settle()
     assert observe(world) != before
 
 
-@pytest.mark.parametrize("how", ["SIGHUP", "kill", "takeover"])
-@pytest.mark.parametrize("case", CASES.values(), ids=CASES)
-async def test_an_edit_that_nobody_can_confirm_is_refused(world, uploads, case, how):
-    await start(world, apply, case.before)
-    uploads += [make_upload()] * case.has_upload
-    before = observe(world)
+@pytest.mark.parametrize(("name", "way"), RELOADS)
+async def test_an_edit_that_nobody_can_confirm_is_refused(world, files, name, way):
+    case = CASES[name]
+    await start_case(world, way, case, files)
+    parts = slice(1 if way == "stop" else 2)  # An orderly restart has new containers.
+    before = observe(world)[parts]
 
     for _ in range(2):  # A refused edit does not count as merged.
         world.log.clear()
-        errors = await load(world, how, case.after)
-        assert "the edit of shop is refused" in errors
-        assert "apply --yes" in errors
+        errors = await load(world, way, case.after)
+        assert_mentions(errors, "the edit of shop is refused", "apply --yes")
         assert case.key in errors
         assert [line["reason"] for line in world.logged(LogCode.CONFIG_APPLY_FAILED)] == [errors]
-        assert observe(world) == before
+        assert observe(world)[parts] == before
+        assert await world.request("shop") == "shop"
 
-    text = f"{case.after}{case.key}\n"
     if not case.key:
-        assert (await apply(world, text, f"consent={case.cost}"))[0] == 200
+        await world.apply(case.after)
         await world.settle()
-    assert await load(world, how, text) == ""
-    assert observe(world) != before
+    assert await load(world, way, f"{case.after}{case.key}\n") == ""
+    assert observe(world)[parts] != before
 
 
-@pytest.mark.parametrize("name", ["a volume", "a cron table", "a control"])
-async def test_an_orderly_restart_starts_the_previous_configuration(world, name):
-    case = CASES[name]
-    await start(world, apply, case.before)
-    _, entries = observe(world)
+@pytest.mark.parametrize("way", ["apply", "up"])
+async def test_only_a_new_kind_of_cost_voids_an_answer(world, files, way):
+    await start(world, way, ONE + ALLOW)
+    assert (await fetch_plan(world, way, ONE + VARIABLE))["costs"] == ["shop:access"]
 
-    assert "the edit of shop is refused" in await load(world, "stop", case.after)
-    assert observe(world)[1] == entries
-    assert await world.request("shop") == "shop"
+    files["shop-1"] = [UPLOAD]
+    assert (await send(world, way, ONE + VARIABLE, "consent=shop:access"))[0] == 409
 
-    assert await load(world, "stop", case.before) == ""
-
-
-@pytest.mark.parametrize("send", [apply, up])
-async def test_only_a_new_kind_of_cost_voids_an_answer(world, uploads, send):
-    await start(world, send, SHOP + ALLOW)
-    _, planned = await send(world, SHOP + VARIABLE, "check=true")
-    assert planned["plan"]["costs"] == ["shop:access"]
-
-    uploads.append(make_upload())
-    assert (await send(world, SHOP + VARIABLE, "consent=shop:access"))[0] == 409
-
-    uploads.append(make_upload("dog.png"))
-    assert (await send(world, SHOP + VARIABLE, "consent=shop:access,shop:data"))[0] == 200
+    files["shop-1"].append(WrittenFile(PurePath("/data/dog.png"), FileKind.UPLOAD, UPLOAD.path.parent))
+    assert (await send(world, way, ONE + VARIABLE, "consent=shop:access,shop:data"))[0] == 200
 
 
-@pytest.mark.parametrize("how", [apply, up, "SIGHUP", "kill"])
-async def test_ordinary_edits_need_no_consent(world, uploads, how):
-    protected = SHOP + 'volume = "rows:/data"\n' + ALLOW
-    await start(world, up if how is up else apply, protected)
+async def test_restore_access_is_consent_to_a_rollback_that_opens_a_path(world, files):
+    await start_case(world, "rollback", CASES["a protected service"], files)
+    assert (await send(world, ("POST", "rollback", {"restore_access": True})))[0] == 200
+
+
+@pytest.mark.parametrize("way", ["apply", "up", "SIGHUP", "kill"])
+async def test_ordinary_edits_need_no_consent(world, way):
+    protected = ONE + VOLUME + ALLOW
+    await start(world, way, protected)
 
     for old, new in [("shop:1", "shop:2"), ("= 1", "= 2"), ("0/8", "0/7"), (ALLOW, ALLOW + VARIABLE)]:
         before = observe(world)
-        if isinstance(how, str):
-            assert await load(world, how, protected.replace(old, new)) == ""
-        else:
-            assert (await how(world, protected.replace(old, new)))[0] == 200
+        if way in ("apply", "up"):
+            assert (await send(world, way, protected.replace(old, new)))[0] == 200
             await world.settle()
+        else:
+            assert await load(world, way, protected.replace(old, new)) == ""
         assert observe(world) != before
 
 
-@pytest.mark.parametrize(("before", "after"), [(ALLOW, ""), ("", CRON)])
-async def test_a_sample_needs_no_consent(world, before, after):
-    sample = "[service.demo]\nreplicas = 1\n"
+@pytest.mark.parametrize("way", COMMANDS)
+async def test_a_command_without_a_cost_needs_only_a_valid_query(world, files, way):
+    await start(world, way, TWO + WORKER, earlier=TWO + WORKER + VARIABLE)
+    files["shop-1"] = [UNKNOWN]
+    before = observe(world)
+
+    for query in ("consent=everything", "check=perhaps", "dry-run=true"):
+        assert (await send(world, way, query=query))[0] == 400
+    assert (await fetch_plan(world, way))["costs"] == []
+    assert observe(world) == before
+    assert (await send(world, way))[0] < 300
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("POST", "processes/web/scale", {"replicas": 3}),
+        ("POST", "processes/mail/scale", {"replicas": 0}),
+        ("POST", "replicas/shop-2/restart", None),
+        ("POST", "replicas/remove", {"hostnames": ["shop-2"]}),
+        ("DELETE", "rm", {"hostnames": ["shop-1"]}),
+        ("POST", "add", {"n": 1}),
+    ],
+)
+async def test_other_replicas_and_rm_need_no_consent(world, files, command):
+    await world.start(TWO + WORKER)
+    files["shop-1"] = [UPLOAD]
+    assert (await send(world, command))[0] == 200
+
+
+@pytest.mark.parametrize("way", ROLLBACKS)
+async def test_an_abort_names_the_data_but_is_not_refused(world, files, way):
+    await world.start(TWO)
+    await world.call("POST", "/shop/deploy", {"image": "shop:2", "bake": 600})
+    await advance_time(10)
+    files["shop-1"] = files["shop-2"] = [UPLOAD]
+
+    plan = await fetch_plan(world, way)
+    assert (plan["costs"], ["/data/" in note["message"] for note in plan["notes"]]) == ([], [True])
+
+    assert (await send(world, way))[0] < 300
+    await world.settle()
+    assert set(world.running_images()["shop"]) == {"shop:1"}
+
+
+@pytest.mark.parametrize(("before", "after"), [(ALLOW, ""), ("", CRON), ("", VARIABLE)])
+async def test_a_sample_needs_no_consent(world, files, before, after):
+    sample = "[service.shop]\nreplicas = 1\n"
     await world.start(sample + before)
-    assert (await apply(world, sample + after))[0] == 200
+    files["shop-1"] = [UPLOAD]
+
+    plan = await fetch_plan(world, "restart")
+    assert (plan["costs"], len(plan["notes"])) == ([], 1)
+    assert (await send(world, "apply", sample + after))[0] == 200
 
 
 async def test_a_path_that_falls_back_to_the_sample_is_no_cost(world):
-    await world.start(f'replicas = 1\n{SHOP}path = "/old"\n')
-    assert (await apply(world, f'replicas = 1\n{SHOP}path = "/new"\n'))[0] == 200
+    await world.start(f'replicas = 1\n{ONE}path = "/old"\n')
+    assert (await send(world, "apply", f'replicas = 1\n{ONE}path = "/new"\n'))[0] == 200
 
 
 async def test_a_first_version_keeps_its_web_process_during_its_bake_time(world):
-    worker = 'process.mail = { command = "work" }\n'
-    baking = SHOP.replace("bake = 0", "bake = 60") + worker
+    baking = ONE.replace("bake = 0", "bake = 60") + WORKER
     await world.start("")
-    request = world.lb.spawn(up(world, baking + "web = true\n"))
+    request = world.lb.spawn(send(world, "up", baking))
     await advance_time(10)
     assert await world.request("shop") == "shop"
 
-    assert (await up(world, baking))[0] == 409
+    assert (await send(world, "up", baking.replace("web = true", "")))[0] == 409
     await request
 
 
-async def test_an_unknown_kind_of_cost_is_an_error(world):
-    await world.start(SHOP)
-    assert (await apply(world, SHOP, "consent=shop:everything"))[0] == 400
+async def test_a_plan_names_the_files_of_every_kind(world, files):
+    await world.start(TWO)
+    files.update({"shop-1": [UPLOAD], "shop-2": [UNKNOWN]})
+
+    uploads, others = (await fetch_plan(world, "deploy"))["notes"]
+    assert "deleted: /data/" in uploads["message"]
+    assert "deleted: /app/todos.json" in others["message"]
+
+
+async def test_scale_is_checked_in_its_turn(world, files):
+    await world.start(TWO)
+    files["blue"] = [UPLOAD]
+
+    # On its arrival, `scale` would remove no replica.
+    addition = asyncio.create_task(send(world, ("POST", "add", {"hostnames": ["blue"]})))
+    scaling = asyncio.create_task(send(world, ("POST", "processes/web/scale", {"replicas": 2})))
+    assert ((await addition)[0], (await scaling)[0]) == (200, 409)

@@ -1,0 +1,49 @@
+"""The column of a Compose project in the matrix of `unit/platform/control/test_consent.py`."""
+
+import json
+import tomllib
+
+import pytest
+
+from loadbalancer.api.consent import describe_costs
+from tests.support.consent import CASES
+from tests.support.docker.user_project import DOCKERFILE
+from tests.support.harness import request
+
+
+def write_project(project, text):
+    """Write the Compose file for the table of `shop` in `text`. Return False if there is none."""
+    if (table := tomllib.loads(text)["service"].get("shop")) is None:
+        return False
+
+    service = {"build": ".", "command": "store", "ports": ["127.0.0.1:${PORT}:8000"]}
+    service["environment"] = table.pop("env", {})
+    service["volumes"] = [table.pop("volume")] if "volume" in table else []
+    options = {key: value for key, value in table.items() if key not in ("image", "process", "web")}
+
+    model = {"services": {"shop": service}, "volumes": {"rows": {}}}
+    project.write("compose.yaml", json.dumps(model | {"x-loadbalancer": options | {"trusted-proxies": []}}))
+    return True
+
+
+@pytest.mark.parametrize("name", [name for name, case in CASES.items() if "Compose" in case.ways])
+def test_a_compose_project_needs_consent(project, name):
+    case = CASES[name]
+    project.write("Dockerfile", DOCKERFILE + "WORKDIR /data\n")
+    write_project(project, case.before)
+    project.loadbalancer("up")
+    for _ in range(10 * case.has_data):  # Each replica gets a row.
+        project.add_row()
+
+    def observe():
+        """Return the replicas, and whether visitors get the site and its private path."""
+        replicas = project.list_replicas("shop")
+        return replicas and (replicas, [request(project.port, "GET", path).status for path in ("/", "/b")])
+
+    before = observe()
+    command = "up" if write_project(project, case.after) else "down"
+    assert f"this would {describe_costs([case.cost])}" in project.loadbalancer(command, status=1)
+    assert observe() == before
+
+    project.loadbalancer(command, "--yes")
+    assert observe() != before
