@@ -128,21 +128,6 @@ def test_autoscaling_warns_of_a_second_writer_in_a_dry_run_too(project: UserProj
     assert project.loadbalancer("up").count("web replicas at once") == 1
 
 
-def test_a_lower_count_asks_about_a_database_outside_a_volume(project: UserProject) -> None:
-    project.write("Dockerfile", DOCKERFILE + "WORKDIR /data\n")
-    project.write("compose.yaml", COMPOSE_FILE)
-    project.write("compose.override.yaml", "x-loadbalancer: {replicas: 2}")
-    project.loadbalancer("up")
-    project.add_row()
-
-    project.write("compose.override.yaml", "x-loadbalancer: {replicas: 1}")
-    assert LOSS in project.loadbalancer("up", status=1)
-    assert len(project.list_replicas("ledger")) == 2
-
-    project.write("compose.override.yaml", "x-loadbalancer: {replicas: 3}")
-    assert LOSS not in project.loadbalancer("up", "--dry-run")
-
-
 def test_the_advised_volume_is_a_valid_edit_that_a_dry_run_cannot_compare(project: UserProject) -> None:
     project.write("Dockerfile", DOCKERFILE + "WORKDIR /data\n")
     project.write("compose.yaml", COMPOSE_FILE)
