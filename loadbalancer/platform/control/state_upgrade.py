@@ -11,6 +11,7 @@ The commit copies the earlier state (`earlier_state`), and then lets the stores 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from enum import Enum, auto
 
 import structlog
 
@@ -35,12 +36,21 @@ CHANGE_WAIT_SECONDS = 10.0
 FindObstacle = Callable[[], Awaitable[str]]
 """Returns why the earlier release may still take over and what ends that, or "". May raise `BackendError`."""
 
-_REVERTED = (
+_REVERTED_OBSTACLE = (
     "you have reverted the upgrade. Install the earlier release now. "
     "To upgrade again instead, stop any standbys, and restart this load balancer"
 )
 
 log = structlog.get_logger(__name__)
+
+
+class _Phase(Enum):
+    COMMITTED = auto()
+    """Also if no earlier release has saved the state."""
+    PENDING = auto()
+    REVERTING = auto()
+    """Writes are held again, but the earlier state has yet to be restored."""
+    REVERTED = auto()
 
 
 class StateUpgrade:
@@ -58,8 +68,8 @@ class StateUpgrade:
         self._earlier = earlier
         self._find_obstacle = find_obstacle
 
-        self.obstacle = ""
-        """Why the upgrade is pending, or "" if it is not."""
+        self._phase = _Phase.COMMITTED
+        self._pending_reason = "the load balancer is starting"
         self._texts: Texts = {}
         """The earlier state, until the commit or the revert is complete."""
         self._is_list_held = False
@@ -70,7 +80,15 @@ class StateUpgrade:
         self._task = SupervisedTask(self._commit_when_possible, "state upgrade")
 
     def is_pending(self) -> bool:
-        return bool(self.obstacle)
+        """Return whether the saved state has the earlier release's format, also after a revert."""
+        return self._phase is not _Phase.COMMITTED
+
+    @property
+    def obstacle(self) -> str:
+        """Why nothing is saved, or "" if the upgrade is committed."""
+        if self._phase is _Phase.COMMITTED:
+            return ""
+        return self._pending_reason if self._phase is _Phase.PENDING else _REVERTED_OBSTACLE
 
     async def begin(self, configured: Iterable[str]) -> None:
         """Hold all writes if an earlier release has saved the state. Call this before any service starts.
@@ -84,14 +102,14 @@ class StateUpgrade:
         if not texts:
             self._context.is_upgrade_reverted = False
         elif self._context.is_upgrade_reverted:
-            self.obstacle = _REVERTED
+            self._phase = _Phase.REVERTED
         else:
             self._texts = texts
-            self.obstacle = "the load balancer is starting"
+            self._phase = _Phase.PENDING
 
     def start(self) -> None:
         """Commit a pending upgrade as soon as possible. Call this once the services have been resumed."""
-        if self.obstacle not in ("", _REVERTED):
+        if self._phase is _Phase.PENDING:
             self._task.start()
 
     async def close(self) -> None:
@@ -99,32 +117,32 @@ class StateUpgrade:
 
     async def wait_for_commit(self) -> None:
         """Return once a change would be saved, or raise `ConflictError`."""
-        if self.obstacle not in ("", _REVERTED):
+        if self._phase is _Phase.PENDING:
             self._is_change_waiting = True
             with suppress(TimeoutError):
                 async with asyncio.timeout(CHANGE_WAIT_SECONDS):
                     await self._committed.wait()
 
-        if self.obstacle:
+        if self.is_pending():
             raise ConflictError(
                 f"this is not possible while the state has the earlier release's format; {self.obstacle}",
                 code=ErrorCode.UPGRADE_PENDING,
             )
 
     async def _commit_when_possible(self) -> None:
-        while self.obstacle:
+        while self._phase is _Phase.PENDING:
             try:
                 if obstacle := await self._find_obstacle() or self._find_outage():
-                    self.obstacle = obstacle
+                    self._pending_reason = obstacle
                 else:
                     await self._commit()
                     return
             except BackendError as error:
-                if str(error) != self.obstacle:
+                if str(error) != self._pending_reason:
                     log.warning(
                         "upgrade not committed yet", code=LogCode.STATE_UPGRADE_FAILED, reason=str(error)
                     )
-                self.obstacle = str(error)
+                self._pending_reason = str(error)
             await asyncio.sleep(POLL_SECONDS)
 
     def _find_outage(self) -> str:
@@ -148,7 +166,7 @@ class StateUpgrade:
             raise BackendError(store.problem, code=ErrorCode.STORAGE_ERROR)
 
         self._texts = {}
-        self.obstacle = ""
+        self._phase = _Phase.COMMITTED
         self._committed.set()
         await self._flush_services()
         log.info("saved state upgraded", code=LogCode.STATE_UPGRADED)
@@ -166,14 +184,14 @@ class StateUpgrade:
             ConflictError: There is no copy, or the services have changed too much since it was made.
             BackendError: The state could not be written. The call can be repeated.
         """
-        if self.obstacle == _REVERTED and not self._texts:
+        if self._phase is _Phase.REVERTED:
             return
-        if self.obstacle != _REVERTED:
+        if self._phase is not _Phase.REVERTING:
             await self.wait_for_commit()
             texts = await self._earlier.read_copy()
             self._check_revertible(texts)
             self._texts = texts
-            self.obstacle = _REVERTED
+            self._phase = _Phase.REVERTING
             self._is_list_held = True
 
         # A write that has already begun must not land on the restored state.
@@ -187,6 +205,7 @@ class StateUpgrade:
 
         await self._earlier.restore(self._texts)
         self._texts = {}
+        self._phase = _Phase.REVERTED
         self._context.is_upgrade_reverted = True
         log.warning("upgrade reverted", code=LogCode.STATE_UPGRADE_REVERTED)
 
