@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import PurePath
 
 from loadbalancer.artifacts.folders.build_isolation import BuildReport
-from loadbalancer.artifacts.folders.data_comparison import DataRules
+from loadbalancer.artifacts.folders.data_comparison import DataRules, FolderData
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.config.values.data_paths import FormerName, PersistentPath, is_covered
 from loadbalancer.fleet.model.backend import FullBackend
@@ -57,6 +57,15 @@ def make_data_rules(persist: Sequence[str], disposable: Sequence[str], running: 
     return DataRules(persist, disposable, [directory for _, directory in running.static])
 
 
+async def find_written_files(backend: FullBackend, config: EffectiveConfig, spec: ServiceSpec) -> FolderData:
+    """Return what a new folder would lack of the one that `spec` has, if any."""
+    if not spec.files:
+        return FolderData()
+
+    rules = make_data_rules(config.data.persist, config.data.disposable, spec)
+    return await backend.folders().compare_data(spec.files, "", rules)
+
+
 def needs_rebuild(running: ServiceSpec, new: ServiceSpec, build_command: str) -> bool:
     """Return whether the same code must be built again, because a build may read any variable."""
     return bool(build_command and running.files) and dict(running.env) != dict(new.env)
@@ -80,17 +89,15 @@ async def renew_folder(
 
     # The plan of `up` has asked about the files that the new folder lacks. No other command asks, so its
     # version stays with the data.
-    folders = backend.folders()
     if not (config.project and new.cause == "config"):
-        rules = make_data_rules(config.data.persist, config.data.disposable, base.spec)
-        data = await folders.compare_data(base.spec.files, "", rules)
+        data = await find_written_files(backend, config, base.spec)
         if left := [*data.undeclared, *data.unknown]:
             return new, (
                 "build-command has not run with the changed variables, because a new folder would lack "
-                f"{_list_files(left)}; add that to persist or disposable, and deploy the code again"
+                f"{format_files(left)}; add that to persist or disposable, and deploy the code again"
             )
 
-    spec = new.spec.model_copy(update={"files": await folders.renew(base.spec.files)})
+    spec = new.spec.model_copy(update={"files": await backend.folders().renew(base.spec.files)})
     commit = new if new.commit else base
     update = {"spec": spec, "commit": commit.commit, "commit_subject": commit.commit_subject}
     return new.model_copy(update=update), ""
@@ -100,24 +107,24 @@ def describe_build(report: BuildReport) -> Iterator[str]:
     """Yield the notes about what a build has done at the persistent paths."""
     if report.databases:
         yield (
-            f"build-command has opened the persistent database {_list_files(report.databases)}; if it "
+            f"build-command has opened the persistent database {format_files(report.databases)}; if it "
             "migrates the database, move that step to release-command, which runs after the build"
         )
 
     if report.uncopied:
         yield (
-            f"build-command has looked into {_list_files(report.uncopied)}, but got none of the data, which "
+            f"build-command has looked into {format_files(report.uncopied)}, but got none of the data, which "
             "is too large to copy for a build; if it needs the data, move that step to release-command"
         )
 
     if report.hidden:
         yield (
-            f"build-command has written {_list_files(report.hidden)}, which the persistent data hides; to "
+            f"build-command has written {format_files(report.hidden)}, which the persistent data hides; to "
             "change the data, use release-command"
         )
 
 
-def _list_files(paths: Sequence[PurePath | str]) -> str:
+def format_files(paths: Sequence[PurePath | str]) -> str:
     listed = ", ".join(str(path).encode(errors="replace").decode() for path in paths[:MAX_LISTED_FILES])
     if len(paths) > MAX_LISTED_FILES:
         return f"{listed} and {len(paths) - MAX_LISTED_FILES} more"

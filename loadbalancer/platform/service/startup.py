@@ -6,7 +6,8 @@ from functools import partial
 
 from loadbalancer.api.commands import Command, Message
 from loadbalancer.api.error_codes import ErrorCode
-from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.api.problems import Problem
+from loadbalancer.config.service_spec import ServiceSpec, get_spec
 from loadbalancer.errors import BackendError, LoadBalancerError
 from loadbalancer.fleet.model.backend import FullBackend
 from loadbalancer.fleet.model.instance import Instance
@@ -21,6 +22,7 @@ from loadbalancer.platform.deploy.new_volumes import recover_volumes
 from loadbalancer.platform.deploy.preparation import VersionPreparation
 from loadbalancer.platform.deploy.static_files import MISSING_STATIC_FILES_ERRORS
 from loadbalancer.platform.deploy.switch import SettingsSwitch
+from loadbalancer.platform.deploy.version_folder import find_written_files, format_files
 from loadbalancer.platform.jobs.runner import JobRunner
 from loadbalancer.platform.state import reconfiguration, recovery
 from loadbalancer.platform.state.changes import ChangeStage
@@ -134,8 +136,11 @@ class ServiceStartup:
 
         self._recovery = stored.recovery
         if not stored.is_inferred and _has_nothing_to_resume(stored, new_config, found):
-            self._was_waiting = not stored.current
-            return None
+            # A worker or a job may have written data, although no version has served.
+            written = await find_written_files(self._backend, new_config, get_spec(stored.current_version))
+            if not written.undeclared:
+                self._was_waiting = not stored.current
+                return None
 
         specs = {version.number: version.spec for version in stored.versions}
         for instance in found:
@@ -148,6 +153,29 @@ class ServiceStartup:
         if compute_replica_count(desired, config.pool) > config.pool.capacity:
             check_capacity(compute_replica_count(desired, new_config.pool), new_config.pool)
         return desired
+
+    async def find_retry_problem(
+        self, desired: DesiredService, config: EffectiveConfig, request: ServiceChangeRequest
+    ) -> Problem | None:
+        """Return why a start must not retry a failed change: data was written that its new folder would lack.
+
+        The plan of the change may have seen no such data, and nobody can be asked now.
+        """
+        change = reconfiguration.find_change(desired, request)
+        if change is None or change.stage is not ChangeStage.FAILED:
+            return None
+
+        running, plan = get_spec(desired.current_version), reconfiguration.plan_deployment(desired, request)
+        if plan is None or plan.version.spec.files == running.files:
+            return None
+
+        left = (await find_written_files(self._backend, config, running)).undeclared
+        if not left:
+            return None
+        return Problem(
+            f"it has failed before, and a retry would now leave the data in {format_files(left)} behind",
+            "add that to persist or disposable, and apply the edit again",
+        )
 
     async def load_history(self) -> DesiredService | None:
         """Return the saved state of a pool that has no instances left, or None if there is none."""

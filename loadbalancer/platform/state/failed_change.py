@@ -62,8 +62,8 @@ def resume_retry_as_cold_start(desired: DesiredService) -> DesiredService:
     return desired.record(record.update(record.since, is_cold_start=True, canary=100, bake=0.0))
 
 
-def record_skip(desired: DesiredService, request: ServiceChangeRequest) -> DesiredService:
-    """Return a copy of `desired` that records `request` as failed, with the reason of the last attempt."""
+def record_skip(desired: DesiredService, request: ServiceChangeRequest, refusal: str = "") -> DesiredService:
+    """Return a copy of `desired` that records `request` as failed, for `refusal` or the last reason."""
     failed = desired.change
     if failed is None:
         return desired
@@ -72,6 +72,9 @@ def record_skip(desired: DesiredService, request: ServiceChangeRequest) -> Desir
     change = (
         failed if is_recorded else reconfiguration.begin_change(desired, request, failed.started_at).change
     )
+    if refusal:
+        return desired.with_change(change and change.fail(refusal))
+
     reason = (
         failed.reason or "an earlier attempt was rolled back, and a shutdown has interrupted the last one"
     )

@@ -72,3 +72,53 @@ def test_another_name_does_not_leave_data_behind(tmp_path, way, key, reason):
         write_config(tmp_path, "app", persist + key, name="store")
         assert reason in load_refused_edit(lb, way)
         eventually(lambda: lb.call("GET", "/uploads/a.jpg").body == b"x\n", "the upload is served")
+
+
+@pytest.mark.parametrize(
+    ("folder", "written", "is_retried"),
+    [("new", "uploads/a.jpg", False), ("new", "a.pyc", True), ("old", "uploads/a.jpg", True)],
+)
+def test_a_restart_retries_a_failed_edit_unless_it_now_leaves_data_behind(
+    tmp_path, folder, written, is_retried
+):
+    write_files(tmp_path, {"old/index.html": "old", "new/index.html": "new"})
+    config = write_config(tmp_path, "old")
+    lb = LoadBalancer("--backend", "process", "--config", config, replicas=None)
+    lb.expect_error(LogCode.CONFIG_APPLY_FAILED)
+
+    with lb:
+        lb.wait_for(LogCode.READY)
+        url = ("--url", url_of(lb))
+
+        write_config(tmp_path, folder, f'env = ["A=1"]\nrelease-command = "test -f {tmp_path}/fixed"')
+        assert loadbalancer("apply", config, *url).returncode == 1
+        assert_succeeds(loadbalancer("exec", *url, "--", "sh", "-c", f"mkdir uploads; echo x > {written}"))
+
+        write_files(tmp_path, {"fixed": ""})
+        lb.stop()
+        lb.start()
+        eventually(lambda: lb.call("GET", "/").status == 200, "the service serves")
+
+        result = loadbalancer("exec", "--url", url_of(lb), "--", "sh", "-c", 'test "$A" = 1')
+        assert (result.returncode == 0) == is_retried
+        if not is_retried:
+            assert lb.call("GET", f"/{written}").body == b"x\n"
+            assert "the data in uploads/" in loadbalancer("status", "--url", url_of(lb)).stderr
+
+
+@pytest.mark.parametrize("has_data", [False, True])
+def test_a_version_that_never_served_is_copied_again_unless_it_has_data(tmp_path, has_data):
+    table = f'[service.shop]\nfolder = "{tmp_path / "app"}"\ncommand = "sleep 100"\nreplicas = 1\n'
+    write_files(tmp_path, {"app/code": "old", "lb.toml": table})
+
+    with LoadBalancer("--backend", "process", "--config", str(tmp_path / "lb.toml"), replicas=None) as lb:
+        lb.wait_for(LogCode.SERVING)
+        script = "mkdir uploads; echo x > uploads/a.jpg" if has_data else "true"
+        assert_succeeds(loadbalancer("run", "--url", url_of(lb), "--", "sh", "-c", script))
+
+        write_files(tmp_path, {"app/code": "new"})
+        lb.stop()
+        lb.start()
+
+        script = "grep old code && test -f uploads/a.jpg" if has_data else "grep new code"
+        assert_succeeds(loadbalancer("run", "--url", url_of(lb), "--", "sh", "-c", script))
