@@ -1,13 +1,12 @@
 """Finds the keys of route tables that have no effect, because another service gets their requests. No I/O.
 
-The proxy first chooses a service, and then applies only that service's tables.
+The proxy first chooses a service, and then applies only that service's tables. `allow` and passwords are left
+to the plan, which refuses a service that takes their requests without protection.
 """
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from loadbalancer.config.access_controls import ACCESS_CONTROLS
-from loadbalancer.config.notices import AccessNotice
 from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.route_owners import RouteOwners
@@ -15,6 +14,9 @@ from loadbalancer.config.services import RoutedService, ServiceSettings, format_
 from loadbalancer.config.stored_routes import ROUTE_OPTION, format_route_key
 from loadbalancer.config.values.lists import to_list
 from loadbalancer.config.values.route_paths import is_below, may_cover
+
+_LIMIT = "rate_limit"
+_PROTECTIONS = ("allow", "basic_auth")
 
 
 class ShadowedKey(NamedTuple):
@@ -40,12 +42,9 @@ class ShadowedKey(NamedTuple):
         cause = f"{format_route(self.taken)}, because the service {self.other} gets those requests"
         table = f'the table {ROUTE_OPTION}."{self.path}" of {self.other}'
 
-        if self.field not in ACCESS_CONTROLS:
-            return f"{key} has no effect on {cause}; copy it to {table}"
-
-        # With `strip-path`, a table for the service's whole path cannot have a control, but the service can.
-        place = f"the service {self.other}" if self.is_whole_route else table
-        return AccessNotice(f"{key} does not protect {cause}; copy it to {place}")
+        # With `strip-path`, a table for the service's whole path cannot have a limit, but the service can.
+        place = f"the service {self.other}" if self.is_whole_route and self.field == _LIMIT else table
+        return f"{key} has no effect on {cause}; copy it to {place}"
 
 
 def check_shadowed_keys(services: Sequence[ServiceSettings]) -> list[str]:
@@ -69,10 +68,11 @@ def find_shadowed_keys(
 
     for service in {service.name: service for service in owners.by_route.values()}.values():
         for path, table in options[service.name].route.items():
-            for taken, other in _list_taken_routes(owners, service, path):
-                for field in table.list_main_fields():
-                    # A control is meant for the services below its path too. Headers and redirects are not.
-                    is_meant = field in ACCESS_CONTROLS or taken[1] == path.rstrip("/")
+            fields = [field for field in table.list_main_fields() if field not in _PROTECTIONS]
+            for taken, other in _list_taken_routes(owners, service, path) if fields else ():
+                for field in fields:
+                    # A limit is meant for the services below its path too. Headers and redirects are not.
+                    is_meant = field == _LIMIT or taken[1] == path.rstrip("/")
 
                     if is_meant and not _has_key(options[other], taken[1], field, getattr(table, field)):
                         is_whole_route = taken[1] in owners.list_paths(taken[0])
@@ -101,8 +101,8 @@ def _has_key(options: RequestOptions, path: str, field: str, value: Any) -> bool
     """Return whether a service does at a path what a key of another service's table says."""
     routes = options.route
 
-    # A control counts with any value, because the two services may well have different users.
-    if field in ACCESS_CONTROLS:
+    # A limit counts with any value, because the two services may well have different capacities.
+    if field == _LIMIT:
         tables = [table for route, table in routes.items() if may_cover(route, path)]
         return any(getattr(table, field) for table in (options, *tables))
 

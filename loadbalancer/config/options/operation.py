@@ -15,6 +15,7 @@ from loadbalancer.config.values.traits import (
     Inheritance,
     NeedsBackend,
     NeedsReplicas,
+    SetByUp,
 )
 from loadbalancer.config.values.types import (
     CommandLine,
@@ -212,6 +213,10 @@ class OperationOptions(RolloutOptions, OptionGroup):
         "service that lacks `allow`, a password and `forward-auth` cannot have a path of a protected site. "
         "The key lifts no access control.",
         examples=['path = "/webhook"\npublic = true'],
+    )
+
+    protected_upstream_paths: Annotated[tuple[str, ...], SetByUp()] = Field(
+        (), description="the paths that the upstream protects itself, if that is a Compose project"
     )
 
     keep_versions: Annotated[int, Guide("reference/deployments.md#versions")] = Field(

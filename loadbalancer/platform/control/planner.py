@@ -64,12 +64,7 @@ class Planner:
                 observed[name] = await _observe(controller, request)
                 await yield_if_needed()
 
-        serving = {
-            name: ServingService.from_state(
-                controller.published_entry, controller.service.desired if controller.is_open else None
-            )
-            for name, controller in self._manager.controllers.items()
-        }
+        serving = list_serving(self._manager.controllers)
         plan = await run_in_steps(plan_change(self._manager.store.desired, request, observed, serving))
         return await self._check(plan, inspects_replicas=inspects_replicas)
 
@@ -157,6 +152,15 @@ class Planner:
                     running[edit.name] = observe_running(services[edit.name])
                 await yield_if_needed()
         return replace(facts, containers=containers, settings=settings, running=running)
+
+
+def list_serving(controllers: Mapping[str, ServiceController]) -> dict[str, ServingService]:
+    return {
+        name: ServingService.from_state(
+            controller.published_entry, controller.service.desired if controller.is_open else None
+        )
+        for name, controller in controllers.items()
+    }
 
 
 def log_warnings(plan: ChangePlan) -> None:

@@ -30,6 +30,7 @@ from loadbalancer.fleet.core import ReplicaPool
 from loadbalancer.net.speedups import SPEEDUPS
 from loadbalancer.platform.certificates.status import CertificateState, describe_missing_host
 from loadbalancer.platform.control.control import Control
+from loadbalancer.platform.control.planner import list_serving
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.control.unsafe_entries import check_running_service
 from loadbalancer.platform.deploy.page_checker import check_serving_pages
@@ -41,6 +42,8 @@ from loadbalancer.platform.endpoints.serializers import (
     serialize_traffic,
 )
 from loadbalancer.platform.endpoints.services import has_service_prefix
+from loadbalancer.platform.plan.access_map import AccessMap
+from loadbalancer.platform.plan.checks.open_services import describe_stored_leaks, group_leaks
 from loadbalancer.platform.playground.clicked_faults import ClickedFaults
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.deployment import Deployment
@@ -166,6 +169,8 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
 
     warnings = [describe_config_warning(warning) for warning in config_warnings if not warning.is_note]
     warnings += _find_server_warnings(control)
+    for open_name, leaks in group_leaks(AccessMap(list_serving(control.controllers))).items():
+        warnings.append(describe_unsafe_settings(open_name, describe_stored_leaks(leaks)))
     for controller, row in zip(controllers, rows, strict=True):
         warnings += _find_service_warnings(controller.service, row, excused)
         if unsafe := check_running_service(controller, control.desired):

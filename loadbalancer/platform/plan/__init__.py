@@ -8,6 +8,7 @@ The modules, in reading order:
 - `renaming`: reads `renamed-from`.
 - `key_edits`: says whether each key is added, changed or removed.
 - `effects`: compares the services before and after a change, to find what visitors will notice.
+- `access_map`: says which access control each path gets, and finds the paths that lack one.
 - `facts`: what the checks know about folders, volumes and replicas.
 - `checks`: finds the consequences of a plan that its user may not expect.
 - `transitions`: the updates that commands make to the desired state.

@@ -11,6 +11,7 @@ from loadbalancer.api.plan import ServiceChange
 from loadbalancer.config.image_record import ImageRecord
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
 from loadbalancer.platform.plan import projects
+from loadbalancer.platform.plan.access_map import AccessMap
 from loadbalancer.platform.plan.effects import Effects, ServingService, compare_services
 from loadbalancer.platform.plan.facts import Facts
 from loadbalancer.platform.state.desired import DesiredService
@@ -192,6 +193,14 @@ class ChangePlan:
     @cached_property
     def effects(self) -> Effects:
         return compare_services(self.before, self.after)
+
+    @cached_property
+    def access_before(self) -> AccessMap:
+        return AccessMap(self.before)
+
+    @cached_property
+    def access_after(self) -> AccessMap:
+        return AccessMap(self.after)
 
     @cached_property
     def dropped(self) -> list[str]:

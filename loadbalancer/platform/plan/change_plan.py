@@ -80,7 +80,7 @@ def plan_change(
 
             edits.append(edit)
             changes += [edit.change] if edit.change else []
-            if (result := _predict_state(request, edit)) is not None:
+            if (result := _predict_state(request, edit, serving.get(name))) is not None:
                 after[name] = result
         yield
 
@@ -144,15 +144,17 @@ def _plan_edit(
     )
 
 
-def _predict_state(request: ChangeRequest, edit: Edit) -> ServingService | None:
-    """Return how a service serves after an edit, or None if it keeps its version."""
+def _predict_state(request: ChangeRequest, edit: Edit, old: ServingService | None) -> ServingService | None:
+    """Return how a service serves after an edit, or None if it stays as `old` describes it."""
     entry, spec, desired = edit.entry, edit.spec, edit.observed.desired
 
     if edit.version is not None:
-        # After a rollback, `apply` brings only the edited routes, and not all that the file names.
-        entry, spec = entry.model_copy(update=edit.version.settings.route_fields), edit.version.version.spec
+        # After a rollback, `apply` brings only the edited routes and controls, and not all of the file's.
+        entry, spec = entry.with_request_settings(edit.version.settings), edit.version.version.spec
     elif desired is not None and not desired.is_removed:
-        return None
+        if old is None or edit.change is None:
+            return None
+        return replace(old, entry=entry.with_request_settings(old.entry.request_settings))
 
     declines_web, is_built = edit.name in request.declining_web, edit.name in request.built
     return ServingService(entry, spec, declines_web=declines_web, is_built=is_built)

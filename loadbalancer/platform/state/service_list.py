@@ -154,8 +154,11 @@ class ServiceEntry(RouteSettings):
 
     def with_config(self, config: ServiceConfig) -> Self:
         """Return a copy of this entry with everything in `config` except the spec."""
-        entry = self.with_options(config.settings.options, config.operation, config.data)
-        return entry.model_copy(update=config.settings.route_fields)
+        return self.with_request_settings(config.settings, config.operation, config.data)
+
+    def with_request_settings(self, settings: RequestSettings, *groups: OptionGroup) -> Self:
+        """Like `with_options`, but also take the routes and the request options of a version."""
+        return self.with_options(settings.options, *groups).model_copy(update=settings.route_fields)
 
     def with_routes(self, routes: Sequence[RouteKey]) -> Self:
         """Return a copy of this entry that has exactly these routes."""

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from loadbalancer import __version__
 from loadbalancer.cli.compose.reading import definitions
 from loadbalancer.cli.compose.reading.plan import Plan, build_plan
 from loadbalancer.cli.compose.steps import shared_ports
@@ -26,7 +27,9 @@ def lb() -> Iterator[LoadBalancer]:
 
 
 def use_server(monkeypatch: pytest.MonkeyPatch, port: int, labels: str = "", *, https: bool = False) -> None:
-    server = Server(f"http://127.0.0.1:{port}", ServerFacts(options={"tls-local": https}))
+    server = Server(
+        f"http://127.0.0.1:{port}", ServerFacts(release=__version__, options={"tls-local": https})
+    )
     monkeypatch.setattr(shared_ports, "find_server", lambda: server)
     monkeypatch.setattr(shared_ports, "run_docker", lambda *arguments: labels)
 
@@ -72,6 +75,29 @@ def test_a_host_belongs_to_one_project_at_a_time(lb: LoadBalancer, monkeypatch: 
         SharedPorts("blog", Consent(yes=False)).adapt(plan)
     SharedPorts("wiki", Consent(yes=False)).remove(["wiki-web"])
     assert request(lb.port, "GET", "/lb/services").json["message"]["owners"] == {}
+
+
+def test_the_server_knows_whether_a_project_is_protected(monkeypatch: pytest.MonkeyPatch) -> None:
+    allow = {"allow": "192.0.2.1"}
+    with LoadBalancer("--empty", replicas=None) as lb, LoadBalancer(replicas=1) as inner:
+        use_server(monkeypatch, lb.port, f"blog-web:{inner.port}\nhook-web:{inner.port}")
+
+        for keys in (allow, {"route": {"/hook/admin/": allow}}):
+            register("blog", host=HOST, **keys)
+            with pytest.raises(CommandError, match="public = true"):
+                register("hook", host=HOST, path="/hook")
+
+        register("hook", host=HOST, path="/hook", **allow)
+        register("hook", host=HOST, path="/hook", public=True)
+
+        # Two web services of one project are refused before either is deployed.
+        services = {name: {"image": name, "expose": ["8000"]} for name in ("site", "api")}
+        tables = {"site": allow, "api": {"path": "/api"}}
+        model = {"name": "wiki", "services": services, "x-loadbalancer": {"host": "wiki", "service": tables}}
+        with pytest.raises(CommandError, match="wiki/api"):
+            SharedPorts("wiki", Consent(yes=False)).adapt(
+                build_plan(model, dict.fromkeys(services, ()), {}, {})
+            )
 
 
 def test_the_server_takes_over_https(lb: LoadBalancer, monkeypatch: pytest.MonkeyPatch) -> None:

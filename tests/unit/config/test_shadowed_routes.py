@@ -2,16 +2,11 @@
 
 import pytest
 
-from loadbalancer.api.findings import to_notes
 from loadbalancer.config.loader.sources import load_configuration
-from loadbalancer.config.notices import AccessNotice
-from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.shadowed_routes import find_shadowed_keys
-from loadbalancer.platform.plan.checks.access import check_moves
 from loadbalancer.platform.plan.checks.route_tables import check_route_tables
-from loadbalancer.platform.plan.effects import list_moves
 from loadbalancer.platform.state.service_list import ServiceEntry
-from tests.support.middleware_rig import ANN_ENTRY, make_user_entry
+from tests.support.middleware_rig import ANN_ENTRY
 
 PASSWORD = {"basic_auth": [ANN_ENTRY]}
 LIMIT = {"rate_limit": "1/s", "rate_burst": 2}
@@ -19,7 +14,7 @@ HEADER = {"answer_header": ["A: b"]}
 REDIRECT = {"redirect": "/new"}
 
 
-def shop(path="/chat/admin", table=PASSWORD, hosts=("shop.test",)):
+def shop(path="/chat/admin", table=LIMIT, hosts=("shop.test",)):
     return ServiceEntry(name="shop", hosts=hosts, options={"route": {path: table}})
 
 
@@ -37,13 +32,13 @@ def find(*entries):
         (shop(), chat(), "shop.test/chat/admin"),
         (shop("/chat"), chat(), "shop.test/chat"),
         (shop("/chat"), chat(paths=("/chat/ws",)), "shop.test/chat/ws"),
-        (shop(table=LIMIT), chat(PASSWORD), "shop.test/chat/admin"),
+        (shop(), chat(PASSWORD), "shop.test/chat/admin"),
         (shop(table=HEADER), chat({"answer_header": ["C: d"]}), "shop.test/chat/admin"),
         (shop("/chat/", REDIRECT), chat(), "shop.test/chat"),
         (shop(hosts=()), chat(), "shop.test/chat/admin"),
         (shop(hosts=("*.test",)), chat(), "shop.test/chat/admin"),
         (shop(hosts=("a.test", "shop.test")), chat(), "shop.test/chat/admin"),
-        (shop(), chat({"route": {"/chat/other": PASSWORD}}), "shop.test/chat/admin"),
+        (shop(), chat({"route": {"/chat/other": LIMIT}}), "shop.test/chat/admin"),
         (shop(table=HEADER), chat({"route": {"/chat/other": HEADER}}), "shop.test/chat/admin"),
         # The other service does not get these requests, or is a different site.
         (shop("/chatter"), chat(), None),
@@ -52,9 +47,11 @@ def find(*entries):
         (shop(hosts=()), chat(paths=()), None),
         # A header or a redirect is not meant for a service below its path.
         (shop("/", HEADER | REDIRECT), chat(), None),
+        # The plan refuses an open service, and another protection is as good.
+        (shop(table=PASSWORD), chat(), None),
         # The other service has the key too.
-        (shop(), chat(PASSWORD), None),
-        (shop(), chat({"route": {"/chat/admin": {"basic_auth": [make_user_entry("bob", "b")]}}}), None),
+        (shop(), chat(LIMIT), None),
+        (shop(), chat({"route": {"/chat/admin": {"rate_limit": "2/s"}}}), None),
         (shop(table=HEADER), chat({"route": {"/chat": HEADER}}), None),
     ],
 )
@@ -64,16 +61,16 @@ def test_finds_the_requests_that_a_key_does_not_reach(first, second, taken):
 
 @pytest.mark.wording
 @pytest.mark.parametrize(
-    ("path", "table", "is_access", "advice"),
+    ("path", "table", "advice"),
     [
-        ("/chat/admin", PASSWORD, True, 'copy it to the table route."/chat/admin" of chat'),
-        ("/chat", LIMIT, True, "copy it to the service chat"),
-        ("/chat", REDIRECT, False, 'copy it to the table route."/chat" of chat'),
+        ("/chat/admin", LIMIT, 'copy it to the table route."/chat/admin" of chat'),
+        ("/chat", LIMIT, "copy it to the service chat"),
+        ("/chat", REDIRECT, 'copy it to the table route."/chat" of chat'),
     ],
 )
-def test_the_notice_advises_a_copy(path, table, is_access, advice):
+def test_the_notice_advises_a_copy(path, table, advice):
     (key,) = find(shop(path, table), chat())
-    assert (isinstance(key.describe(), AccessNotice), key.describe().endswith(advice)) == (is_access, True)
+    assert key.describe().endswith(advice)
 
 
 @pytest.mark.parametrize(
@@ -83,7 +80,7 @@ def test_the_notice_advises_a_copy(path, table, is_access, advice):
         ([chat()], ["shop"], 1),
         ([shop()], ["chat"], 1),
         ([shop(table=HEADER)], ["shop", "chat"], 1),
-        ([shop(), chat(PASSWORD)], [], 1),
+        ([shop(), chat(LIMIT)], [], 1),
         ([shop(), chat(shop().options)], ["chat"], 1),
         ([shop(), chat()], ["shop"], 1),
         ([shop(), chat()], ["chat"], 1),
@@ -91,26 +88,14 @@ def test_the_notice_advises_a_copy(path, table, is_access, advice):
     ],
 )
 def test_a_plan_warns_once_whichever_service_it_changes(before, subjects, count):
-    after = [shop(), chat()]
-    notes = to_notes(
-        [
-            *check_route_tables(before, after, subjects),
-            *check_moves(list_moves(RouteOwners(before), RouteOwners(after))),
-        ]
-    )
-    assert [note.get("concerns_access") for note in notes] == [True] * count
-
-
-def test_a_plan_warns_of_a_rate_limit_that_a_new_service_shadows():
-    before = [shop(table=LIMIT)]
-    assert len([*check_route_tables(before, [*before, chat()], ["chat"])]) == 1
+    assert len([*check_route_tables(before, [shop(), chat()], subjects)]) == count
 
 
 def test_the_loader_warns_of_the_services_of_one_file():
-    first = {"command": "shop", "route": {"/chat/admin": PASSWORD}}
+    first = {"command": "shop", "route": {"/chat/admin": LIMIT}}
     second = {"command": "chat", "path": "/chat"}
 
-    for keys, expected in (({}, [AccessNotice]), (PASSWORD, [])):
+    for keys, count in (({}, 1), (LIMIT, 0)):
         notices = []
         load_configuration({}, None, {}, notices, {"service": {"shop": first, "chat": second | keys}})
-        assert [type(notice) for notice in notices] == expected
+        assert len(notices) == count

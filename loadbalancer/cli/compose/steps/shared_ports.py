@@ -11,7 +11,7 @@ no `up` runs to register them again.
 import os
 import sys
 import zlib
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
@@ -38,7 +38,9 @@ from loadbalancer.cli.output.consent import Consent
 from loadbalancer.cli.server.plan import ServerFacts
 from loadbalancer.cli.server.shell import ServerShell
 from loadbalancer.config.raw_options import RawOptions
-from loadbalancer.migrations.releases import is_upgradable
+from loadbalancer.config.stored_routes import get_routes
+from loadbalancer.config.values.route_paths import normalize_table_name
+from loadbalancer.migrations.releases import is_upgradable, saves_earlier_format
 from loadbalancer.net.hostnames import is_loopback
 
 PORT_LABEL = "loadbalancer.compose.upstream-port"
@@ -130,7 +132,7 @@ class SharedPorts:
                 break
             if web.fleet not in self._ports:
                 port = proxy_port or self._find_port(self._server, web.fleet)
-                self._check(self._server, web, port)
+                self._check(self._server, plan, web, port)
                 if proxy_port:
                     self._check_proxy_port(self._server, proxy_port)
                 self._ports[web.fleet] = port
@@ -161,12 +163,12 @@ class SharedPorts:
 
     def update(self, web: WebPlan) -> None:
         """Register a web service that has just been deployed, or remove one that has given up its host."""
-        port = self._ports.get(web.fleet)
-        if port is None or self._server is None:
+        if web.fleet not in self._ports or self._server is None:
             self.remove([web.fleet])
             return
         with self._server.connect(f"the server does not serve the host of {web.web.service}") as client:
-            update = partial(client.update_project, self._owner, _build_request(web, port))
+            request = _build_request(self._server, [web], self._ports[web.fleet])
+            update = partial(client.update_project, self._owner, request)
             applied = self._consent.send(
                 lambda: update(check=True)["plan"]["notes"],
                 lambda consent: update(check=False, consent=consent),
@@ -235,7 +237,7 @@ class SharedPorts:
                         code=ErrorCode.LISTEN_FAILED,
                     )
 
-    def _check(self, server: Server, web: WebPlan, port: int) -> None:
+    def _check(self, server: Server, plan: Plan, web: WebPlan, port: int) -> None:
         name = _get_service_name(web.fleet)
         failure = f"the server cannot forward the host of {web.web.service}, and nothing was deployed"
         with server.connect(failure) as client:
@@ -245,7 +247,10 @@ class SharedPorts:
                         f"it has another service named {name}; rename one of the two",
                         code=ErrorCode.SERVICE_IN_USE,
                     )
-            client.update_project(self._owner, _build_request(web, port), check=True)
+
+            # One web service may have a path of another, so the server must see them together.
+            request = _build_request(server, filter(wants_shared_ports, plan.webs), port)
+            client.update_project(self._owner, request, check=True)
 
         if web.settings.uses_https and not server.has_https:
             raise ProjectRefusedError(
@@ -314,11 +319,25 @@ def publish_on_loopback(plan: Plan, web: WebPlan, port: int) -> Plan:
     return replace(plan, model={**plan.model, "services": services}, webs=webs)
 
 
-def _build_request(web: WebPlan, port: int) -> Fields:
-    """Return the server's project for a web service that is published on the loopback port `port`."""
-    copied = {key: value for key, value in web.settings.options.items() if key in _COPIED_KEYS}
-    options = {**copied, **_UPSTREAM_OPTIONS, "upstream": f"http://127.0.0.1:{port}"}
-    return {"file": EXTENSION, "services": {_get_service_name(web.fleet): {"options": options}}}
+def _build_request(server: Server, webs: Iterable[WebPlan], port: int) -> Fields:
+    """Return the server's project for web services that are published on the loopback port `port`."""
+    services: dict[str, Fields] = {}
+    for web in webs:
+        copied = {key: value for key, value in web.settings.options.items() if key in _COPIED_KEYS}
+        options = {**copied, **_UPSTREAM_OPTIONS, "upstream": f"http://127.0.0.1:{port}"}
+        service: dict[str, object] = {"options": options}
+
+        # The controls stay with the project, but the server judges its neighbors by them.
+        if not saves_earlier_format(server.facts.release):
+            options["public"] = web.settings.raw.public
+            service["protected_paths"] = _list_protected_paths(web)
+        services[_get_service_name(web.fleet)] = service
+    return {"file": EXTENSION, "services": services}
+
+
+def _list_protected_paths(web: WebPlan) -> list[str]:
+    tables = {**get_routes(web.settings.options), "/": web.settings.options}
+    return [normalize_table_name(path) for path, table in tables.items() if RawOptions(table).is_protected]
 
 
 def _get_service_name(fleet: str) -> str:

@@ -7,6 +7,7 @@ A check is a function that yields `Finding`s. To add one, write it in the module
 - `consent`: refuses a change whose findings have a cost, unless its request consents.
 - `sites`: the processes that go, and the requests that go elsewhere.
 - `access`: the requests that leave an access control.
+- `open_services`: an open service inside a protected one.
 - `route_tables`: a route table whose requests go to another service.
 - `volumes`: the volumes that are detached, hidden or shared.
 - `persistent_paths`: what changing or removing a service does to `persist`.

@@ -8,6 +8,7 @@ from loadbalancer.platform.plan.change import ChangePlan, Edit, Removal, Trigger
 from loadbalancer.platform.plan.checks import (
     access,
     folders,
+    open_services,
     options,
     persistent_paths,
     renaming,
@@ -46,6 +47,7 @@ _FILE = _SENT_FILE | {Trigger.RELOAD}
 _AFTER_START = _ALL - {Trigger.START}
 
 CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
+    (_once(open_services.check_plan), _ALL),
     # What an edit does to declared data
     (_each_edit(volumes.check_sharing), _FILE),
     (_each_edit(volumes.check_seeding), _FILE),
@@ -63,7 +65,7 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_once(persistent_paths.check_services_left_removed), {Trigger.UP}),
     # What visitors notice. After `down`, it is no surprise that a site is gone, but it is that a path opens.
     (_once(sites.check_plan), _FILE | {Trigger.START}),
-    (_once(access.check_moved_paths), _ALL),
+    (_once(access.check_plan), _ALL),
     (_once(route_tables.check_plan), _AFTER_START),
     (_once(options.check_file), _SENT_FILE),
     (_each_edit(access.check_edit), _ALL),
@@ -89,7 +91,7 @@ def check_plan(plan: ChangePlan, facts: Facts) -> Generator[None, None, ChangePl
     """Return `plan` with its findings, yielding after each step so that the event loop can run.
 
     Raises:
-        ConflictError: A service would take a volume or data that it must not have.
+        ConflictError: A service would take a volume or data that it must not have, or be left open.
     """
     plan = replace(plan, facts=facts)
     findings: list[Finding] = []

@@ -4,9 +4,7 @@ from collections.abc import Collection, Iterator
 
 from loadbalancer.api.findings import Finding
 from loadbalancer.config.notices import to_finding
-from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.shadowed_routes import ShadowedKey, find_shadowed_keys
-from loadbalancer.config.stored_routes import get_routes
 from loadbalancer.platform.plan.change import ChangePlan
 from loadbalancer.platform.state.service_list import ServiceEntry
 
@@ -30,22 +28,11 @@ def check_route_tables(
     if not any(entry.options.route for entry in after):
         return
 
-    known, owners = {*_find_keys(before)}, RouteOwners(before)
+    known = {*_find_keys(before)}
     for key in _find_keys(after):
-        is_relevant = key not in known or key.service in subjects or key.other in subjects
-
-        # `access` warns if the change takes requests away from a control, and once is enough.
-        if is_relevant and not _is_protecting(key, owners):
+        if key not in known or key.service in subjects or key.other in subjects:
             yield to_finding(key.describe())
 
 
 def _find_keys(entries: Collection[ServiceEntry]) -> list[ShadowedKey]:
     return [*find_shadowed_keys(entries, {entry.name: entry.options for entry in entries})]
-
-
-def _is_protecting(key: ShadowedKey, owners: RouteOwners[ServiceEntry]) -> bool:
-    """Return whether the key is an access control that still applies to its requests under `owners`."""
-    owner = owners.find(key.taken)
-    if owner is None or owner.name != key.service:
-        return False
-    return key.field in get_routes(owner.access).get(key.path, {})

@@ -230,7 +230,7 @@ def _describe_publication(service: ServingService, routes: Sequence[RouteKey]) -
     scope = f" below {', '.join(paths)}" if all(paths) else ""
     reach = "at the server's own address, and for every host that no other service has"
 
-    if entry.options.is_protected:
+    if entry.options.is_protected or entry.options.public:
         return Finding(Kind.NOTICE, entry.name, f"it has no `host`, so it gets the requests{scope} {reach}")
 
     # A plan does not read the Procfile, which may have only workers.
