@@ -27,7 +27,7 @@ OWN_ON_ANY_SERVER = {
     *("upstream", "upstream_host", "container_template"),
 }
 OWN_ON_THE_SAME_SERVER = {"volume", "network", "swarm_secret", "swarm_config"}
-NEVER_INHERITED = {"shared_volume", "renamed_from"}
+NEVER_INHERITED = {"public", "shared_volume", "renamed_from"}
 
 OTHER_SERVER = 'project.server = "ssh://staging.test"\n'
 
