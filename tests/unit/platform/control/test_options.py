@@ -32,6 +32,7 @@ TESTED_SEPARATELY = {
     "build_command",
 }
 TESTED_SEPARATELY |= {"code", "error_page_contents"}  # See `tests/e2e/deploy/test_up.py`.
+TESTED_SEPARATELY |= {"protected_upstream_paths"}  # See `tests/e2e/deploy/test_shared_ports.py`.
 TESTED_SEPARATELY |= {"container_template"}  # See `test_container_templates`.
 TESTED_SEPARATELY |= {"shared_volume"}  # See `test_volume_owners`.
 TESTED_SEPARATELY |= {"persist", "disposable", "renamed_from"}  # See `tests/e2e/deploy/test_persist.py`.
