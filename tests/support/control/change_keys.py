@@ -29,7 +29,7 @@ SOURCE_KEYS = tuple(key for key in CODE_KEYS if key != "command")
 """A service has exactly one of these. In a table of the model, its value is the number of a build."""
 
 EDITABLE_KEYS = (
-    *(key for key in ServiceOptions.model_fields if key not in SOURCE_KEYS),
+    *(key for key in ServiceOptions.model_fields if key not in (*SOURCE_KEYS, "protected_upstream_paths")),
     *ROUTE_KEYS,
     WORKER_COUNT,
 )
