@@ -9,13 +9,14 @@ EXACT_SUFFIX = f"/{ANY_DEPTH}"
 """An entry with this ending is meant as it is written. It does not block its path with an extension."""
 
 
-def to_extension_entry(entry: str) -> str:
-    """Return the pattern for an entry's path with any extension, or "" if the entry does not block that.
+def list_private_entries(entry: str) -> list[str]:
+    """Return an entry, and the pattern for its path with any extension if it blocks that too.
 
     Rails takes an extension for the name of a format, so `/admin.json` runs the action of `/admin`.
     """
     path = re.sub(r"(/\**)+$", "", entry)
-    return f"{path}.*" if path and not path.endswith("*") and not entry.endswith(EXACT_SUFFIX) else ""
+    has_extensions = path and not path.endswith("*") and not entry.endswith(EXACT_SUFFIX)
+    return [entry, f"{path}.*"] if has_extensions else [entry]
 
 
 def to_exact_entry(entry: str) -> str:

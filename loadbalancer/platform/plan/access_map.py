@@ -21,7 +21,12 @@ from loadbalancer.config.options.service_options import ServiceOptions
 from loadbalancer.config.route_owners import RouteOwners, list_covering_routes
 from loadbalancer.config.services import format_route
 from loadbalancer.config.stored_routes import format_route_key
-from loadbalancer.config.values.path_patterns import ANY_DEPTH, is_pattern, parse_pattern
+from loadbalancer.config.values.path_patterns import (
+    ANY_DEPTH,
+    is_pattern,
+    list_private_entries,
+    parse_pattern,
+)
 from loadbalancer.config.values.route_paths import is_below, list_guarded_entries, list_page_aliases
 from loadbalancer.platform.plan.effects import ServingService
 from loadbalancer.platform.state.service_list import ServiceEntry
@@ -96,6 +101,7 @@ class RouteAccess:
 
     route: RouteKey
     entry: ServiceEntry
+    has_exact_private: bool
 
     @cached_property
     def controls(self) -> list[Control]:
@@ -126,7 +132,9 @@ class RouteAccess:
             keys[get_members_prefix(options.members_path)] = "members-path"
 
         for path, key in keys.items():
-            matcher = PrivatePaths([path], StripPrefix(prefix) if prefix else None)
+            is_exact = self.has_exact_private or key != "private"
+            entries = [path] if is_exact else list_private_entries(path)
+            matcher = PrivatePaths(entries, StripPrefix(prefix) if prefix else None)
 
             # With `strip-path`, an entry may name a path as the client or as the replica knows it.
             for name in dict.fromkeys((path, path if is_below(path, prefix) else prefix + path)):
@@ -156,7 +164,10 @@ class AccessMap:
     def __init__(self, services: Mapping[str, ServingService]) -> None:
         self.services = services
         self._owners = RouteOwners(service.entry for service in services.values())
-        self.routes = {route: RouteAccess(route, entry) for route, entry in self._owners.by_route.items()}
+        self.routes = {
+            route: RouteAccess(route, entry, services[entry.name].has_exact_private)
+            for route, entry in self._owners.by_route.items()
+        }
 
     def find(self, host: str, path: str) -> RouteAccess | None:
         """Return the route that gets a request, or None."""

@@ -33,6 +33,7 @@ class ServingService:
         is_stopped: Whether it has no web replica or has failed to start, and no request would start one.
         declines_web: Whether its table says `web = false`. The entry has that value also if it was inferred.
         is_built: Whether `up` builds its image. The spec names that image only after the upload.
+        has_exact_private: See `ServiceSettings`.
     """
 
     entry: ServiceEntry
@@ -40,6 +41,7 @@ class ServingService:
     is_stopped: bool = False
     declines_web: bool = False
     is_built: bool = False
+    has_exact_private: bool = False
 
     @classmethod
     def from_state(cls, entry: ServiceEntry, desired: DesiredService | None) -> Self:
@@ -50,7 +52,8 @@ class ServingService:
         # A first version has visitors during its bake time, although it does not count as served yet.
         is_live = desired.members if desired.served else desired.running
         has_visitors = is_live or entry.options.target_concurrency
-        return cls(entry, version.spec, is_stopped=version.spec.has_web and not has_visitors)
+        is_stopped = version.spec.has_web and not has_visitors
+        return cls(entry, version.spec, is_stopped, has_exact_private=desired.has_exact_private)
 
     @property
     def is_sample(self) -> bool:

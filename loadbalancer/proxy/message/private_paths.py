@@ -3,12 +3,12 @@
 `path_matcher` decides which requests are for such a path.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable
 from typing import Self
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.config.options.access_rules import get_members_prefix
-from loadbalancer.config.values.path_patterns import to_extension_entry
+from loadbalancer.config.values.path_patterns import list_private_entries
 from loadbalancer.errors import LoadBalancerError
 from loadbalancer.proxy.message.path_matcher import PathMatcher
 from loadbalancer.proxy.message.strip_prefix import StripPrefix
@@ -27,7 +27,7 @@ class PrivatePaths(PathMatcher):
     @classmethod
     def from_options(
         cls,
-        prefixes: Sequence[str],
+        prefixes: Iterable[str],
         members_path: str = "",
         strip_prefix: StripPrefix | None = None,
         *,
@@ -43,8 +43,9 @@ class PrivatePaths(PathMatcher):
             is_exact: Whether `/admin` leaves `/admin.json` open.
         """
         members_prefixes = [get_members_prefix(members_path)] if members_path else []
-        extensions = () if is_exact else filter(None, map(to_extension_entry, prefixes))
-        all_prefixes = [*prefixes, *extensions, *members_prefixes]
+        if not is_exact:
+            prefixes = [entry for prefix in prefixes for entry in list_private_entries(prefix)]
+        all_prefixes = [*prefixes, *members_prefixes]
         return cls(all_prefixes, strip_prefix) if all_prefixes else None
 
     def get_rejection(self, target: bytes, head: bytes = b"") -> PrivatePathError | None:

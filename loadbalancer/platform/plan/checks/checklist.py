@@ -56,6 +56,7 @@ CHECKS: tuple[tuple[_Check, set[Trigger]], ...] = (
     (_each_edit(volumes.check_edit), _ALL),
     # How it takes effect
     (_each_edit(versions.check_replica_switch), _FILE),
+    (_once(options.check_private_extensions), _ALL),
     (_each_edit(options.check_weights), _FILE),
     (_each_edit(options.check_postponed_commands), _FILE),
     (_each_edit(versions.check_project_edit), {Trigger.UP}),

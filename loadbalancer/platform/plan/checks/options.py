@@ -6,6 +6,7 @@ from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.config.notices import to_finding
 from loadbalancer.config.service_spec import WEB
 from loadbalancer.config.sticky_cookies import check_shared_cookies
+from loadbalancer.config.values.path_patterns import list_private_entries, to_exact_entry
 from loadbalancer.config.values.types import parse_weights
 from loadbalancer.platform.plan.change import ChangePlan, Edit, Removal
 
@@ -18,6 +19,29 @@ def check_file(plan: ChangePlan) -> Iterator[Finding]:
     sticky = {entry.name: entry.options.sticky for entry in plan.wanted}
     shared = check_shared_cookies(plan.wanted, sticky, {entry.name for entry in plan.request.services})
     yield from (finding for finding in map(to_finding, shared) if finding not in notices)
+
+
+def check_private_extensions(plan: ChangePlan) -> Iterator[Finding]:
+    """Yield a note if a new version is the first in which an entry of `private` also blocks extensions."""
+    states = {edit.name: edit.observed.desired for edit in plan.edits if edit.new_spec}
+    states |= {
+        switch.name: switch.service.desired for switch in plan.facts.switches if not switch.is_rollback
+    }
+
+    for name, desired in states.items():
+        was_exact = desired is not None and desired.has_exact_private
+        known = () if desired is None or was_exact else plan.before[name].entry.options.private
+        entries = [entry for entry in plan.after[name].entry.options.private if entry not in known]
+
+        for entry, *extensions in map(list_private_entries, entries):
+            if extensions:
+                text = (
+                    "private also blocks its paths with any extension, such as "
+                    f"{extensions[0].removesuffix('*')}json; to leave those open, write "
+                    f'"{to_exact_entry(entry)}"'
+                )
+                yield Finding(Kind.WARNING if was_exact else Kind.NOTICE, name, text)
+                break
 
 
 def check_weights(_plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
