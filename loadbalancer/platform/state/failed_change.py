@@ -1,4 +1,4 @@
-"""Decides what a start does with a configuration change that has failed before. No I/O.
+"""Decides what a start does with a configuration change that has failed before, or must wait. No I/O.
 
 The operator may have moved the data while the load balancer was stopped. If the old version served during a
 retry, its writes would be lost at the switch. A start therefore retries a change only as a cold start (see
@@ -34,6 +34,20 @@ def is_skipped_at_start(
     has_other_spec = bool(diff_part(desired.applied or request.spec, request.spec))
     is_to_blame = _find_cause(desired) != RollbackCause.OTHER_SERVICE_FAILED
     return is_cold_start and has_served and is_to_blame and (has_other_spec or request.has_other_code)
+
+
+def awaits_rollback(desired: DesiredService, request: ServiceChangeRequest, *, is_cold_start: bool) -> bool:
+    """Return whether the version of `request` must wait until the service has resumed a user's rollback.
+
+    A failed change returns to the version that it builds on, so that version must be known to work. A cold
+    start cannot find that out, because no earlier version may run.
+    """
+    running = desired.running
+    if is_cold_start or running is None or not running.restores_earlier_version:
+        return False
+
+    # Only the start notices a new build.
+    return not request.has_other_code and reconfiguration.plan_deployment(desired, request) is not None
 
 
 def resume_retry_as_cold_start(desired: DesiredService) -> DesiredService:

@@ -78,6 +78,18 @@ def test_change_does_not_build_on_a_rollback_that_is_about_to_fail(machine: Vers
     assert machine.histories[0].current["process.worker"] == "work"
 
 
+@pytest.mark.parametrize("command", [BROKEN, "other"])
+def test_start_does_not_build_on_a_rollback_that_is_about_to_fail(
+    machine: VersionHistoryMachine, command: str
+) -> None:
+    machine.reload({"process.worker": BROKEN}, "stop")
+    machine.apply(Edit({"process.worker": "work"}))
+
+    machine.interrupt(Rollback(), 0.021, "kill", {"command": command})
+    current = machine.histories[0].current
+    assert (current["process.worker"], current.get("command") == command) == ("work", command != BROKEN)
+
+
 @pytest.mark.parametrize("is_saved", [False, True])
 def test_start_deploys_an_edit_that_failed_on_a_full_disk_only_if_it_was_never_saved(
     machine: VersionHistoryMachine, is_saved: bool
