@@ -60,7 +60,9 @@ def explain_held_controls(
     )
 
 
-def advise_on_drift(service: str, fields: Sequence[str], *, is_project: bool) -> list[Message]:
+def advise_on_drift(
+    service: str, fields: Sequence[str], *, is_project: bool, file: str = "FILE"
+) -> list[Message]:
     """Return one sentence for each way in which a version differs from its configuration, with the command
     that resolves it in backticks.
 
@@ -68,10 +70,11 @@ def advise_on_drift(service: str, fields: Sequence[str], *, is_project: bool) ->
         service: The name of the service, or an empty string for the unnamed one.
         fields: The names of the fields that differ, including pseudo fields.
         is_project: Whether `up` has configured the service.
+        file: The file that has configured it otherwise, as far as that is known.
     """
     sentences = []
     if differing := [field for field in fields if field not in (MOVED_TAG, EDITED_FOLDER)]:
-        advice = Message("to match the configuration, run: `", Command("apply", ["--force", "FILE"]), "`")
+        advice = Message("to match the configuration, run: `", Command("apply", ["--force", file]), "`")
         if is_project or "code" in differing:
             advice = Message("to match the project's directory, run there: `", Command("up"), "`")
         elif any(field.startswith("env.") for field in differing):

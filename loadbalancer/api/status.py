@@ -59,6 +59,8 @@ class ServiceList(TypedDict):
 
     services: list[ServiceState]
     mistakes: list[str]
+    refusals: list[ProblemSchema]
+    """Those of `mistakes` for which a start or SIGHUP has kept the whole previous configuration."""
     retired: list[str]
     owners: dict[str, ServiceOwner]
     backend: str

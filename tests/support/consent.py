@@ -12,6 +12,7 @@ VARIABLE = 'env = { DEBUG = "1" }\n'
 VOLUME = 'volume = "rows:/data"\n'
 BLOG = '[service.blog]\nimage = "blog:1"\nhost = "blog"\nreplicas = 1\n'
 ADMIN = f'[service.admin]\nimage = "admin:1"\npath = "/admin"\nreplicas = 1\n{ALLOW}'
+PUBLIC = "public = true"
 DISPOSABLE = 'disposable = ["/data/"]'
 
 ROLLBACKS = {
@@ -58,9 +59,9 @@ CASES = {
     "a command": Case(
         "web_process", f'{ONE}command = "serve"\n{CRON}', ONE + CRON, (*ROLLBACKS,), "web = false"
     ),
-    "a control": Case("access", ONE + ALLOW, ONE, ("Compose",)),
+    "a control": Case("access", ONE + ALLOW, ONE, ("Compose",), PUBLIC),
     "a private path": Case(
-        "access", ONE + 'private = ["/a", "/b"]\n', ONE + 'private = "/a"\n', ("Compose",)
+        "access", ONE + 'private = ["/a", "/b"]\n', ONE + 'private = "/a"\n', ("Compose",), PUBLIC
     ),
-    "a protected service": Case("access", ONE + ADMIN, ONE, ("rollback",)),
+    "a protected service": Case("access", ONE + ADMIN, ONE, ("rollback",), PUBLIC),
 }

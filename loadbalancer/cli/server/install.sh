@@ -307,7 +307,10 @@ hot_restart() {
   say "Replacing the running load balancer"
   (
     LB_ADMIN_TOKEN=$(read_admin_token) && export LB_ADMIN_TOKEN
-    quietly "${fallback:-$target}/bin/loadbalancer" hot-restart --url "unix:$SOCKET"
+    "${fallback:-$target}/bin/loadbalancer" hot-restart --url "unix:$SOCKET" >"$work/log" 2>&1 9>&- && exit
+    status=$?
+    tail -n 30 "$work/log" >&2 || true
+    [ "$status" = 3 ] # The new release serves, and has only refused an edit of the services.
   )
 }
 

@@ -15,6 +15,7 @@ from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.rollback_commands import RollbackCommands
 from loadbalancer.platform.control.service_manager import ServiceManager
 from loadbalancer.platform.control.state_upgrade import StateUpgrade
+from loadbalancer.platform.state.config_file import find_config_file
 from loadbalancer.platform.state.service_list import DesiredServiceList
 from loadbalancer.platform.status.summary import StatusProblem
 from loadbalancer.util.tasks import BackgroundTasks, get_task_result
@@ -62,8 +63,14 @@ class Control:
 
     def list_config_errors(self) -> list[str]:
         """Return the errors that keep all or part of the configuration from being applied."""
-        file_errors = [self.context.config_error] if self.context.config_error else []
-        return file_errors + self.config.reload_errors + self.manager.errors
+        return self.list_refusals() + self.config.reload_errors + self.manager.errors
+
+    def list_refusals(self) -> list[str]:
+        """Return why the server's file or options are not in effect. An invalid file outdates a refusal."""
+        return [self.context.config_error] if self.context.config_error else self.config.refusals
+
+    def find_config_file(self) -> str:
+        return find_config_file(self.desired, self.context.configuration.file)
 
     async def run(self, command: Coroutine[Any, Any, T]) -> T:
         """Run a command in a task of its own, so that a client that disconnects does not cancel it.

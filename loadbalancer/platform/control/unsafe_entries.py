@@ -12,6 +12,7 @@ from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import ServiceSettings, is_stray_default
 from loadbalancer.errors import BadRequestError
 from loadbalancer.platform.control.service_controller import ServiceController
+from loadbalancer.platform.state.config_file import UNKNOWN_FILE, advise_on_fix
 from loadbalancer.platform.state.service_list import DesiredServiceList, LoadedConfig, ServiceEntry
 from loadbalancer.util.tasks import collect_gradually
 
@@ -36,25 +37,34 @@ async def check_loaded_config(loaded: LoadedConfig, default: ServiceSettings) ->
     return [*chain.from_iterable(found)]
 
 
-def check_running_service(controller: ServiceController, desired: DesiredServiceList) -> Problem | None:
-    """Return the unsafe settings with which a service runs, because an earlier release has accepted them."""
+def check_running_service(
+    controller: ServiceController, desired: DesiredServiceList, file: str
+) -> Problem | None:
+    """Return the unsafe settings with which a service runs, because an earlier release has accepted them.
+
+    Args:
+        file: The result of `find_config_file`.
+    """
     service = replace(controller.published, env_sources=controller.env_sources)
     is_stray = _is_stray(service, desired.services)
-    advice, arguments = "deployments are refused until you fix the file, and run", ["FILE"]
+    is_project = bool(controller.project)
     problems = service.list_unsafe_settings(is_stray_default=is_stray)
+    remedy = advise_on_fix(file, "deployments are refused until you fix that", is_project=is_project)
 
     # A rollback can bring back a setting that the configuration no longer has.
     if not problems and (version := controller.service.desired.current_version):
-        advice, arguments = "deployments are refused until you undo the rollback with", ["--force", "FILE"]
         problems = _with_version(service, version).list_unsafe_settings(is_stray_default=is_stray)
+        command = Command("up") if is_project else Command("apply", ["--force", file])
+        remedy = Remedy("deployments are refused until you undo the rollback with", command)
 
-    command = Command("up") if controller.project else Command("apply", arguments)
-    return Problem("\n".join(problems), Remedy(advice, command)) if problems else None
+    return Problem("\n".join(problems), remedy) if problems else None
 
 
-def refuse_unsafe_deployment(controller: ServiceController, desired: DesiredServiceList) -> None:
+def refuse_unsafe_deployment(
+    controller: ServiceController, desired: DesiredServiceList, file: str = UNKNOWN_FILE
+) -> None:
     """Raise `BadRequestError` if the service has an unsafe setting, which a `deploy` would carry over."""
-    if problem := check_running_service(controller, desired):
+    if problem := check_running_service(controller, desired, file):
         raise BadRequestError(problem, code=ErrorCode.INVALID_OPTION)
 
 

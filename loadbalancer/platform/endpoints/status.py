@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
+from itertools import repeat
 
 from quart import Quart, Response, request
 from quart_schema import document_response
@@ -149,7 +150,7 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
     Args:
         clicked: The playground's faults, if the problems that they cause should be left out.
     """
-    name = get_current_service_name()
+    name, file = get_current_service_name(), control.find_config_file()
     controllers = list(control.controllers.values())
     certificates = control.context.certificates.list_states()
     config_errors, config_warnings = control.list_config_errors(), control.context.warnings
@@ -160,7 +161,7 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
     diagnoses = await asyncio.gather(
         *(start_task(controller.sampler.monitor.diagnose_with_output()) for controller in controllers)
     )
-    rows = await _summarize_services(controllers, diagnoses, certificates)
+    rows = await _summarize_services(controllers, diagnoses, certificates, file)
 
     # The playground exists only beside a single service.
     excused = clicked.hostnames if clicked else set()
@@ -170,10 +171,10 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
     warnings = [describe_config_warning(warning) for warning in config_warnings if not warning.is_note]
     warnings += _find_server_warnings(control)
     for open_name, leaks in group_leaks(AccessMap(list_serving(control.controllers))).items():
-        warnings.append(describe_unsafe_settings(open_name, describe_stored_leaks(leaks)))
+        warnings.append(describe_unsafe_settings(open_name, describe_stored_leaks(leaks, file)))
     for controller, row in zip(controllers, rows, strict=True):
         warnings += _find_service_warnings(controller.service, row, excused)
-        if unsafe := check_running_service(controller, control.desired):
+        if unsafe := check_running_service(controller, control.desired, file):
             warnings.append(describe_unsafe_settings(row.service, unsafe))
         if crashes := controller.sampler.monitor.crash_suspects.find_warning(row.service):
             warnings.append(crashes)
@@ -195,6 +196,7 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
         warnings,
         {row.service for row in rows if row.project},
         _find_failed_changes(controllers),
+        file,
     )
 
     judged_rows = rows
@@ -232,6 +234,7 @@ async def _summarize_services(
     controllers: Sequence[ServiceController],
     diagnoses: Sequence[Diagnosis],
     certificates: Sequence[CertificateState],
+    file: str,
 ) -> list[ServiceSummary]:
     all_services = [controller.published for controller in controllers]
     rows = await collect_gradually(
@@ -240,7 +243,7 @@ async def _summarize_services(
     )
 
     services = [controller.service for controller in controllers]
-    return await asyncio.gather(*map(start_task, map(_add_drift, rows, services)))
+    return await asyncio.gather(*map(start_task, map(_add_drift, rows, services, repeat(file))))
 
 
 def _find_failed_changes(controllers: Sequence[ServiceController]) -> dict[str, Deployment]:
@@ -251,10 +254,10 @@ def _find_failed_changes(controllers: Sequence[ServiceController]) -> dict[str, 
     }
 
 
-async def _add_drift(row: ServiceSummary, service: Service) -> ServiceSummary:
+async def _add_drift(row: ServiceSummary, service: Service, file: str) -> ServiceSummary:
     drift = await service.find_drift(TAG_CACHE_SECONDS)
     drift += await service.history.find_folder_drift(service.desired.current_version, FOLDER_CACHE_SECONDS)
-    advice = advise_on_drift(service.name, drift, is_project=bool(row.project))
+    advice = advise_on_drift(service.name, drift, is_project=bool(row.project), file=file)
     # A deployment is about to remove the difference, and a failed one is a problem with advice of its own.
     has_failed = find_failed_change(service.desired) and not find_outdated_failure(service.desired)
     if row.deploying is not None or has_failed:

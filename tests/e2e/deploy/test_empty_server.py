@@ -72,7 +72,7 @@ def test_an_empty_file_does_not_remove_the_applied_services() -> None:
     with create_empty_server() as lb:
         table = {"service": {"queue": {"process": {"worker": {"command": "sleep 900"}}}}}
         assert lb.call("PUT", "/lb/services", table).status == 200
-        assert lb.call("PUT", "/lb/services", {}).error_code is ErrorCode.EMPTY_CONFIG_FILE
+        assert lb.call("PUT", "/lb/services", {}).error_code is ErrorCode.CONFIRMATION_REQUIRED
         assert list_services(lb) == ["queue"]
 
 

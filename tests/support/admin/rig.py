@@ -77,6 +77,8 @@ def create_admin(
         startup_problems=[],
         upgrade=SimpleNamespace(obstacle="", wait_for_commit=mock.AsyncMock()),
         list_config_errors=list,
+        list_refusals=list,
+        find_config_file=str,
         rollbacks=SimpleNamespace(
             make_request=lambda _, to, key: RollbackRequest(to, key),
             check_alone=mock.AsyncMock(return_value=()),

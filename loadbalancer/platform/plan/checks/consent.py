@@ -45,10 +45,19 @@ def require_consent(findings: Iterable[Finding], consent: str) -> None:
     raise ConflictError(problem, code=ErrorCode.CONFIRMATION_REQUIRED)
 
 
-def describe_refusal(finding: Finding) -> Problem:
-    """Return why a start or SIGHUP has not applied its configuration, and the ways out."""
-    return Problem(
-        f"the edit of {finding.service} is refused, and the previous configuration stays: {finding.text}",
-        *finding.remedies,
-        Remedy("to accept it as it is, run", Command("apply", ["--yes", "FILE"])),
-    )
+def describe_refusals(findings: Iterable[Finding], file: str) -> list[Problem]:
+    """Return for each service with a cost why a start or SIGHUP has not applied `file`, and the ways out."""
+    costs: dict[str | None, list[Finding]] = {}
+    for finding in findings:
+        if finding.cost:
+            costs.setdefault(finding.service, []).append(finding)
+
+    return [
+        Problem(
+            f"the edit of {service} is refused, and the previous configuration stays: "
+            + "; ".join(finding.text for finding in found),
+            *dict.fromkeys(remedy for finding in found for remedy in finding.remedies),
+            Remedy("to accept it as it is, run", Command("apply", ["--yes", file])),
+        )
+        for service, found in costs.items()
+    ]

@@ -6,7 +6,6 @@ Nothing tells such a *leak* from a webhook, so one that runs keeps serving, and 
 from collections.abc import Iterable, Iterator, Sequence
 
 from loadbalancer.api.advice import cite_page
-from loadbalancer.api.commands import Command
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.findings import Finding, Kind
@@ -14,6 +13,7 @@ from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.errors import ConflictError
 from loadbalancer.platform.plan.access_map import AccessMap, Opening, list_protections
 from loadbalancer.platform.plan.change import ChangePlan, Trigger
+from loadbalancer.platform.state.config_file import UNKNOWN_FILE, advise_on_fix
 from loadbalancer.platform.state.service_list import ServiceEntry
 
 
@@ -96,10 +96,11 @@ def describe_leaks(leaks: Iterable[Opening]) -> Problem:
     return Problem(summary, *dict.fromkeys(remedies))
 
 
-def describe_stored_leaks(leaks: Sequence[Opening]) -> Problem:
-    """Like `describe_leaks`, for one running service."""
-    command = Command("up") if leaks[0].open.entry.project else Command("apply", ["FILE"])
-    return Problem(describe_leaks(leaks), Remedy("deployments are refused until you do so, and run", command))
+def describe_stored_leaks(leaks: Sequence[Opening], file: str = UNKNOWN_FILE) -> Problem:
+    """Like `describe_leaks`, for one running service. `file` is the result of `find_config_file`."""
+    is_project = bool(leaks[0].open.entry.project)
+    remedy = advise_on_fix(file, "deployments are refused until you do so", is_project=is_project)
+    return Problem(describe_leaks(leaks), remedy)
 
 
 def advise_on_public(entry: ServiceEntry) -> Remedy:

@@ -152,7 +152,8 @@ def _is_other_site(state: DesiredServiceList, entry: ServiceEntry, name: str) ->
 
 def _advise_on_removal(entry: ServiceEntry, former: FormerName) -> str:
     if not former.project:
-        return f"first apply a configuration without the service {former.service}"
+        names = f"the service {former.service}" if entry.project else f"{former.service} and {entry.name}"
+        return f"first apply a configuration without {names}"
 
     project = "" if former.project == entry.project else former.project
     return Message("first run: ", Command("down", [former.service], project=project))

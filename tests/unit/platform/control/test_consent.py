@@ -4,6 +4,7 @@ The column of Compose needs an engine, so it is in `docker/test_consent.py`.
 """
 
 import asyncio
+import shlex
 import signal
 import tomllib
 from pathlib import PurePath
@@ -16,7 +17,19 @@ from loadbalancer.api.log_codes import LogCode
 from loadbalancer.artifacts.folders.file_kinds import FileKind
 from loadbalancer.fleet.model.container_data import ContainerData, WrittenFile
 from tests.support.assertions import assert_mentions
-from tests.support.consent import ALLOW, CASES, COMMANDS, CRON, ONE, ROLLBACKS, TWO, VARIABLE, VOLUME, WORKER
+from tests.support.consent import (
+    ALLOW,
+    BLOG,
+    CASES,
+    COMMANDS,
+    CRON,
+    ONE,
+    ROLLBACKS,
+    TWO,
+    VARIABLE,
+    VOLUME,
+    WORKER,
+)
 from tests.support.control.rig import ServiceBackend
 from tests.support.fleet.fakes import advance_time
 
@@ -143,7 +156,7 @@ async def test_an_edit_that_nobody_can_confirm_is_refused(world, files, name, wa
     for _ in range(2):  # A refused edit does not count as merged.
         world.log.clear()
         errors = await load(world, way, case.after)
-        assert_mentions(errors, "the edit of shop is refused", "apply --yes")
+        assert_mentions(errors, "the edit of shop is refused", f"apply --yes {shlex.quote(str(world.file))}")
         assert case.key in errors
         assert [line["reason"] for line in world.logged(LogCode.CONFIG_APPLY_FAILED)] == [errors]
         assert observe(world)[parts] == before
@@ -154,6 +167,19 @@ async def test_an_edit_that_nobody_can_confirm_is_refused(world, files, name, wa
         await world.settle()
     assert await load(world, way, f"{case.after}{case.key}\n") == ""
     assert observe(world)[parts] != before
+
+
+async def test_status_has_one_refusal_for_a_service_until_the_file_is_invalid(world):
+    await world.start(ONE + ALLOW + VOLUME)
+    (refusal,) = (await load(world, "SIGHUP", ONE)).splitlines()
+    assert_mentions(refusal, "allow", "rows")
+    assert "refused" not in await load(world, "SIGHUP", "[service")
+
+
+async def test_a_refusal_does_not_advise_a_file_that_lacks_applied_services(world):
+    await world.start(ONE + ALLOW)
+    await world.apply(ONE + ALLOW + BLOG)
+    assert "apply --yes FILE" in await load(world, "SIGHUP", ONE)
 
 
 @pytest.mark.parametrize("way", ["apply", "up"])

@@ -140,7 +140,7 @@ async def test_user_can_abort_while_no_version_starts(world):
     await world.call("DELETE", "/shop/deploy")
     accepted.update({1, 2})
     await expect_version(world, 1)
-    assert "apply --force FILE" in str(await world.admin_request("GET", "/lb/status"))
+    assert "apply --force" in str(await world.admin_request("GET", "/lb/status"))
 
 
 @pytest.mark.virtual_time
