@@ -157,6 +157,22 @@ def test_adopts_replicas_after_crash(anchor: OverlayNetwork) -> None:
         assert after["Server-1"] != before["Server-1"]
 
 
+def test_a_start_refuses_an_edit_that_deletes_written_data(anchor: OverlayNetwork) -> None:
+    engines = anchor.engines
+    with SwarmLoadBalancer(anchor, replicas=len(engines.nodes)) as lb:
+        lb.expect_error(LogCode.CONFIG_APPLY_FAILED)
+        before = {name: replica["id"] for name, replica in lb.state().items()}
+        name = next(name for name, node in engines.task_nodes(anchor.name).items() if node == engines.manager)
+        engines.docker("exec", before[name], "sh", "-c", "mkdir /uploads; echo x > /uploads/a.jpg")
+
+        lb.kill()
+        lb.add_options("--env", "A=1")
+        lb.start()
+
+        assert "/uploads/" in lb.wait_for(LogCode.CONFIG_APPLY_FAILED)["reason"]
+        assert {name: replica["id"] for name, replica in lb.state().items()} == before
+
+
 def test_rejections_name_option(anchor: OverlayNetwork) -> None:
     def refusal(*options: str) -> str:
         lb = SwarmLoadBalancer(anchor, *options)
