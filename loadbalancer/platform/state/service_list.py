@@ -424,9 +424,11 @@ class DesiredServiceList(StoredState):
         """
         before = index_by_name(self.given.services)
         after = index_by_name(loaded.services)
-        desired = index_by_name(self.wanted)
-        if desired == before:
+        wanted = index_by_name(self.wanted)
+        if wanted == before:
             return self.with_services(loaded.services, loaded)
+
+        desired = dict(wanted)
         for name in before.keys() - after.keys():
             if name in desired and not desired[name].project:
                 del desired[name]
@@ -441,12 +443,12 @@ class DesiredServiceList(StoredState):
 
         # A rollback may have given a project a route that its configuration no longer names.
         projects = [entry for entry in self.services if entry.name in desired and desired[entry.name].project]
-        edited = [entry for name, entry in desired.items() if not entry.project and entry not in self.wanted]
+        edited = [entry for name, entry in desired.items() if not entry.project and entry != wanted.get(name)]
         check_routes(edited, projects)
 
         # An unchanged configuration undoes nothing. `down` may have removed the last service, and a rollback
         # may have restored one whose route the configuration gives to another.
-        if before == after and desired == index_by_name(self.wanted):
+        if before == after and desired == wanted:
             return self.with_services(self.wanted, loaded)
         if (desired or before == after) and not find_route_conflict(desired.values()):
             return self.with_services([*desired.values()], loaded)
