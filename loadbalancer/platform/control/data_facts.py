@@ -14,7 +14,7 @@ from loadbalancer.fleet.model.storage import StateCorruptedError
 from loadbalancer.platform.deploy.detached_data import add_implied_volumes
 from loadbalancer.platform.deploy.version_folder import make_data_rules
 from loadbalancer.platform.plan import renaming
-from loadbalancer.platform.plan.checks.volumes import check_detached_volumes, reject_outdated_mounts
+from loadbalancer.platform.plan.checks.volumes import check_detached_volumes
 from loadbalancer.platform.plan.facts import RunningService, ServiceData, Switch
 from loadbalancer.platform.service.core import Service
 from loadbalancer.platform.state.desired import DesiredService
@@ -131,27 +131,6 @@ async def _compare(
     return await service.get_manager().compare_data(service.spec.files, folder, rules)
 
 
-async def check_rollback_mounts(service: Service, planned: DesiredService) -> None:
-    """Refuse the rollback that `planned` starts if it would mount an outdated copy over live data.
-
-    Raises:
-        ConflictError: It would.
-        BackendError: The engine cannot tell.
-    """
-    # Nothing may block the abort of a deployment, whose old version has never stopped using its mounts.
-    record = planned.running
-    if record is None or not record.is_rolling_forward or service.desired.in_progress is not None:
-        return
-
-    running, earlier = planned.find_version(record.old), planned.get_version(record.new)
-    seeder = service.backend.volume_seeder()
-    if seeder is None or running is None or running.spec.volumes == earlier.spec.volumes:
-        return
-
-    mounted = [*running.spec.volumes, *await seeder.list_seeded_volumes(running)]
-    reject_outdated_mounts(service.name, mounted, earlier, await seeder.list_seeded_volumes(earlier))
-
-
 def observe_running(service: Service) -> RunningService:
     pool = service.pool
     return RunningService(pool.replica_set, service.desired, pool.running_spec, service.effective_config)
@@ -160,7 +139,11 @@ def observe_running(service: Service) -> RunningService:
 async def inspect_switch(
     name: str, service: Service, running: ServiceVersion, target: ServiceVersion
 ) -> Switch:
-    """Return what becomes of the data if `deploy` or `rollback` takes a service to the version `target`."""
+    """Return what becomes of the data if `deploy` or `rollback` takes a service to the version `target`.
+
+    Raises:
+        BackendError: The engine cannot tell whether a rollback would mount an outdated copy over live data.
+    """
     is_rollback = target.number in service.desired.served
     mounts, next_mounts = running.spec, target.spec
 
@@ -171,6 +154,11 @@ async def inspect_switch(
     # A new version gets the seeded volumes of the running one, so only listed volumes can be detached.
     if is_rollback:
         mounts = await add_implied_volumes(service.backend, running)
+
+    seeded: Sequence[str] = ()
+    has_other_mounts = is_rollback and running.spec.volumes != target.spec.volumes
+    if has_other_mounts and not service.desired.in_progress and (seeder := service.backend.volume_seeder()):
+        seeded = await seeder.list_seeded_volumes(target)
 
     folder, folder_error = FolderData(), ""
     if running.spec.files:
@@ -191,6 +179,7 @@ async def inspect_switch(
         is_rollback=is_rollback,
         mounts=mounts,
         next_mounts=next_mounts,
+        seeded=seeded,
         folder=folder,
         folder_error=folder_error,
     )

@@ -54,6 +54,7 @@ class Switch:
         is_rollback: Whether `target` has served before.
         mounts: The spec of `running`, with the volumes that it mounts without listing them if those matter.
         next_mounts: The same for `target`.
+        seeded: As in `ServiceData`, for `target`, if a rollback changes the listed volumes.
         folder: What the switch does to the files of process replicas.
         folder_error: Why that is unknown.
     """
@@ -65,8 +66,13 @@ class Switch:
     is_rollback: bool
     mounts: ServiceSpec
     next_mounts: ServiceSpec
+    seeded: Sequence[str]
     folder: FolderData
     folder_error: str
+
+    @property
+    def is_abort(self) -> bool:
+        return self.service.desired.in_progress is not None
 
     @property
     def replaces_replicas(self) -> bool:

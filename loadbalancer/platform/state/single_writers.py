@@ -1,7 +1,7 @@
 """Finds the process types that a version has run as a single writer: alone, and with `stop-first`. No I/O.
 
 A deployment that raises such a count may bring the very code that lets several replicas share their data. A
-rollback keeps the count, so the old version is marked, and `deploy.writer_checks` keeps it from multiplying.
+rollback keeps the count, so the old version is marked, and `plan.checks.writers` keeps it from multiplying.
 """
 
 from loadbalancer.config.service_config import ServiceConfig

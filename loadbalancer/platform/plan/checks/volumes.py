@@ -128,6 +128,10 @@ def _describe_detachment(
     return Finding(Kind.DETACHES_DATA, name, summary, remedies, cost="data")
 
 
+def refuse_rollback(switch: Switch) -> None:
+    reject_outdated_mounts(switch.name, switch.mounts.volumes, switch.target, switch.seeded)
+
+
 def reject_outdated_mounts(
     name: str, running: Sequence[str], earlier: ServiceVersion, seeded: Sequence[str]
 ) -> None:

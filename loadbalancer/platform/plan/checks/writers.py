@@ -5,23 +5,29 @@
 
 from collections.abc import Iterator, Sequence
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.findings import Finding, Kind
-from loadbalancer.config.service_spec import WEB, ServiceSpec
+from loadbalancer.api.problems import Problem, Remedy
+from loadbalancer.config.service_spec import WEB, ServiceSpec, ServiceVersion, get_spec
 from loadbalancer.config.settings import Settings
 from loadbalancer.config.values.validators import parse_size
+from loadbalancer.errors import ConflictError
 from loadbalancer.fleet.model.replica_set import ReplicaSet
 from loadbalancer.fleet.model.update_order import demands_stop_first, describe_two_writers, list_declared_data
+from loadbalancer.fleet.replica_count import compute_replica_count
 from loadbalancer.fleet.single_writers import (
     IF_SINGLE_WRITER,
     Writers,
+    add_limits,
     advise_on_writers,
     check_scaled_writers,
     is_multiplied,
+    make_scale_command,
     observe_writers,
 )
-from loadbalancer.platform.deploy.writer_checks import list_rollback_writers
 from loadbalancer.platform.plan.change import ChangePlan, Edit
 from loadbalancer.platform.plan.facts import RunningService, Switch
+from loadbalancer.platform.state.desired import DesiredService
 
 
 def check_edit(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
@@ -100,11 +106,30 @@ def check_switch(switch: Switch) -> Iterator[Finding]:
         yield _describe_overlap(switch.name, paths)
 
 
+def refuse_rollback(switch: Switch) -> None:
+    """Raise `ConflictError` if a rollback would multiply one of its target's marked single writers."""
+    replica_set, desired, target = switch.service.replica_set, switch.service.desired, switch.target
+
+    writers = _list_rollback_writers(replica_set, desired, target)
+    marked = desired.single_writers.get(target.number, ())
+    names = [name for name in marked if name in writers and _can_scale(replica_set, desired, name)]
+    if not names:
+        return
+
+    replicas = " and ".join(f"{writers[name].peak} {name} replicas" for name in names)
+    problem = Problem(
+        f"nothing was rolled back: version {target.number} ran alone with stop-first, and could lose writes "
+        f"with the {replicas} that a rollback keeps",
+        Remedy("before you roll back, run", make_scale_command(replica_set.name, names)),
+    )
+    raise ConflictError(problem, code=ErrorCode.SINGLE_WRITER)
+
+
 def check_rollback(switch: Switch) -> Iterator[Finding]:
     """Yield a warning for each `stop-first` process type of the target that gets several replicas."""
     replica_set, target = switch.service.replica_set, switch.target
 
-    for process, writers in list_rollback_writers(replica_set, switch.service.desired, target).items():
+    for process, writers in _list_rollback_writers(replica_set, switch.service.desired, target).items():
         if demands_stop_first(target.spec, process, replica_set.options.start_first):
             cause = "autoscaling can give it" if writers.is_autoscaled else "the rollback gives it"
             text = (
@@ -114,6 +139,35 @@ def check_rollback(switch: Switch) -> Iterator[Finding]:
             yield Finding(
                 Kind.SHARES_DATA, switch.name, text, [advise_on_writers(switch.name, process, writers)]
             )
+
+
+def _list_rollback_writers(
+    replica_set: ReplicaSet, desired: DesiredService, target: ServiceVersion
+) -> dict[str, Writers]:
+    """Return the process types that a rollback to `target` would multiply, had they run alone in it."""
+    current = desired.current_version
+    if current is None or current.shares_replicas_with(target):
+        return {}
+
+    writers = {
+        process.name: Writers(desired.worker_counts.get(process.name, process.replicas))
+        for process in target.spec.processes
+    }
+    if target.spec.has_web and not target.spec.upstream:
+        # The count of a deployment that has just ended, or of a running `scale`, may not be in effect yet.
+        running = sum(replica.should_run for replica in replica_set.replicas)
+        count = max(running, compute_replica_count(desired, replica_set.options))
+        writers[WEB] = add_limits(replica_set, WEB, count)
+
+    return {process: new for process, new in writers.items() if is_multiplied(Writers(1), new)}
+
+
+def _can_scale(replica_set: ReplicaSet, desired: DesiredService, process: str) -> bool:
+    """Return whether `scale` can set a lasting count now. If it cannot, a refusal would leave no way back."""
+    spec = get_spec(desired.current_version)
+    if process == WEB and (spec.upstream or replica_set.options.scaling is not None):
+        return False
+    return process in spec.process_types
 
 
 def _list_web_data(spec: ServiceSpec, persist: Sequence[str], replica_set: ReplicaSet | None) -> list[str]:

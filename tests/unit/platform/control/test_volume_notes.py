@@ -6,6 +6,7 @@ from unittest import mock
 
 import pytest
 
+from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.findings import to_notes
 from loadbalancer.config.container_template import ContainerTemplate
 from loadbalancer.config.service_spec import ServiceSpec, ServiceVersion
@@ -18,6 +19,8 @@ from loadbalancer.platform.plan.checks.volumes import (
     check_switch,
     reject_outdated_mounts,
 )
+from tests.support.control.rig import service_table
+from tests.support.fleet.fakes import advance_time
 
 
 def make_spec(*volumes: str) -> ServiceSpec:
@@ -156,3 +159,26 @@ async def test_deployment_finds_the_volumes_that_only_one_version_mounts(
     versions = ServiceVersion(number=1, spec=old), ServiceVersion(number=2, spec=new)
 
     assert await find_detached_data(backend, *versions) == detached
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("method", "path"), [("POST", "rollback"), ("DELETE", "deploy")])
+@pytest.mark.parametrize("is_abort", [False, True])
+@pytest.mark.parametrize("is_dry_run", [False, True])
+async def test_an_outdated_copy_refuses_a_rollback_but_no_abort(
+    world, monkeypatch, method, path, is_abort, is_dry_run
+):
+    await world.start(service_table("shop", volume="up:/data/up"))
+    await world.apply(service_table("shop", volume="all:/data", bake=60))
+    await (advance_time(10) if is_abort else world.settle())
+
+    async def list_seeded_volumes(version):
+        return ["all:/data"] if version.number == 1 else []
+
+    seeder = mock.AsyncMock(list_seeded_volumes=list_seeded_volumes)
+    monkeypatch.setattr(world.controllers["shop"].service.backend, "volume_seeder", lambda: seeder)
+
+    body = {"check": True} if is_dry_run and method == "POST" else {}
+    path += "?check=true" if is_dry_run and method == "DELETE" else "?consent=data"
+    status, _ = await world.admin_request(method, f"/lb/services/shop/{path}", body)
+    assert status < 300 if is_abort else (status, world.last_error_code) == (409, ErrorCode.VOLUME_OUTDATED)
