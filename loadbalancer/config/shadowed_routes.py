@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 
 from loadbalancer.config.options.requests import RequestOptions
 from loadbalancer.config.options.routes import RouteKey
+from loadbalancer.config.raw_options import PROTECTING_OPTIONS
 from loadbalancer.config.route_owners import RouteOwners
 from loadbalancer.config.services import RoutedService, ServiceSettings, format_route
 from loadbalancer.config.stored_routes import ROUTE_OPTION, format_route_key
@@ -16,7 +17,6 @@ from loadbalancer.config.values.lists import to_list
 from loadbalancer.config.values.route_paths import is_below, may_cover
 
 _LIMIT = "rate_limit"
-_PROTECTIONS = ("allow", "basic_auth")
 
 
 class ShadowedKey(NamedTuple):
@@ -68,7 +68,7 @@ def find_shadowed_keys(
 
     for service in {service.name: service for service in owners.by_route.values()}.values():
         for path, table in options[service.name].route.items():
-            fields = [field for field in table.list_main_fields() if field not in _PROTECTIONS]
+            fields = [field for field in table.list_main_fields() if field not in PROTECTING_OPTIONS]
             for taken, other in _list_taken_routes(owners, service, path) if fields else ():
                 for field in fields:
                     # A limit is meant for the services below its path too. Headers and redirects are not.

@@ -4,7 +4,7 @@ A control covers infinitely many paths, so it is tried on a few *sample paths* t
 proxy's own matchers judge those.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import takewhile
@@ -15,9 +15,10 @@ from yarl import URL
 from loadbalancer.config.lints.paths import guess_intended_paths
 from loadbalancer.config.options.access_rules import get_members_prefix
 from loadbalancer.config.options.middleware import SERVICE_URL_SCHEME, to_key
-from loadbalancer.config.options.route_tables import RouteTableOptions
+from loadbalancer.config.options.route_tables import MAIN_FIELDS
 from loadbalancer.config.options.routes import RouteKey
 from loadbalancer.config.options.service_options import ServiceOptions
+from loadbalancer.config.raw_options import PROTECTING_OPTIONS
 from loadbalancer.config.route_owners import RouteOwners, list_covering_routes
 from loadbalancer.config.services import format_route
 from loadbalancer.config.stored_routes import format_route_key
@@ -54,35 +55,35 @@ class Protection(NamedTuple):
 
 def list_protections(options: ServiceOptions) -> list[Protection]:
     """Return the protections of a service and of its route tables. A users file counts as its password."""
-    found = [Protection("", "forward_auth", options.forward_auth)]
-    tables: dict[str, ServiceOptions | RouteTableOptions] = {"": options, **options.route}
-    for path, table in tables.items():
-        found.append(Protection(path, "allow", table.allow))
-        found.append(Protection(path, "basic_auth", table.basic_auth or table.basic_auth_file))
-    return [protection for protection in found if protection.value]
+    return [
+        Protection(path, MAIN_FIELDS.get(field, field), value)
+        for path, table in {"": options, **options.route}.items()
+        for field in PROTECTING_OPTIONS
+        if (value := vars(table).get(field))
+    ]
 
 
 @dataclass(frozen=True, eq=False)
-class Control:
+class PathControl:
     """Something that keeps clients from a path, and from everything below it.
 
     Args:
         path: The path or the pattern as a client writes it. It is empty for the whole service.
+        patterns: That path, and the other names of it that the control may cover.
         key: What messages call the control.
         covers: Whether it applies to a path.
         is_private: Whether it admits nobody. Otherwise, it is a protection.
     """
 
     path: str
+    patterns: Sequence[str]
     key: str
     covers: Callable[[bytes], bool]
     is_private: bool = False
 
     def list_samples(self, prefix: str) -> Iterator[tuple[str, str]]:
         """Yield the sample paths below a prefix that the control covers, each with its pattern."""
-        names = [*list_guarded_entries(self.path), *list_page_aliases(self.path)] if self.path else [""]
-
-        for name in names:
+        for name in self.patterns:
             # The prefix takes the place of the first segments.
             segments = parse_pattern(name) if is_pattern(name) else [*filter(None, name.split("/"))]
             replaced = [*takewhile(ANY_DEPTH.__ne__, segments[: prefix.count("/")])]
@@ -104,15 +105,15 @@ class RouteAccess:
     has_exact_private: bool
 
     @cached_property
-    def controls(self) -> list[Control]:
+    def controls(self) -> list[PathControl]:
         return [*self._list_protections(), *self._list_private_paths()]
 
-    def keeps(self, control: Control, path: str) -> bool:
+    def keeps(self, control: PathControl, path: str) -> bool:
         """Return whether a path is as closed here as `control` makes it. Any protection replaces another."""
         own = (other for other in self.controls if other.is_private or not control.is_private)
         return any(other.covers(path.encode()) for other in own)
 
-    def _list_protections(self) -> Iterator[Control]:
+    def _list_protections(self) -> Iterator[PathControl]:
         options = self.entry.options
         keys: dict[str, list[str]] = {}
         for protection in list_protections(options):
@@ -123,9 +124,10 @@ class RouteAccess:
         stripped = self.entry.paths if self.entry.strip_path else ()
         for path, names in keys.items():
             covers = RouteScope(path, stripped).covers if path else lambda _: True
-            yield Control(path, " and ".join(names), covers)
+            patterns = [*list_guarded_entries(path), *list_page_aliases(path)] if path else [""]
+            yield PathControl(path, patterns, " and ".join(dict.fromkeys(names)), covers)
 
-    def _list_private_paths(self) -> Iterator[Control]:
+    def _list_private_paths(self) -> Iterator[PathControl]:
         options, prefix = self.entry.options, self.route[1] if self.entry.strip_path else ""
         keys = dict.fromkeys(options.private, "private")
         if options.members_path:
@@ -138,7 +140,7 @@ class RouteAccess:
 
             # With `strip-path`, an entry may name a path as the client or as the replica knows it.
             for name in dict.fromkeys((path, path if is_below(path, prefix) else prefix + path)):
-                yield Control(name, key, matcher.covers, is_private=True)
+                yield PathControl(name, list_private_entries(name), key, matcher.covers, is_private=True)
 
 
 class Opening(NamedTuple):
@@ -153,7 +155,7 @@ class Opening(NamedTuple):
 
     address: str
     sample: str
-    control: Control
+    control: PathControl
     closed: RouteAccess
     open: RouteAccess
 
@@ -207,7 +209,9 @@ class AccessMap:
                 for outer in self._list_covering(host, prefix)
                 if outer.entry is not entry and self.find(host, outer.route[1]) is outer
             ]
-            protections = [(one, outer) for outer in outers for one in outer.controls if not one.is_private]
+            protections = [
+                (control, outer) for outer in outers for control in outer.controls if not control.is_private
+            ]
             if not (host or protections) and self._protected_site:
                 protections.append(self._protected_site)
 
@@ -223,14 +227,16 @@ class AccessMap:
         return {url.host for url in urls if url.scheme == SERVICE_URL_SCHEME and url.host}
 
     @cached_property
-    def _protected_site(self) -> tuple[Control, RouteAccess] | None:
+    def _protected_site(self) -> tuple[PathControl, RouteAccess] | None:
         """A service that protects a whole host, with its protection. A protected `/admin` is no site."""
         sites = (access for (host, prefix), access in self.routes.items() if host and not prefix)
-        return next(((one, site) for site in sites for one in site.controls if not one.path), None)
+        return next(
+            ((control, site) for site in sites for control in site.controls if not control.path), None
+        )
 
 
 def _check_control(
-    control: Control, closed: RouteAccess, other: RouteAccess, area: RouteKey, maps: tuple[AccessMap, ...]
+    control: PathControl, closed: RouteAccess, other: RouteAccess, area: RouteKey, maps: tuple[AccessMap, ...]
 ) -> Iterator[Opening]:
     """Yield an opening if `other` lacks a control of `closed` for a path of `area`.
 
@@ -245,7 +251,7 @@ def _check_control(
         return
 
     for path, pattern in control.list_samples(prefix):
-        is_in_area = all(one.find(host, path) is one.find(host, prefix) for one in maps)
+        is_in_area = all(side.find(host, path) is side.find(host, prefix) for side in maps)
         if is_in_area and not other.keeps(control, path):
             yield Opening(format_route((host, pattern)), path, control, closed, other)
             return

@@ -79,6 +79,7 @@ def test_a_path_opens_with_its_last_protection_or_its_private_entry(old, new, op
         ("/**/.git", "/*/**/.git", True),
         ("/*/x", "/*", True),
         ("/o/*", "/o/x", True),
+        ("/o/*", "/o/**", True),
     ],
 )
 def test_a_rewritten_private_entry(old, new, is_opened):

@@ -37,7 +37,7 @@ from loadbalancer.cli.follow.verdict import judge_result
 from loadbalancer.cli.output.consent import Consent
 from loadbalancer.cli.server.plan import ServerFacts
 from loadbalancer.cli.server.shell import ServerShell
-from loadbalancer.config.raw_options import RawOptions
+from loadbalancer.config.raw_options import RawOptions, has_protection
 from loadbalancer.config.stored_routes import get_routes
 from loadbalancer.config.values.route_paths import normalize_table_name
 from loadbalancer.migrations.releases import is_upgradable, saves_earlier_format
@@ -337,7 +337,7 @@ def _build_request(server: Server, webs: Iterable[WebPlan], port: int) -> Fields
 
 def _list_protected_paths(web: WebPlan) -> list[str]:
     tables = {**get_routes(web.settings.options), "/": web.settings.options}
-    return [normalize_table_name(path) for path, table in tables.items() if RawOptions(table).is_protected]
+    return [normalize_table_name(path) for path, table in tables.items() if has_protection(table)]
 
 
 def _get_service_name(fleet: str) -> str:

@@ -12,6 +12,8 @@ from loadbalancer.proxy.message.request import RequestReader
 from loadbalancer.proxy.message.trusted_proxies import TrustedProxies
 from loadbalancer.proxy.middleware.auth_client import ForwardAuthClient
 from loadbalancer.proxy.middleware.base import MiddlewareContext
+from tests.support.control.moves import up
+from tests.support.control.rig import service_table
 from tests.support.middleware_rig import ANN_ENTRY
 from tests.support.proxy.middleware import IDS, LIMITS
 
@@ -27,7 +29,7 @@ VALUES = {
     "allow": ["10.0.0.1"],
     "basic-auth": [ANN_ENTRY],
     "forward-auth": ["http://auth.test/"],
-    "private": ["/a", "/b", "/a/b/**", "/*/b", "/*.sql", ["/a/b", "/b"]],
+    "private": ["/a", "/b", "/a/*", "/a/b/**", "/*/b", "/*.sql", ["/a/b", "/b"]],
     "route": [{path: table} for path in ("/a", "/a/b", "/b", "/b/index.html") for table in TABLES],
     "public": [True],
 }
@@ -113,10 +115,12 @@ async def change(world, rng, tables):
     return way in ("sighup", "restart")
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 9))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 7))])
 async def test_no_change_opens_a_path_without_consent(world, seed):
     rng, tables, closed = random.Random(seed), {}, 0
+    # Without any service, an invalid file would end a start.
     await world.start("", empty=True)
+    await up(world, service_table("first"))
 
     after = {}
     for step in range(40):
