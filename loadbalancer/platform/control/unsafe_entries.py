@@ -11,19 +11,16 @@ from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.config.service_spec import ServiceVersion
 from loadbalancer.config.services import ServiceSettings, is_stray_default
 from loadbalancer.errors import BadRequestError
+from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_controller import ServiceController
 from loadbalancer.platform.state.config_file import UNKNOWN_FILE, advise_on_fix
 from loadbalancer.platform.state.service_list import DesiredServiceList, LoadedConfig, ServiceEntry
 from loadbalancer.util.tasks import collect_gradually
 
 
-async def check_loaded_config(loaded: LoadedConfig, default: ServiceSettings) -> list[str]:
-    """Return the unsafe settings of a configuration.
-
-    Args:
-        default: Its service `default`, which `loaded` lacks if that has no replicas.
-    """
-    entries = loaded.services
+async def check_loaded_config(loaded: LoadedConfig, context: BalancerProcessContext) -> list[str]:
+    """Return the unsafe settings of a configuration, and its access controls that reach no service."""
+    entries, default = loaded.services, context.loaded_default
     services: Iterable[ServiceSettings] = (
         replace(entry.build_settings(default.settings), files=entry.files, env_sources=entry.env_sources)
         for entry in entries
@@ -34,7 +31,8 @@ async def check_loaded_config(loaded: LoadedConfig, default: ServiceSettings) ->
     found = await collect_gradually(
         service.list_unsafe_settings(is_stray_default=_is_stray(service, entries)) for service in services
     )
-    return [*chain.from_iterable(found)]
+    unprotected = [warning.message for warning in context.warnings if warning.is_unprotected]
+    return [*chain.from_iterable(found), *unprotected]
 
 
 def check_running_service(

@@ -3,11 +3,13 @@
 import json
 import tomllib
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
 from loadbalancer.app.config_merger import STATE_SERVICE_NAME
+from loadbalancer.errors import BackendError
 from tests.support.control.access import BOB, EVE, get_active_settings, reload
 from tests.support.control.rig import ControlPlaneRig, service_table
 from tests.support.fleet.fakes import advance_time
@@ -205,12 +207,22 @@ async def get_problems(world: ControlPlaneRig) -> list[tuple[str, str]]:
     return [(problem["level"], problem["trouble"]) for problem in status["problems"]]
 
 
+def as_earlier_release():
+    return mock.patch("loadbalancer.app.config_merger.check_loaded_config", side_effect=lambda *_: [])
+
+
 @pytest.mark.parametrize("option", TIGHTENED)
 @pytest.mark.virtual_time
 async def test_reports_ineffective_top_level_control(world: ControlPlaneRig, option: str) -> None:
     name = option.replace("_", "-")
     text = f"{name} = {json.dumps(TIGHTENED[option][1])}\n" + service_table("shop")
-    await world.start(text)
+    with pytest.raises(BackendError, match=name):
+        await world.start(text)
+
+    with as_earlier_release():
+        await world.start(text)
+    world.log.clear()
+    await reload(world, "kill")
     (record,) = [line for line in world.log if line.get("code") == LogCode.ACCESS_CONTROL_INEFFECTIVE]
     assert (record["log_level"], name in record["reason"]) == ("error", True)
     assert [level for level, trouble in await get_problems(world) if name in trouble] == ["bad"]
@@ -226,7 +238,8 @@ async def test_reports_ineffective_top_level_control(world: ControlPlaneRig, opt
 
 @pytest.mark.virtual_time
 async def test_reports_ineffective_flag(world: ControlPlaneRig) -> None:
-    await world.start(service_table("shop"), basic_auth=(ANN_ENTRY,))
+    with as_earlier_release():
+        await world.start(service_table("shop"), basic_auth=(ANN_ENTRY,))
     ((level, trouble),) = await get_problems(world)
     assert (level, "--basic-auth" in trouble, ANN_ENTRY[4:] in trouble) == ("bad", True, False)
     assert (await world.admin_request("PUT", "/lb/services", tomllib.loads(service_table("shop"))))[0] == 400
@@ -241,8 +254,9 @@ async def test_legacy_options_start_but_apply_rejects_them(
     world: ControlPlaneRig, options: dict[str, Any], value: str
 ) -> None:
     text = service_table("shop", **options)
-    await world.start(text)
-    await reload(world, "sighup", service_table("shop", image="shop:2", **options))
+    with as_earlier_release():
+        await world.start(text)
+        await reload(world, "sighup", service_table("shop", image="shop:2", **options))
     await reload(world, "reboot")
     assert (await world.request("shop"), world.running_images()) == ("shop", {"shop": ["shop:2"]})
     assert [line for line in world.log if value in line.get("reason", "")]

@@ -56,6 +56,11 @@ async def test_first_start_without_the_sample_refuses_a_key_at_the_top_level(wor
         await world.start(f'volume = "uploads:/app/media"\n{FIXED}', empty=True)
 
 
+async def test_first_start_without_any_service_refuses_a_control(world):
+    with pytest.raises(BackendError, match="allow"):
+        await world.start('allow = "10.0.0.0/8"', empty=True)
+
+
 @pytest.mark.parametrize("how", ["sighup", "stop", "takeover"])
 async def test_edit_is_refused_and_what_ran_keeps_serving(world, how):
     await world.start(service_table("shop"))
