@@ -194,6 +194,8 @@ class StatusReport(TypedDict):
     replicas: dict[str, TrafficStats]
     release: str
     """The version of the load balancer's program."""
+    config_file: NotRequired[str]
+    """The argument with which `apply` gets the server's own services."""
     image_build: NotRequired[Literal["compiled", "interpreted"]]
     """The build in the load balancer's own image. It is omitted outside that image."""
 

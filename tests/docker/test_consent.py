@@ -42,8 +42,14 @@ def test_a_compose_project_needs_consent(project, name):
 
     before = observe()
     command = "up" if write_project(project, case.after) else "down"
-    assert f"this would {describe_costs([case.cost])}" in project.loadbalancer(command, status=1)
+    refusal = project.loadbalancer(command, status=1)
+    assert f"this would {describe_costs([case.cost])}" in refusal
+    assert refusal.count("needs confirmation") == 1
     assert observe() == before
 
-    project.loadbalancer(command, "--yes")
+    if name == "a volume":  # The client checks that too, so both must know the key.
+        write_project(project, case.after + case.key)
+        project.loadbalancer(command)
+    else:
+        project.loadbalancer(command, "--yes")
     assert observe() != before

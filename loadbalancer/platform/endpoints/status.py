@@ -224,6 +224,7 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
         service=name,
         replicas=_get_replica_traffic(),
         release=__version__,
+        config_file=file,
     )
     if os.environ.get("LOADBALANCER_IN_IMAGE"):
         report["image_build"] = "interpreted" if SPEEDUPS is None else "compiled"

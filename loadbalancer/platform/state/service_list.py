@@ -486,10 +486,14 @@ class DesiredServiceList(StoredState):
             ConflictError: The service still exists.
             BadRequestError: No versions of the service are stored.
         """
-        if name in index_by_name(self.services):
+        if entry := index_by_name(self.services).get(name):
+            step = (
+                Message("run: ", Command("down", [name]))
+                if entry.project
+                else "apply a configuration without it"
+            )
             raise ConflictError(
-                f"the service '{name}' still exists; first apply a configuration without it",
-                code=ErrorCode.SERVICE_IN_USE,
+                Message(f"the service '{name}' still exists; first ", step), code=ErrorCode.SERVICE_IN_USE
             )
         if name not in self.retired:
             retired = ", ".join(self.retired) or "none"

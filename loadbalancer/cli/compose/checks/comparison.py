@@ -3,10 +3,9 @@
 Compose resolves variables and relative paths before `up` sees a mount. A new source may thus be an accident
 of the checkout or of the shell, so it always needs a confirmation.
 
-A writable mount that is gone from the files causes a question. A script needs `--yes` for it only if it
-deploys from another directory, or with other options, than before. Compose may also replace a service that
-the plan did not list, because `volumes_from`, `ipc` or `pid` ties it to one that has changed. If that would
-discard data, `up` stops unless it has `--yes`.
+So does a writable mount that is gone from the files. Compose may also replace a service that the plan did not
+list, because `volumes_from`, `ipc` or `pid` ties it to one that has changed. If that would discard data, `up`
+stops unless it has `--yes`.
 """
 
 from collections.abc import Iterator, Sequence
@@ -26,6 +25,8 @@ from loadbalancer.config.values.mounts import Mount, list_data_mounts
 from loadbalancer.fleet.model.update_order import demands_stop_first
 from loadbalancer.fleet.single_writers import IF_SINGLE_WRITER
 from loadbalancer.migrations.compose import find_former_hostname
+from loadbalancer.platform.plan.checks.advice import is_given_up
+from loadbalancer.platform.plan.checks.volumes import describe_detachment, summarize_detachment
 from loadbalancer.platform.state.config_merge import add_deployed_variables
 from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.shared_replicas import restarts_replicas
@@ -128,7 +129,7 @@ def _list_abandoned_volumes(web: WebPlan, observed: ObservedProject) -> Iterator
         for target, name in find_unnamed_mounts(replica).items():
             if name not in used:
                 message = (
-                    f"will use {target} from Compose's container, but earlier data is in the volume "
+                    f"it will use {target} from Compose's container, but earlier data is in the volume "
                     f"{name}; to return to that data, and to discard what the container has written, first "
                     f"run: docker rm --force {get_name(plain[0])}"
                 )
@@ -143,8 +144,8 @@ def _list_undeleted_volumes(web: WebPlan, observed: ObservedProject) -> Iterator
     used = mounts.list_container_mounts(stopped)
     if targets := [mount.target for mount in used if not mount.source.startswith("/")]:
         message = (
-            f"still has its data at {', '.join(targets)}; `docker compose down --volumes` deletes that data "
-            "only with --remove-orphans"
+            f"it still has its data at {', '.join(targets)}; `docker compose down --volumes` deletes that "
+            "data only with --remove-orphans"
         )
         yield PlanNote(service=web.web.service, code="notice", message=message)
 
@@ -154,22 +155,25 @@ def _compare_mounts(
 ) -> Iterator[PlanNote]:
     planned = {mount.target: mount for mount in mounts.list_planned_mounts(plan.model, name)}
     kept = {mount.source for mount in planned.values() if mount.source}
+    found = plan.find_process(name)
+    disposable = found[0].settings.disposable if found else None
 
     for mount in _list_current_mounts(project, plan, observed, name):
         new = planned.get(mount.target)
         if not mount.is_writable or mount.source in kept:
             continue
 
-        old = mounts.describe_source(mount)
-        if new is not None and new.source != mount.source:
-            message = f"would find {mounts.describe_source(new)} at {mount.target}, but its data is in {old}"
+        is_needed = not is_given_up(PurePosixPath(mount.target), disposable or ())
+        if is_needed and new is not None and new.source != mount.source:
+            old = mounts.describe_source(mount)
+            message = f"it would find {mounts.describe_source(new)} at {new.target}, but its data is in {old}"
             if new.source.startswith("/") and mount.source.startswith("/"):
                 message += "; to keep it, deploy from the same directory as before, or mount that path"
             yield make_data_note(name, "detaches_data", message)
         elif mount.source:  # An anonymous volume may come from the image, and then it stays.
-            message = f"no longer mounts {old}; its data stays on the server"
-            problem = Problem(message, f"to get the data back, mount it at {mount.target} again")
-            yield make_data_note(name, "detaches_data", problem)
+            # A running load balancer has the same note, so the user sees it once.
+            summary = summarize_detachment(mount)
+            yield describe_detachment(name, summary, mount, disposable, is_compose=True).to_note()
 
 
 def _list_current_mounts(
@@ -224,7 +228,7 @@ def _compare_replicas(process: ProcessPlan, containers: list[Container]) -> Iter
 
     running = sum(map(is_running, containers))
     if process.count < running and LABEL_NUMBER not in get_labels(containers[0]):
-        message = f"goes from {running} containers to {process.count}; to keep them, set `deploy.replicas`"
+        message = f"it goes from {running} containers to {process.count}; to keep them, set `deploy.replicas`"
         yield PlanNote(service=process.service, code="notice", message=message)
 
     written = mounts.collect_written_sources(current)

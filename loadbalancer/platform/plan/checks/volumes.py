@@ -69,17 +69,19 @@ def check_detached_volumes(
     sources = {mount.source for mount in mounted}
     unmounted = [mount for mount in in_file if mount.source and mount.source not in sources]
 
+    added = list_added_mounts(running.all_volumes, planned.all_volumes)
+    is_compose = planned.container_template is not None
     detached = list_detached_mounts([*mounted, *unmounted], planned_mounts)
     for mount in (*mounted, *unmounted):
         if mount in detached:
-            summary = f"the new version does not mount {mount.describe()}; its data stays on the server"
+            summary = summarize_detachment(mount)
         elif mount.is_writable and (mount.source, mount.target) not in places:
             summary = f"the new version no longer mounts {mount.describe()} at {mount.target}"
         else:
             continue
 
         if mount in mounted:
-            yield _describe_detachment(name, summary, mount, running, planned, disposable)
+            yield describe_detachment(name, summary, mount, disposable, added=added, is_compose=is_compose)
         else:
             yield Finding(Kind.DETACHES_DATA, name, summary)
 
@@ -96,34 +98,42 @@ def check_seeding(plan: ChangePlan, edit: Edit) -> Iterator[Finding]:
             summary = (
                 f"the new version does not mount {mount.describe()}, which has the files in {mount.target}"
             )
-            yield _describe_detachment(
-                edit.name, summary, mount, planned, planned, edit.entry.options.disposable
-            )
+            yield describe_detachment(edit.name, summary, mount, edit.entry.options.disposable)
 
 
-def _describe_detachment(
+def summarize_detachment(mount: Mount) -> str:
+    return f"the new version does not mount {mount.describe()}; its data stays on the server"
+
+
+def describe_detachment(
     name: str,
     summary: str,
     mount: Mount,
-    running: ServiceSpec,
-    planned: ServiceSpec,
     disposable: Collection[str] | None,
+    *,
+    added: Sequence[Mount] = (),
+    is_compose: bool = False,
 ) -> Finding:
-    """Return the finding about a mount that `planned` lacks, with the ways to keep its data or give it up."""
+    """Return the finding about a mount that a change removes, with the ways to keep its data or give it up.
+
+    Args:
+        disposable: The value of that key, or None if it has no effect on the change.
+        added: The mounts that the change adds.
+    """
     target = PurePosixPath(mount.target)
     if is_given_up(target, disposable or ()):
         return Finding(Kind.NOTICE, name, summary)
 
     # If the inner volume were mounted again, it would hide what has been written to a wider one.
-    added = list_added_mounts(running.all_volumes, planned.all_volumes)
     if wider := next((outer for outer in added if PurePosixPath(outer.target) in target.parents), None):
         remedies = [f"{wider.describe()} takes over {target}; if it lacks any of that data, copy it there"]
+    elif is_compose:
+        remedies = [f"to use that data, mount it at {target} again"]
     else:
         value = f"{mount.source}:{mount.target}" if mount.source else mount.target
         remedies = [f'to use that data, deploy with "{value}" in volume']
 
     if disposable is not None:
-        is_compose = planned.container_template is not None
         remedies.append(advise_on_discarding(disposable, [mount.target], is_compose=is_compose))
     return Finding(Kind.DETACHES_DATA, name, summary, remedies, cost="data")
 
