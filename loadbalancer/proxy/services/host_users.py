@@ -17,10 +17,12 @@ def collect_host_users(services: Sequence[ServiceSettings]) -> dict[str, frozens
     owners = RouteOwners(services)
     neighbors: dict[str, set[str]] = defaultdict(set)
     for host in {host for host, _ in owners.by_route}:
-        names = {service.name for service in owners.list_services(host)}
-        with_users = names & users.keys()
-        for name in names:
-            neighbors[name] |= with_users
+        sharing = owners.list_services(host)
+        with_users = {service.name for service in sharing} & users.keys()
+        for service in sharing:
+            # The load balancer of a protected Compose project may ask for the same password.
+            if not service.settings.protected_upstream_paths:
+                neighbors[service.name] |= with_users
 
     return {
         name: frozenset(line for other in others if other != name for line in users[other])

@@ -93,3 +93,11 @@ async def test_a_service_does_not_get_the_password_of_another_on_its_host(option
 
     registry.set_services([shop])
     assert get_chain() is None
+
+
+async def test_a_protected_compose_project_gets_the_password_that_it_may_share():
+    project = Settings.model_validate({"protected_upstream_paths": ["/"]})
+    shop = ServiceSettings("shop", project, ("shop.test",))
+    admin = ServiceSettings("admin", Settings.model_validate(PASSWORD), ("shop.test",), ("/admin",))
+
+    assert ServiceRegistry([shop, admin], random.Random(1)).build_router(None).get("shop").middleware is None
