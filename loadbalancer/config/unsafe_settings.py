@@ -19,6 +19,7 @@ from loadbalancer.config.options.data import DataOptions
 from loadbalancer.config.options.middleware import to_key
 from loadbalancer.config.options.routes import RouteSettings
 from loadbalancer.config.options.static import split_mount
+from loadbalancer.config.published_directories import check_own_code
 from loadbalancer.config.settings import (
     DOCUMENTED_NAMES,
     GLOBAL_OPTIONS,
@@ -131,6 +132,8 @@ def _check_static(settings: Settings) -> Iterator[tuple[str, str]]:
     directories = [directory for _, directory in map(split_mount, settings.static)]
     volumes = settings.container_template.volumes if settings.container_template else settings.volume
     for problem in check_static_data(directories, settings.persist, volumes):
+        yield "static", problem
+    for problem in check_own_code(settings, directories):
         yield "static", problem
 
 

@@ -29,6 +29,11 @@ MAX_LINKED_PATHS = 1_000_000
 
 _INSPECTED_BYTES = 4096
 
+_ASSET_SUFFIXES = tuple(b".html .css .js .json .map .png .jpg .webp .avif .svg .woff2 .br .gz .zst".split())
+"""An unchanged file of these types is not opened again. Any other may be a users file that a release before
+2.0 has stored.
+"""
+
 
 class TooManyLinksError(Exception):
     """The symlinks of a directory expand to more than `MAX_LINKED_PATHS` paths."""
@@ -132,6 +137,9 @@ def read_directory(
         del paths[name]
 
     for path in paths.values():
+        if stored and path in stored and path.endswith(_ASSET_SUFFIXES):
+            tree.files[path] = stored[path]
+            continue
         with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
             if stat.S_ISREG(os.fstat(file.fileno()).st_mode) and not _is_users_file(file):
                 tree.files[path] = stored[path] if stored and path in stored else store(file)

@@ -1,31 +1,74 @@
-"""The warning about a program that `static` publishes."""
+"""`static` never serves the code of a program."""
+
+import tomllib
+from pathlib import Path
 
 import pytest
 
+from loadbalancer.cli.errors import CommandError
 from loadbalancer.cli.project.file import read_services
 from loadbalancer.cli.project.lookup import read_project
-from loadbalancer.config.notices import AccessNotice
+from loadbalancer.config.loader.project_tables import ProjectRequest, load_project
+from loadbalancer.config.loader.sources import load_configuration
+from loadbalancer.config.service_spec import ServiceSpec
+from loadbalancer.config.settings import Settings
+from loadbalancer.errors import BadRequestError
+from loadbalancer.platform.deploy.request import DeploymentRequest
 from tests.support.folders import write_files
+
+PROGRAM = 'folder = "backend"\ncommand = "true"'
+PAGES = 'static = "public"'
+
+
+@pytest.fixture(autouse=True)
+def _enter_directory(tmp_path, monkeypatch):
+    files = dict.fromkeys(("public/index.html", "backend/app.py", ".hidden/app.py", "Dockerfile"), "")
+    monkeypatch.chdir(write_files(tmp_path, files))
+
+
+def up(text, backend):
+    Path("lb.toml").write_text(text)
+    tables, _ = read_services(read_project(Path("lb.toml")), ["shop"])
+    request = ProjectRequest.model_validate({"services": {one.name: one.to_request() for one in tables}})
+    list(load_project(request, Settings.model_validate({"backend": backend})))
+
+
+def apply(text, backend):
+    load_configuration({"backend": backend}, None, {}, table=tomllib.loads(text)).reject_warnings()
 
 
 @pytest.mark.parametrize(
-    ("site", "api", "is_published"),
+    ("commands", "site", "api", "is_published"),
     [
-        ('static = "."', 'folder = "backend"\ncommand = "serve"', True),
-        ('static = "."', 'folder = { path = "backend" }', True),
-        ('static = "."', 'build = { context = "backend" }', True),
-        ('static = "public"', 'folder = "."\ncommand = "serve"', False),
-        ('static = "."', 'folder = "backend"\nstatic = "."', False),
-        ('static = "."', 'folder = ".hidden"\ncommand = "serve"', False),
-        ('static = "."\nfolder = { exclude = "/backend" }', 'folder = "backend"\ncommand = "serve"', False),
-        ('static = "."\nfolder = "."\ncommand = "serve"', 'image = "api"', False),
+        ((up, apply), 'static = "."', PROGRAM, True),
+        ((up,), 'static = "."', 'folder = { path = "backend" }', True),
+        ((up,), 'static = "."', 'build = { context = "backend" }', True),
+        ((up, apply), PAGES, 'folder = "."\ncommand = "true"', False),
+        ((up, apply), 'static = "."', 'folder = "backend"\nstatic = "."', False),
+        ((up,), 'static = "."', 'folder = ".hidden"\ncommand = "true"', False),
+        ((up,), 'static = "."\nfolder = { exclude = "/backend" }', PROGRAM, False),
+        ((up, apply), 'static = "."\nfolder = "."\ncommand = "true"', PAGES, True),
+        ((apply,), f'static = "../backend"\n{PROGRAM}', PAGES, True),
+        ((up,), 'static = "."\nbuild = "."', PAGES, True),
+        ((up,), 'static = "."\nbuild = "."\nreplicas = 0', PAGES, False),
+        ((up, apply), 'static = "."\nimage = "shop"', 'image = "api"', True),
+        ((up, apply), 'static = "/srv"\nimage = "shop"', 'image = "api"', False),
     ],
 )
-def test_a_static_site_that_contains_another_program(site, api, is_published, tmp_path):
-    files = dict.fromkeys(("public/index.html", "backend/app.py", ".hidden/app.py"), "")
-    write_files(tmp_path, files | {"lb.toml": f"[service.shop]\n{site}\n[service.api]\n{api}\n"})
+def test_a_static_directory_with_a_program_is_refused(commands, site, api, is_published):
+    text = f'[service.shop]\n{site}\n[service.api]\nhost = "api.test"\n{api}\n'
+    backend = "docker" if "build" in site or "image" in site else "process"
 
-    (shop,), _ = read_services(read_project(tmp_path / "lb.toml"), ["shop"])
-    assert [isinstance(notice, AccessNotice) and "'backend'" in notice for notice in shop.notices] == [
-        True
-    ] * is_published
+    for command in commands:
+        if is_published:
+            with pytest.raises((CommandError, BadRequestError), match=f"download the code.*{PAGES}"):
+                command(text, backend)
+        else:
+            command(text, backend)
+
+
+def test_deploy_adds_no_program_to_a_static_directory():
+    request = DeploymentRequest(command="true")
+    request.to_version_request(ServiceSpec(static=(("", "public"),)))
+    with pytest.raises(BadRequestError, match="download the code"):
+        request.to_version_request(ServiceSpec(static=(("", "."),)))
