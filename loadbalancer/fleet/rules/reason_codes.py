@@ -70,6 +70,8 @@ class ReasonCode(StrEnum):
     STUCK = "stuck"
     """The replica passes its heartbeats, but completes no request."""
     PAGE_CHECK_FAILED = "page_check_failed"
+    PORT_EXPOSED = "port_exposed"
+    """A new process of a protected service listens beyond loopback."""
 
 
 class Reason(str):

@@ -11,10 +11,10 @@ The modules, in reading order:
 - `runner`: applies the state machine's decisions, and saves its progress.
 - `switch`: keeps the options in effect in step with the version that serves.
 - `count_limits`: gives a new version no more replicas than a lower count allows. No I/O.
-- `writer_checks`: keeps a rollback from multiplying a single writer unnoticed. No I/O.
 - `down_servers`: the external servers that a change of their list does not wait for. No I/O.
 - `server_recheck`: repeats a failed request on the ejected servers of a new list.
 - `page_checker`: compares the pages of a new version with those of the old one.
+- `exposure`: refuses a protected process that listens beyond loopback. No I/O.
 - `cold_start`: what may run while an edit replaces a version that is stopped.
 - `old_version`: starts the old version for that comparison, after a restart.
 - `page_request`: requests one of the `check-paths` from a replica.

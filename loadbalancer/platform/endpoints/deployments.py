@@ -229,6 +229,7 @@ def add_deployment_endpoints(app: Quart, control: Control) -> None:
         service, key = current_service(), await read_idempotency_key()
         if not service.desired.is_retry(key):
             require_consent(await _check_deployment(control, parsed), query.consent)
+            control.manager.record_consent([current_controller().published.name], query.consent)
         return _respond_with_deployment((await service.deployer.deploy(parsed, key)).as_dict(), 202)
 
     @app.get("/lb/deploy")

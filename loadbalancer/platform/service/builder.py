@@ -58,6 +58,8 @@ class ServiceContext:
         resolve_config: Makes the effective form of a stored configuration. Without it, new options take
             effect at once.
         new_hosts: Obtains the certificates for the hosts that a new version adds.
+        allows_exposure: Tells whether a new version's processes may listen beyond loopback although the
+            service is protected.
     """
 
     rng: random.Random | None = None
@@ -75,6 +77,7 @@ class ServiceContext:
     list_dependencies: ListDependencies = list
     resolve_config: ResolveConfig | None = None
     new_hosts: NewHostCheck | None = None
+    allows_exposure: Callable[[], bool] = lambda: False
 
 
 def build_service(
@@ -120,7 +123,15 @@ def build_service(
         backend, replica_set.publisher, context.static_cache, name, context.has_static_page
     )
     rollouts = RolloutRunner(
-        backend, replica_set, store, static_files, wall_clock, config, context.resolve_config, follow_switch
+        backend,
+        replica_set,
+        store,
+        static_files,
+        wall_clock,
+        config,
+        context.resolve_config,
+        follow_switch,
+        context.allows_exposure,
     )
     switch = rollouts.switch
 
