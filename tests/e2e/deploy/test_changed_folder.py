@@ -7,6 +7,7 @@ import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
+from loadbalancer.config.values.text_file import read_toml
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.folders import write_files
 from tests.support.harness import LoadBalancer, eventually, loadbalancer
@@ -122,3 +123,21 @@ def test_a_version_that_never_served_is_copied_again_unless_it_has_data(tmp_path
 
         script = "grep old code && test -f uploads/a.jpg" if has_data else "grep new code"
         assert_succeeds(loadbalancer("run", "--url", url_of(lb), "--", "sh", "-c", script))
+
+
+def test_a_restart_resumes_an_interrupted_edit_that_had_consent(tmp_path):
+    write_files(tmp_path, {"old/index.html": "old", "new/index.html": "new"})
+
+    with LoadBalancer("--backend", "process", "--config", write_config(tmp_path, "old"), replicas=None) as lb:
+        lb.wait_for(LogCode.READY)
+        script = "mkdir uploads; echo x > uploads/a.jpg"
+        assert_succeeds(loadbalancer("exec", "--url", url_of(lb), "--", "sh", "-c", script))
+
+        write_files(tmp_path, {"new/release.sh": f"test -f {tmp_path}/done || exec sleep 100"})
+        config = write_config(tmp_path, "new", 'release-command = "sh release.sh"')
+        assert lb.call("PUT", "/lb/services?consent=data", read_toml(config)).status == 200
+
+        write_files(tmp_path, {"done": ""})
+        lb.stop()
+        lb.start()
+        eventually(lambda: lb.call("GET", "/").body == b"new", "the new folder is served")

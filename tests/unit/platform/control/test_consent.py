@@ -25,6 +25,7 @@ from tests.support.consent import (
     CRON,
     ONE,
     ROLLBACKS,
+    SHOP,
     TWO,
     VARIABLE,
     VOLUME,
@@ -303,3 +304,65 @@ async def test_scale_is_checked_in_its_turn(world, files):
     addition = asyncio.create_task(send(world, ("POST", "add", {"hostnames": ["blue"]})))
     scaling = asyncio.create_task(send(world, ("POST", "processes/web/scale", {"replicas": 2})))
     assert ((await addition)[0], (await scaling)[0]) == (200, 409)
+
+
+@pytest.mark.parametrize("way", ["deploy", "rollback of one service"])
+async def test_a_repeated_request_is_not_checked_again(world, files, way):
+    await start(world, way, TWO, earlier=TWO + VARIABLE)
+    method, path, body = COMMANDS[way]
+
+    for _ in range(2):
+        response = []
+        await world.send(method, f"/lb/services/shop/{path}", body, response, {"Idempotency-Key": "same"})
+        assert response[0]["status"] == 202
+
+        await world.settle()
+        await world.restart("kill")  # Otherwise, the admin API replays its response.
+        files["shop-1"] = [UPLOAD]
+
+
+@pytest.mark.parametrize("way", ROLLBACKS)
+async def test_an_abort_waits_for_no_inspection(world, monkeypatch, way):
+    await world.start(TWO)
+    await world.call("POST", "/shop/deploy", {"image": "shop:2", "bake": 600})
+    await advance_time(10)
+
+    monkeypatch.setattr(ServiceBackend, "inspect_files", lambda *_: asyncio.Event().wait())
+    assert (await send(world, way))[0] < 300
+
+
+async def test_restore_access_is_no_consent_to_losing_data(world, files):
+    await start_case(world, "rollback", CASES["written files"], files)
+    assert (await send(world, ("POST", "rollback", {"restore_access": True})))[0] == 409
+
+
+@pytest.mark.parametrize("way", ["SIGHUP", "kill"])
+@pytest.mark.parametrize("text", [ONE + "keep-versions = 9\n", SHOP + "replicas = 3\n"])
+async def test_an_edit_leaves_the_files_of_unaffected_replicas_alone(world, files, way, text):
+    await world.start(ONE)
+    await world.call("POST", "/shop/add", {"n": 1})
+    files["shop-2"] = [UPLOAD]
+
+    assert await load(world, way, text) == ""
+
+
+async def test_a_start_leaves_the_files_below_a_new_mount_to_its_volume(world, monkeypatch):
+    ignored = []
+
+    async def inspect_survivors(backend, rules):
+        ignored.extend(rules.disposable)
+        return []
+
+    monkeypatch.setattr(ServiceBackend, "inspect_survivors", inspect_survivors)
+    await world.start(ONE)
+    await load(world, "kill", ONE + VOLUME)
+    assert ignored == ["/data/"]
+
+
+async def test_apply_of_the_repaired_file_ends_its_error(world):
+    await world.start(ONE)
+    assert await load(world, "SIGHUP", "[service")
+
+    world.file.write_text(TWO)
+    await world.apply(TWO)
+    assert await world.get_config_errors() == ""

@@ -5,7 +5,9 @@ from unittest import mock
 from loadbalancer.api.findings import to_notes
 from loadbalancer.config.settings import Settings
 from loadbalancer.fleet.model.backend import complete_backend
+from loadbalancer.fleet.model.storage import StateCorruptedError
 from loadbalancer.platform.control.planner import Planner
+from loadbalancer.platform.state.desired import DesiredService
 from loadbalancer.platform.state.service_list import DesiredServiceList
 from tests.support.fleet.fakes import FakeBackend
 from tests.support.planned_server import PlannedServer
@@ -70,3 +72,10 @@ async def test_a_command_from_deploy_is_not_taken_for_the_sample():
     fleet = deployed.model_copy(update={"config": before.fleets["default"].config})
 
     assert (await start(before, configure({"replicas": 2}), {"default": fleet}))[0] == []
+
+
+async def test_a_damaged_state_does_not_end_the_checks(monkeypatch):
+    monkeypatch.setattr(DesiredService, "load", mock.AsyncMock(side_effect=StateCorruptedError("damaged")))
+
+    notes, _ = await start(configure({"command": "serve"}), configure({"replicas": 1}))
+    assert [note["code"] for note in notes] == ["loses_web_process"]
