@@ -31,7 +31,7 @@ def site_services(command: str) -> dict[str, dict[str, Any]]:
     """Return three sites on one file server, each of which protects a file in another way."""
     services: dict[str, dict[str, Any]] = {
         "locked": {"basic_auth": [ANN_ENTRY]},
-        "locked-public": {"host": "locked.example", "path": "/public"},
+        "locked-public": {"host": "locked.example", "path": "/public", "public": True},
         "mixed": {},
         "mixed-admin": {"host": "mixed.example", "path": "/admin", "basic_auth": [ANN_ENTRY]},
         "hidden": {"private": ["/admin"]},

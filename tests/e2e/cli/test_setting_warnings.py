@@ -5,6 +5,7 @@ import signal
 import pytest
 
 from loadbalancer.api.log_codes import LogCode
+from tests.support.assertions import assert_mentions
 from tests.support.harness import LoadBalancer, loadbalancer, request
 from tests.support.http2_client import Http2TestClient
 
@@ -47,7 +48,7 @@ def change(tmp_path, monkeypatch):
     (tmp_path / "site").mkdir()
     (tmp_path / "site/index.html").write_text("home")
 
-    with LoadBalancer(replicas=0) as lb:
+    with LoadBalancer("--backend", "process", "--empty", replicas=None) as lb:
 
         def run(command, project="shop", status=0, **services):
             folder = tmp_path / project
@@ -66,28 +67,15 @@ def change(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("command", ["up", "apply lb.toml"])
-def test_a_new_service_that_opens_a_path_needs_consent(change, command):
+def test_a_new_service_on_a_protected_host_must_be_public(change, command):
     shop = "host = 'shop.test'\nallow = '192.0.2.1'"
     reports = "host = 'shop.test'\npath = '/reports'"
     change(command, shop=shop)
 
-    assert "--yes" in change(command, status=1, shop=shop, reports=reports)[-1]
+    error = "".join(change(f"{command} --yes", status=1, shop=shop, reports=reports))
+    assert_mentions(error, "shop.test/reports", "public = true")
 
-    lines = change(f"{command} --yes", shop=shop, reports=reports)
-    (warning,) = (line for line in lines if line.startswith("warning: reports:"))
-    assert "shop.test/reports" in warning
-    assert "allow" in warning
-
-    assert "allow" not in "".join(change(command, shop=shop, reports=reports))
-
-
-def test_the_controls_of_a_route_table_count(change):
-    shop = "host = 'shop.test'\nroute.'/admin'.allow = '192.0.2.1'"
-    change("up", shop=shop)
-
-    key = 'route."/admin".allow'
-    assert key in change("up --dry-run", shop=shop, users="host = 'shop.test'\npath = '/admin/users'")[-1]
-    assert key in change("up --yes", shop="host = 'shop.test'")[-1]
+    change(command, shop=shop, reports=f"public = true\n{reports}")
 
 
 def test_down_asks_about_a_path_that_falls_to_an_open_service(change):
@@ -98,7 +86,7 @@ def test_down_asks_about_a_path_that_falls_to_an_open_service(change):
     change("up", **services)
 
     assert "shop.test/admin" in "".join(change("down admin", status=1, **services))
-    assert "shop.test/admin" in change("down admin --yes", **services)[-1]
+    assert "shop.test/admin" in "".join(change("down admin --yes", **services))
 
 
 @pytest.mark.parametrize("command", ["up", "apply lb.toml"])

@@ -28,7 +28,7 @@ def test_no_path_spelling_bypasses_auth(tmp_path: Path, lane: str) -> None:
 async def test_http3_requests_are_checked_too(tmp_path: Path) -> None:
     services: dict[str, dict[str, Any]] = {
         "site": {"host": "localhost", "basic_auth": [ANN_ENTRY]},
-        "open": {"host": "localhost", "path": "/a"},
+        "open": {"host": "localhost", "path": "/a", "public": True},
     }
     with MultiServiceLoadBalancer(tmp_path, services, "--tls-local", "--http3") as lb:
         async with connect_http3(lb.port) as client:

@@ -107,7 +107,7 @@ def advise_on_public(entry: ServiceEntry) -> Remedy:
     # At the end of a table, the line could belong to `env` or to a route.
     place = "begin its table with the line"
     if entry.name == DEFAULT_SERVICE and not entry.project:
-        place = "pass --public to `serve`, or begin the file with the line"
+        place = "set LB_PUBLIC=true for `serve`, or begin the file with the line"
     return Remedy(f"if {entry.name} is meant for everybody, {place}", "public = true")
 
 
