@@ -15,7 +15,6 @@ class Kind(Enum):
     NOTICE = auto()
     WARNING = auto()
     """A setting does not do what it seems to, or an edit has a side effect."""
-    LOOSENS_ACCESS = auto()
     LOSES_WEB_PROCESS = auto()
 
     DETACHES_DATA = auto()
@@ -74,10 +73,8 @@ class Finding:
         note = make_note(self.service, _CODES.get(self.kind, "notice"), self.message)
         if self.cost:
             note["cost"] = self.cost
-        if self.kind in (Kind.WARNING, Kind.LOOSENS_ACCESS, Kind.LOSES_WEB_PROCESS):
+        if self.kind in (Kind.WARNING, Kind.LOSES_WEB_PROCESS):
             note["is_warning"] = True
-        if self.kind is Kind.LOOSENS_ACCESS:
-            note["concerns_access"] = True
         return note
 
 

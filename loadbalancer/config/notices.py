@@ -8,16 +8,8 @@ from loadbalancer.api.findings import Finding, Kind
 from loadbalancer.api.plan import PlanNote
 
 
-class AccessNotice(str):
-    """A notice about an access control. A command repeats it in its last lines."""
-
-    __slots__ = ()
-
-
 def to_finding(notice: str) -> Finding:
-    return Finding(
-        Kind.LOOSENS_ACCESS if isinstance(notice, AccessNotice) else Kind.WARNING, None, str(notice)
-    )
+    return Finding(Kind.WARNING, None, str(notice))
 
 
 def to_plan_note(notice: str) -> PlanNote:

@@ -8,7 +8,6 @@ The modules, in reading order:
 - `stdout`: writes raw output, and reports its failures.
 - `hints`: writes the commands that a message suggests, with the running command's options.
 - `problems`: lays out a problem, with its output and its remedies.
-- `final_warnings`: repeats important warnings in a command's last lines.
 - `plan_notes`: the notes of a plan.
 - `consent`: asks about the costs of a plan, and sends the change with the answer.
 - `ring_chart`: draws the hash ring as an SVG chart.

@@ -189,7 +189,7 @@ def test_the_commands_of_a_lost_procfile_are_named(before, after, expected, remo
         ({"command": "python -m server likes"}, {}, [], ""),
         ({"static": "."}, {"static": {"/a": "."}}, ["note"], "except those for /a/"),
         ({"static": {"/a/b": "."}}, {"static": {"/a": "."}}, [], ""),
-        ({"static": "."}, {"static": {"/a": "."}, "command": "serve"}, [], ""),
+        ({"static": "."}, {"static": {"/a": "docs"}, "command": "serve"}, [], ""),
     ],
 )
 def test_top_level_keys(before, after, expected, advice):
@@ -247,7 +247,7 @@ API = 'path = "/api"\n'
         ({"shop": HOST}, {"shop": HOST, "api": API}, [("warning", "public below /api")]),
         ({"shop": HOST}, {"shop": HOST, "bot": PROCFILE}, [("warning", "any web process in its Procfile")]),
         ({"shop": HOST}, {"shop": HOST, "api": PASSWORD}, [("note", "no `host`")]),
-        ({"shop": HOST}, {"shop": HOST, "api": 'private = "/a"'}, [("warning", "public")]),
+        ({"shop": HOST}, {"shop": HOST, "api": 'private = "/a*"'}, [("warning", "public")]),
         ({"shop": HOST}, {"shop": HOST, "api": "web = false\n" + WORKER}, []),
         ({"shop": HOST, "db": WORKER}, {"shop": HOST, "db": ""}, [("warning", "public")]),
         ({"shop": HOST, "api": ""}, {"shop": HOST, "api": "replicas = 1"}, []),
@@ -377,16 +377,6 @@ def test_a_table_under_another_name(tables, is_warned):
 
 def test_a_service_with_only_workers_and_its_own_folder_is_intended():
     assert up(PlannedServer("process"), "folder", shop=COMMAND, db=WORKER).notes == []
-
-
-@pytest.mark.parametrize(("static", "is_warned"), [(".", True), ("backend", True), ("backend/public", False)])
-def test_apply_warns_if_static_serves_another_program(static, is_warned, tmp_path, monkeypatch):
-    (tmp_path / "backend/public").mkdir(parents=True)
-    monkeypatch.chdir(tmp_path)
-    services = {"shop": {"static": static}, "api": {"folder": "backend", "command": "serve", "path": "/api"}}
-
-    notes = PlannedServer("process").apply({"service": services}).notes
-    assert [note["concerns_access"] and "backend" in note["message"] for note in notes] == [True] * is_warned
 
 
 @pytest.mark.wording

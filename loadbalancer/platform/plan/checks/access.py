@@ -81,4 +81,4 @@ def _make_finding(plan: ChangePlan, name: str, text: str, remedies: Sequence[str
 
     if is_unattended:
         remedies = [*remedies, advise_on_public(service.entry)]
-    return Finding(Kind.LOOSENS_ACCESS, name, text, remedies, cost="access")
+    return Finding(Kind.WARNING, name, text, remedies, cost="access")

@@ -240,7 +240,7 @@ def _describe_publication(service: ServingService, routes: Sequence[RouteKey]) -
         f"it has no `host`, so {subject} is public{scope} {reach}; unless that is intended, give the service "
         f"a `host`, or make it private as {cite_page('docs/guides/multiple-services.md')} shows"
     )
-    return Finding(Kind.LOOSENS_ACCESS, entry.name, summary)
+    return Finding(Kind.WARNING, entry.name, summary)
 
 
 def _has_hosts(services: Iterable[ServingService]) -> bool:
