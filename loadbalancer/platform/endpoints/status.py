@@ -171,11 +171,11 @@ async def build_status_report(control: Control, clicked: ClickedFaults | None = 
     warnings = [describe_config_warning(warning) for warning in config_warnings if not warning.is_note]
     warnings += _find_server_warnings(control)
     for open_name, leaks in group_leaks(AccessMap(list_serving(control.controllers))).items():
-        warnings.append(describe_unsafe_settings(open_name, describe_stored_leaks(leaks, file)))
+        warnings += describe_unsafe_settings(open_name, describe_stored_leaks(leaks, file))
     for controller, row in zip(controllers, rows, strict=True):
         warnings += _find_service_warnings(controller.service, row, excused)
         if unsafe := check_running_service(controller, control.desired, file):
-            warnings.append(describe_unsafe_settings(row.service, unsafe))
+            warnings += describe_unsafe_settings(row.service, unsafe)
         if crashes := controller.sampler.monitor.crash_suspects.find_warning(row.service):
             warnings.append(crashes)
         warnings += (

@@ -17,6 +17,8 @@ from loadbalancer.cli.project.lookup import read_project
 from loadbalancer.config.loader.project_tables import list_option_errors
 from loadbalancer.config.loader.value_notices import check_values
 from loadbalancer.config.options.service_options import ServiceOptions
+from loadbalancer.config.services import ServiceSettings
+from loadbalancer.config.settings import Settings
 from tests.support.assertions import assert_mentions
 from tests.support.folders import git, write_files
 from tests.support.harness import CommandResult, loadbalancer
@@ -50,6 +52,7 @@ def read_valid_table() -> dict[str, Any]:
 
     options = {name: value for name, value in service.options.items() if name in ServiceOptions.model_fields}
     assert not list(check_values(ServiceOptions.model_validate(options), options, str))
+    assert not ServiceSettings("shop", Settings.model_validate(options)).list_unsafe_settings()
 
     table: dict[str, Any] = tomllib.loads(Path("lb.toml").read_text())["service"]["shop"]
     return table
