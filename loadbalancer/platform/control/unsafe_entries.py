@@ -13,7 +13,7 @@ from loadbalancer.config.services import ServiceSettings, is_stray_default
 from loadbalancer.errors import BadRequestError
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_controller import ServiceController
-from loadbalancer.platform.state.config_file import UNKNOWN_FILE, advise_on_fix
+from loadbalancer.platform.state.config_file import advise_on_fix
 from loadbalancer.platform.state.service_list import DesiredServiceList, LoadedConfig, ServiceEntry
 from loadbalancer.util.tasks import collect_gradually
 
@@ -58,9 +58,7 @@ def check_running_service(
     return Problem("\n".join(problems), remedy) if problems else None
 
 
-def refuse_unsafe_deployment(
-    controller: ServiceController, desired: DesiredServiceList, file: str = UNKNOWN_FILE
-) -> None:
+def refuse_unsafe_deployment(controller: ServiceController, desired: DesiredServiceList, file: str) -> None:
     """Raise `BadRequestError` if the service has an unsafe setting, which a `deploy` would carry over."""
     if problem := check_running_service(controller, desired, file):
         raise BadRequestError(problem, code=ErrorCode.INVALID_OPTION)

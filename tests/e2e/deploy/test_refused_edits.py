@@ -4,14 +4,16 @@ import json
 import os
 import re
 import shlex
+import signal
 
+import bcrypt
 import pytest
 
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.log_codes import LogCode
 from tests.support.deployments import assert_succeeds, url_of
 from tests.support.folders import write_files
-from tests.support.harness import PYTHON, LoadBalancer, loadbalancer
+from tests.support.harness import PYTHON, LoadBalancer, eventually, loadbalancer
 
 COMMAND = f"{PYTHON} -m http.server --bind 127.0.0.1 $PORT"
 SERVER = ("--backend", "process", "--command", COMMAND)
@@ -51,6 +53,22 @@ def test_a_server_without_a_file_is_not_told_to_edit_one():
         output = loadbalancer("status", "--url", url_of(lb)).stderr
         assert not re.search("FILE|SIGHUP", output)
         accept_edit(lb, output)
+
+
+def test_a_reload_of_the_users_does_not_end_a_refusal(tmp_path):
+    (users := tmp_path / "users").write_text(f"ann:{bcrypt.hashpw(b'secret', bcrypt.gensalt(4)).decode()}")
+    lb = LoadBalancer(*SERVER, "--basic-auth-file", str(users), replicas=1, env={"LB_PRIVATE": "/a"})
+    lb.expect_error(LogCode.CONFIG_APPLY_FAILED)
+
+    with lb:
+        lb.stop()
+        del lb._env["LB_PRIVATE"]
+        lb.start()
+
+        users.unlink()
+        lb.process.send_signal(signal.SIGHUP)
+        eventually(lambda: str(users) in str(lb.call("GET", "/lb/services").json), "the reload has ended")
+        assert lb.call("GET", "/lb/services").json["message"]["refusals"]
 
 
 def test_the_only_service_can_be_renamed(tmp_path):

@@ -126,7 +126,9 @@ async def test_stored_service_runs_until_its_next_change_fixes_it(world, is_proj
 @pytest.mark.parametrize("header", ["", '[service.shop.process.mail]\ncommand = "send"\n'])
 async def test_variable_from_an_env_file_is_no_problem(world, header):
     (file := world.file.with_name("env")).write_text("volume=11\n")
-    await world.start(f"{service_table('shop')}{header}env-file = '{file}'\n")
+    await world.start(service_table("shop") + header)
+    await world.apply(service_table("blog") + service_table("shop") + header)  # SIGHUP must then merge.
+    await reload(world, "sighup", f"{service_table('shop')}{header}env-file = '{file}'\n")
 
     assert not await read_problems(world)
     await world.call("POST", "/shop/deploy", {"image": "shop:2"})
