@@ -17,6 +17,8 @@ EDITED_FOLDER = "folder-contents"
 FRESH_START_ADVICE = "start once with serve --fresh, or with LB_FRESH=1"
 """How to discard the saved state. Only the variable can be typed under Compose."""
 
+RELOAD_ADVICE = "fix it, then send SIGHUP; a flag or a variable needs a restart"
+
 _KEY_LABELS = {"answer-header": "response-header", "container-template": "image or Compose settings"}
 
 

@@ -4,12 +4,13 @@ from collections.abc import Iterable
 from dataclasses import replace
 from itertools import chain
 
+from loadbalancer.api.advice import RELOAD_ADVICE
 from loadbalancer.api.commands import Command
 from loadbalancer.api.defaults import DEFAULT_SERVICE
 from loadbalancer.api.error_codes import ErrorCode
 from loadbalancer.api.problems import Problem, Remedy
 from loadbalancer.config.service_spec import ServiceVersion
-from loadbalancer.config.services import ServiceSettings, is_stray_default
+from loadbalancer.config.services import ConfigWarning, ServiceSettings, is_stray_default
 from loadbalancer.errors import BadRequestError
 from loadbalancer.platform.control.process_context import BalancerProcessContext
 from loadbalancer.platform.control.service_controller import ServiceController
@@ -58,10 +59,17 @@ def check_running_service(
     return Problem("\n".join(problems), remedy) if problems else None
 
 
-def refuse_unsafe_deployment(controller: ServiceController, desired: DesiredServiceList, file: str) -> None:
+def refuse_unsafe_deployment(
+    controller: ServiceController, desired: DesiredServiceList, file: str, warnings: Iterable[ConfigWarning]
+) -> None:
     """Raise `BadRequestError` if the service has an unsafe setting, which a `deploy` would carry over."""
     if problem := check_running_service(controller, desired, file):
         raise BadRequestError(problem, code=ErrorCode.INVALID_OPTION)
+
+    # The server's own file and variables have no influence on a project.
+    for warning in () if controller.project else warnings:
+        if warning.is_unprotected and warning.service in ("", controller.published.name):
+            raise BadRequestError(Problem(warning.message, RELOAD_ADVICE), code=warning.code)
 
 
 def _with_version(service: ServiceSettings, version: ServiceVersion) -> ServiceSettings:

@@ -222,7 +222,9 @@ def add_deployment_endpoints(app: Quart, control: Control) -> None:
         if parsed.version is not None:
             return await start_rollback(parsed.version, query)
 
-        refuse_unsafe_deployment(current_controller(), control.desired, control.find_config_file())
+        refuse_unsafe_deployment(
+            current_controller(), control.desired, control.find_config_file(), control.context.warnings
+        )
         if query.check:
             return respond_with_plan(await _check_deployment(control, parsed))
 

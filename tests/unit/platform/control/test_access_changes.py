@@ -229,6 +229,8 @@ async def test_reports_ineffective_top_level_control(world: ControlPlaneRig, opt
     for query in ("", "?check=true"):
         status, message = await world.admin_request("PUT", f"/lb/services{query}", tomllib.loads(text))
         assert (status, name in message) == (400, True)
+    status, message = await world.admin_request("POST", "/lb/services/shop/deploy", {"image": "shop:2"})
+    assert (status, name in message) == (400, True)
 
     await world.apply(f'image = "front:1"\n{text}')
     await reload(world, "sighup", service_table("shop"))
